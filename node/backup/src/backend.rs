@@ -1,8 +1,8 @@
-//! Stands between `rustic_core` and the storage, and keeps from it all that cannot be undone.
+//! A storage backend for `rustic_core` that prevents it from making irreversible changes to the repository.
 //!
-//! The library goes on after most errors, and then saves a snapshot as if it were whole. So it may add packs and index
-//! files, and nothing more: its snapshots are discarded, and its deletions are only listed. The first failure of the
-//! storage is kept for the caller, since the library may swallow it.
+//! `rustic_core` continues after most errors, and then saves a snapshot as if it were complete. It is therefore only
+//! allowed to add packs and index files: its snapshots are discarded, and its deletions are recorded but not executed.
+//! The first storage failure is kept for the caller, since `rustic_core` may swallow it.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -21,28 +21,31 @@ use crate::{
     storage::{RepositoryFile, RepositoryPart, RepositoryStorage},
 };
 
-/// The most that is read ahead in a pack. A request for each small file would take a round trip each.
+/// Maximum read-ahead within a pack. Without read-ahead, every small file would cost one round trip.
 const MAX_WINDOW_BYTES: u32 = 4 << 20;
 /// A read this far beyond the last one still counts as sequential, since parallel workers have reordered the blobs.
 const MAX_GAP_BYTES: u32 = 256 << 10;
 const MAX_WINDOWS: usize = 8;
-/// A tree is written after those below it and read before them, so its window also reaches back.
+/// Size of the read-ahead window for tree blobs. A tree is written after its subtrees but read before them, so this
+/// window also extends backwards.
 const TREE_WINDOW_BYTES: u32 = 1 << 20;
-/// Failed reads in a row after which a server is not asked for a pack again. Each takes seconds.
+/// Number of consecutive failed reads after which a pack is no longer requested from a server. Each failure takes
+/// seconds.
 const MAX_FAILED_READS: u32 = 3;
-/// The library computes a negative offset for the header of a shorter pack.
+/// Packs shorter than this are hidden from `rustic_core`, which would compute a negative offset for their header.
 const MIN_PACK_BYTES: u32 = 4;
 
 pub(crate) struct GuardedBackend {
     connection: TargetConnection,
     failure: Mutex<Option<BackupError>>,
-    /// Files that no listing shows.
+    /// Files that are omitted from all listings.
     hidden: Mutex<BTreeSet<RepositoryFile>>,
-    /// The packs in which nothing is read ahead any more, with their last failures in a row.
+    /// The packs that have had a read failure, each with its number of consecutive failures. Read-ahead is disabled for
+    /// these packs.
     failing: Mutex<BTreeMap<RepositoryFile, u32>>,
-    /// What the library has deleted. It sees these no more.
+    /// The files that `rustic_core` has asked to delete. They still exist, but are omitted from its listings.
     doomed: Mutex<BTreeSet<RepositoryFile>>,
-    /// Files that the library can read, and that are not in the repository.
+    /// In-memory files that `rustic_core` can read although they are not in the repository.
     offered: Mutex<BTreeMap<RepositoryFile, Bytes>>,
     windows: Mutex<VecDeque<PackWindow>>,
 }
@@ -73,7 +76,7 @@ impl GuardedBackend {
         })
     }
 
-    /// Returns the outcome of a call of the library. A failure of the storage goes before whatever that says.
+    /// Converts the result of a `rustic_core` call. A recorded storage failure takes precedence over that result.
     pub(crate) fn outcome<T>(&self, outcome: RusticResult<T>) -> Result<T> {
         self.check()?;
         outcome.or_else(|why| self.connection.check_faults().and(Err(BackupError::Internal(one_line(&why)))))
@@ -93,7 +96,7 @@ impl GuardedBackend {
         lock(&self.doomed).clone()
     }
 
-    /// Sets the files that the library takes for deleted.
+    /// Sets the files that `rustic_core` sees as deleted.
     pub(crate) fn set_doomed(&self, files: BTreeSet<RepositoryFile>) {
         *lock(&self.doomed) = files;
     }
@@ -119,7 +122,7 @@ impl GuardedBackend {
         let known = lock(&self.windows).iter().find(|window| covers(window)).cloned();
         let window = match known {
             Some(known) => known,
-            // A bad sector beside the blob must not cost it.
+            // If the read-ahead fails, read only the blob: a bad sector next to it must not make it unreadable.
             None => {
                 self.fetch(pack, self.widened(pack, &wanted, is_tree)).or_else(|_| self.fetch(pack, wanted.clone()))?
             }
@@ -137,7 +140,7 @@ impl GuardedBackend {
         Ok(window)
     }
 
-    /// Adds what is likely to be read next.
+    /// Extends the `wanted` range by the bytes that are likely to be read next.
     fn widened(&self, pack: RepositoryFile, wanted: &Range<u32>, is_tree: bool) -> Range<u32> {
         if lock(&self.failing).contains_key(&pack) {
             return wanted.clone();
@@ -171,7 +174,7 @@ fn unreadable(file: RepositoryFile) -> Box<RusticError> {
     RusticError::new(ErrorKind::Backend, "The file {file} cannot be read.").attach_context("file", file.to_string())
 }
 
-/// The library's own display has a paragraph for each part.
+/// Formats a `rustic_core` error on one line. Its `Display` output has several paragraphs.
 pub(crate) fn one_line(why: &RusticError) -> String {
     why.display_log().split_whitespace().collect::<Vec<_>>().join(" ").chars().take(300).collect()
 }
@@ -200,7 +203,7 @@ impl ReadBackend for GuardedBackend {
         if let Some(bytes) = lock(&self.offered).get(&file) {
             return Ok(bytes.clone());
         }
-        // The library would put damaged bytes into its cache.
+        // `fetch_whole` verifies the file's hash. Otherwise `rustic_core` would cache damaged bytes.
         self.attempt(|_| self.connection.fetch_whole(file))?.ok_or_else(|| unreadable(file))
     }
 

@@ -1,6 +1,7 @@
-//! Reads all that is left of a repository, and writes nothing.
+//! Reads blobs from a possibly damaged repository, without writing to it.
 //!
-//! The library gives up at a damaged index file, tries one copy of a blob, and caches a pack of trees only whole.
+//! `rustic_core` is unsuitable for this: it fails on a damaged index file, tries only one copy of a blob, and can cache
+//! a pack of trees only as a whole.
 
 use std::{
     cell::OnceCell,
@@ -25,7 +26,7 @@ use crate::{
 #[derive(Default)]
 struct BlobTable {
     packs: Vec<Id>,
-    /// Sorted, each with the position of its pack.
+    /// The blobs, sorted by id, each with the index of its pack in `packs`.
     blobs: Vec<(PackedBlob, u32)>,
 }
 
@@ -42,11 +43,13 @@ impl BlobTable {
     }
 }
 
-/// Each method returns `None` for what the repository has lost, and fails if the whole target does.
+/// Reads blobs by id. Each method returns `None` for data that the repository has lost, and an error only if the backup
+/// target as a whole fails.
 pub(crate) struct BlobReader<'a> {
     session: &'a RepositorySession,
     indexed: BlobTable,
-    /// The packs that no index has. Their headers are read when a blob is first missed.
+    /// The blobs of the packs that no index file lists. The pack headers are read the first time a blob is not found
+    /// through the index.
     unindexed: OnceCell<Result<BlobTable>>,
 }
 

@@ -1,7 +1,7 @@
-//! Runs a job on a thread of its own, and lets it wait for the node.
+//! Runs a backup job on a dedicated thread, and lets that thread block on the node's async tasks.
 //!
-//! `rustic_core` blocks, and pulls its input from threads that it starts itself. The node's blocking pool cannot have
-//! such work, because its jobs must never wait for an async task.
+//! `rustic_core` blocks, and pulls its input from threads that it starts itself. This work cannot run on the node's
+//! blocking pool, whose jobs must never wait for an async task.
 
 #[cfg(feature = "simulated")]
 mod paused_clock;
@@ -19,23 +19,25 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{BackupError, Result};
 
-/// How long a stopping node waits for a job to remove its lock. All its services together have two seconds.
+/// How long a stopping node waits for a job to remove its repository lock. All services together have two seconds to
+/// stop.
 const STOP_PATIENCE: Duration = Duration::from_secs(1);
 
-/// A sync gets three times the CPU time, and a backup still advances on a machine that is always busy.
+/// How far a job's thread is niced. Syncing then gets three times as much CPU time as a backup, and a backup still
+/// makes progress on a machine that is always busy.
 const NICE_STEPS: u8 = 5;
-/// A restore has some frames for each level of a tree.
+/// Stack size of a job's thread. A restore recurses, with several stack frames for each directory level.
 const STACK_BYTES: usize = 32 << 20;
 
 static ON_IDLE: OnceLock<fn()> = OnceLock::new();
 
-/// Has the threads that the library keeps call `on_idle` after each job, so that an allocator can free what it keeps
-/// for them. The first call counts.
+/// Registers `on_idle` to be called on each of `rustic_core`'s pool threads after every job, so that the allocator can
+/// release its per-thread caches. Only the first registration takes effect.
 pub fn on_backup_threads_idle(on_idle: fn()) {
     ON_IDLE.get_or_init(|| on_idle);
 }
 
-/// A job's way to the runtime. Cheap to clone.
+/// A handle through which a job's thread runs futures on the async runtime. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct RuntimeBridge {
     runtime: Handle,
@@ -45,7 +47,7 @@ pub(crate) struct RuntimeBridge {
     clock: std::sync::Arc<paused_clock::ClockHold>,
 }
 
-/// A future that runs beside the job's thread.
+/// A task that runs on the async runtime, concurrently with the job's thread.
 pub(crate) struct BridgedTask<T> {
     task: JoinHandle<Option<Option<T>>>,
     #[cfg(feature = "simulated")]
@@ -53,7 +55,7 @@ pub(crate) struct BridgedTask<T> {
 }
 
 impl<T> BridgedTask<T> {
-    /// Blocks until it ends, or the job is cancelled.
+    /// Blocks until the task finishes or the job is cancelled.
     pub(crate) fn wait(mut self) -> Result<T> {
         #[cfg(feature = "simulated")]
         self.waiting.begin();
@@ -112,7 +114,7 @@ pub(crate) async fn run_job<T: Send + 'static>(
     let (sender, mut outcome) = oneshot::channel();
     let thread = std::thread::Builder::new().name("backup".to_owned()).stack_size(STACK_BYTES).spawn(move || {
         lower_thread_priority(NICE_STEPS);
-        // The job then reads the runtime's clock.
+        // Enter the runtime so that the job reads tokio's clock.
         let runtime = bridge.runtime.clone();
         let _entered = runtime.enter();
         let panicked = |_| Err(BackupError::Internal("it was stopped by an internal error; see the log".to_owned()));

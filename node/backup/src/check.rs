@@ -1,4 +1,4 @@
-//! Reads a backup as a person would after a fire: with the password alone, and with nothing that is cached here.
+//! Verifies a backup by reading it as a disaster recovery would: with only the password, and without the local cache.
 
 use std::{collections::BTreeSet, path::PathBuf};
 
@@ -29,24 +29,24 @@ use crate::{
     storage::RepositoryPart,
 };
 
-/// The files of a drill, and the blobs that it reads of each, of about 1 MiB.
+/// A restore test samples this many files, and reads `RESTORE_TEST_BLOBS` blobs (about 1 MiB each) of every file.
 const RESTORE_TEST_FILES: usize = 100;
 const RESTORE_TEST_BLOBS: usize = 2;
 
 /// What a check has read.
 #[derive(Clone, Default, Debug)]
 pub struct CheckOutcome {
-    /// The snapshots, also those of other programs.
+    /// The number of snapshots, including those written by other programs.
     pub snapshots: u64,
-    /// The bytes of the packs that were read whole.
+    /// The total size in bytes of the packs that were read in full.
     pub bytes: u64,
-    /// The files that were restored, and are equal to the stored ones.
+    /// The number of sampled files that were restored and matched the files stored in the network.
     pub compared_files: u64,
-    /// The spare copies of the snapshots that have vanished from the target.
+    /// Paths of the local spare copies of snapshots that have vanished from the target.
     pub vanished: Vec<PathBuf>,
 }
 
-/// The fields are dropped in this order.
+/// A check in progress. The field order matters: the lock and the session are dropped before the cache directory.
 struct BackupCheck<'a> {
     job: &'a BackupJob,
     _lock: Option<HeldRepositoryLock>,
@@ -55,12 +55,12 @@ struct BackupCheck<'a> {
     outcome: CheckOutcome,
 }
 
-/// Checks the structure, and restores random files.
+/// Runs a restore test: checks the repository's structure, and restores a random sample of files.
 pub(crate) fn drill(job: &BackupJob) -> Result<CheckOutcome> {
     check(job, |check| check.drill())
 }
 
-/// Reads every file of the repository, and then drills. Only this ends a damage.
+/// Reads every file of the repository, then runs a restore test. Only this full check can clear recorded damage.
 pub(crate) fn verify(job: &BackupJob) -> Result<CheckOutcome> {
     check(job, |check| {
         check.read_packs()?;
@@ -74,7 +74,7 @@ pub(crate) fn verify(job: &BackupJob) -> Result<CheckOutcome> {
 }
 
 fn check(job: &BackupJob, work: impl FnOnce(&mut BackupCheck<'_>) -> Result<()>) -> Result<CheckOutcome> {
-    // This stays if the daemon is killed.
+    // Record the check as unfinished first, so that the record remains if the daemon is killed.
     let since = job.ledger().unchecked.map_or(job.began, |(since, _)| since);
     job.note(|ledger| ledger.unchecked = Some((since, BackupError::Stopped.to_string())));
     let checked = BackupCheck::begin(job).and_then(|mut check| work(&mut check).map(|()| check.outcome));
@@ -83,10 +83,10 @@ fn check(job: &BackupJob, work: impl FnOnce(&mut BackupCheck<'_>) -> Result<()>)
         Ok(_) | Err(BackupError::Damaged(_) | BackupError::Unmendable(_)) => {
             ledger.drilled_at = Some(job.began);
             ledger.unchecked = None;
-            // A sample says little about a backup that is known to be damaged.
+            // If the backup is known to be damaged, a successful sample does not count as a passed check.
             match &mut ledger.damage {
                 None => ledger.checked_at = Some(job.began),
-                // A machine that has what is lost may be back.
+                // Retry the repair: a machine that holds the lost data may be online again.
                 Some(damage) => damage.is_repair_due = true,
             }
         }
@@ -122,7 +122,7 @@ pub(crate) fn check_listings(job: &BackupJob, session: &RepositorySession) -> Re
 impl<'a> BackupCheck<'a> {
     fn begin(job: &'a BackupJob) -> Result<Self> {
         let connection = job.connect()?;
-        // Another disk at the same place is no damage.
+        // Verify the repository's identity first: a different disk at the same path must not be reported as damage.
         connection.open(&job.settings.key, None)?;
         match connection.unlock(&job.settings.password) {
             Ok(_) => job.note(|ledger| ledger.needs_password = false),
@@ -144,7 +144,7 @@ impl<'a> BackupCheck<'a> {
         let mut unread = session.list(FileType::Pack)?;
         let total_bytes = Some(unread.values().map(|size| u64::from(*size)).sum());
         job.progress.send_replace(JobProgress { total_bytes, ..JobProgress::default() });
-        // A pack that no index has is the remains of an interrupted run.
+        // Only indexed packs are checked. An unindexed pack is a leftover from an interrupted run.
         each_indexed(session, |pack| {
             let Some(size) = unread.remove(&*pack.id) else { return Ok(()) };
             check_pack(session, *pack.id, &Vec::from_iter(PackedBlob::all_in(pack)))?;
@@ -223,7 +223,7 @@ impl<'a> BackupCheck<'a> {
                 self.outcome.compared_files += 1;
                 Ok(())
             }
-            // A file that the network has lost is what the backup is for.
+            // The network has lost the file, so there is nothing to compare. That is not a fault of the backup.
             None => Ok(()),
         }
     }
@@ -231,12 +231,12 @@ impl<'a> BackupCheck<'a> {
 
 struct SampledFile<'a> {
     current: Option<&'a SelectedVersion>,
-    /// In the snapshot.
+    /// The components of the file's path in the snapshot.
     path: Vec<String>,
     node: Node,
 }
 
-/// A reservoir (Vitter, "Random sampling with a reservoir", 1985).
+/// A uniform random sample of files, drawn by reservoir sampling (Vitter, "Random sampling with a reservoir", 1985).
 #[derive(Default)]
 struct FileSample<'a> {
     files: Vec<SampledFile<'a>>,

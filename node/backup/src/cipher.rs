@@ -1,4 +1,5 @@
-//! Encrypts the files that `rustic_core` does not write for us (restic's references, "Keys, Encryption and MAC").
+//! Encrypts and decrypts the repository files that this crate handles without `rustic_core` (restic's references,
+//! "Keys, Encryption and MAC").
 
 use aes256ctr_poly1305aes::{
     Aes256CtrPoly1305Aes, Key,
@@ -14,7 +15,7 @@ use crate::{BackupError, Result};
 const NONCE_BYTES: usize = 16;
 /// The first byte of a file whose JSON follows as a zstd frame.
 const COMPRESSED: u8 = 2;
-/// Of a lock or the configuration, which have some 200 bytes.
+/// Maximum decompressed size of a lock or configuration file. Both are normally about 200 bytes.
 const MAX_JSON_BYTES: usize = 64 << 10;
 
 /// A repository's master key.
@@ -39,13 +40,13 @@ impl RepositoryCipher {
         Ok([&nonce[..], &sealed.map_err(|why| BackupError::Internal(why.to_string()))?].concat().into())
     }
 
-    /// Returns `None` if the bytes were changed, or have another key.
+    /// Decrypts `sealed`. Returns `None` if the bytes were modified, or were encrypted with another key.
     pub(crate) fn open(&self, sealed: &[u8]) -> Option<Vec<u8>> {
         let (nonce, rest) = sealed.split_at_checked(NONCE_BYTES)?;
         self.aead().decrypt(Nonce::<Aes256CtrPoly1305Aes>::from_slice(nonce), rest).ok()
     }
 
-    /// Plain JSON is valid in both versions of the repository.
+    /// Encrypts `value` as uncompressed JSON, which is valid in both versions of the repository format.
     pub(crate) fn seal_json(&self, value: &impl Serialize) -> Result<Bytes> {
         self.seal(&serde_json::to_vec(value).map_err(|why| BackupError::Internal(why.to_string()))?)
     }

@@ -1,4 +1,4 @@
-//! Errors of backups. No text has a password or a login.
+//! The error type of backup operations. No message contains a password or other credentials.
 
 use p2p_node_vfs::FsError;
 
@@ -36,7 +36,7 @@ pub enum BackupError {
     OtherRepository(String),
     #[error("{target} cannot be used now: {why}")]
     Unreachable { target: String, why: String },
-    /// The target delivers other files.
+    /// One file cannot be read, although the target still serves other files.
     #[error("Cannot read the file {file} from {target}: {why}")]
     BadFile { target: String, file: String, why: String },
     #[error("The certificate of {target} is not trusted: {why}")]
@@ -65,7 +65,7 @@ pub enum BackupError {
     LockLost,
     #[error("The backup is damaged: {0}")]
     Damaged(String),
-    /// Damage that a repair has left.
+    /// Damage that remains after a repair.
     #[error("The backup is damaged: {0}")]
     Unmendable(String),
     #[error("The repository has no p2p-node snapshot{0}")]
@@ -86,7 +86,8 @@ pub enum BackupError {
 }
 
 impl BackupError {
-    /// Returns whether it may well end by itself, so that only a backup that falls behind is worth an alert.
+    /// Returns whether the error is likely to be transient. A transient error raises an alert only once the backup is
+    /// overdue.
     pub fn may_pass(&self) -> bool {
         matches!(
             self,

@@ -1,4 +1,5 @@
-//! The single files of a repository that a job has found wrong, while the target as a whole worked.
+//! Tracks the individual repository files that a job found damaged, missing or unreadable while the target as a whole
+//! was working.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,20 +22,20 @@ use crate::{
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum FileFault {
-    /// Its bytes are not those that were written.
+    /// The file's content differs from what was written.
     Changed,
-    /// The index has it, and the listing has not.
+    /// The index refers to the file, but the target does not list it.
     Missing,
-    /// With the reason. It may be whole.
+    /// Reading the file failed for the given reason. Its content may still be intact.
     Unreadable(String),
 }
 
-/// Clones share it.
+/// The faults that a job has found, by file. Clones share the same map.
 #[derive(Clone, Default)]
 pub(crate) struct FileFaults(Arc<Mutex<BTreeMap<RepositoryFile, FileFault>>>);
 
 impl FileFaults {
-    /// The first fault of a file stays.
+    /// Records a fault of `file`, unless the file already has one.
     pub(crate) fn note(&self, file: RepositoryFile, fault: FileFault) {
         lock(&self.0).entry(file).or_insert(fault);
     }
@@ -49,8 +50,8 @@ impl FileFaults {
 }
 
 impl TargetConnection {
-    /// Fails if a fault has been noted. A file that a server does not deliver is no damage yet: an outage may end
-    /// before the probe.
+    /// Fails if any fault has been recorded. A file that a server fails to deliver does not count as damage yet,
+    /// because the cause may be an outage that ended before the server was probed.
     pub(crate) fn check_faults(&self) -> Result<()> {
         let faults = lock(&self.faults.0);
         let Some((file, fault)) = faults.iter().min_by_key(|(_, fault)| *fault) else { return Ok(()) };
@@ -73,7 +74,8 @@ impl TargetConnection {
         matches!(self.target, BackupTarget::Directory(_))
     }
 
-    /// Reads a file that should exist, or notes why it cannot. An error is one of the whole target.
+    /// Reads a file that should exist. If that file alone is unreadable, records a fault and returns `None`. An error
+    /// means that the whole target has failed.
     pub(crate) fn fetch(&self, file: RepositoryFile, range: Option<std::ops::Range<u32>>) -> Result<Option<Bytes>> {
         self.bridge.check()?;
         let why = match self.storage.read(file, range) {
@@ -85,7 +87,7 @@ impl TargetConnection {
         Ok(None)
     }
 
-    /// Like [`fetch`](Self::fetch), for all of a file, which must match its name.
+    /// Like [`fetch`](Self::fetch), but reads the whole file and verifies that its hash matches its name.
     pub(crate) fn fetch_whole(&self, file: RepositoryFile) -> Result<Option<Bytes>> {
         match self.fetch(file, None)? {
             Some(bytes) if file.part != RepositoryPart::Config && file.part.file_for(&bytes) != file => {
@@ -97,14 +99,14 @@ impl TargetConnection {
     }
 }
 
-/// The directory has an empty file for each pack.
+/// Returns the directory in which restores record the packs that they could not read, as one empty file per pack.
 fn left_suspects(deps: &BackupDeps, key: &MasterKey) -> PathBuf {
     let repository = blake3::Hash::from(blake3::derive_key("p2p-node suspects", &key.encrypt));
     deps.data_dir.join("restores").join(format!("suspects-{}", &repository.to_hex()[..16]))
 }
 
-/// Tells this machine's writer of a repository, which may be added later, of the packs that a restore could not read.
-/// It would otherwise take their files for stored.
+/// Records the packs that a restore could not read, for this machine's backup to the same repository (which may be
+/// added later). That backup would otherwise assume that the files in these packs are safely stored.
 pub(crate) fn leave_suspects(deps: &BackupDeps, key: &MasterKey, faults: &FileFaults) {
     let directory = left_suspects(deps, key);
     for pack in faults.files().into_iter().filter(|file| file.part == RepositoryPart::Data) {

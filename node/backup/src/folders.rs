@@ -1,4 +1,4 @@
-//! Finds which stored version continues the snapshots of a folder, whatever it is called now.
+//! Matches the snapshots of each backed-up folder to the folder's current version, following renames.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use p2p_protocol::{PeerId, catalogue::Publication};
 
 use crate::{selection::SelectedVersion, snapshot::VersionSnapshot};
 
-/// Returns what has become of the folder that has this newest snapshot.
+/// Returns whether the folder whose newest snapshot is `last` is still stored, has been removed, or is unknown.
 pub(crate) async fn fate_of(fs: &Fs, last: &VersionSnapshot) -> FolderFate {
     if let Some((root, _label)) = last.path.split_once('/') {
         return root.parse().map_or(FolderFate::Unknown, |root| fs.fate_of_content(root));
@@ -23,7 +23,8 @@ fn trace_of(snapshot: &VersionSnapshot) -> FolderTrace {
     }
 }
 
-/// Returns whether a snapshot has changes that its folder has never heard of, as after the death of their machine.
+/// Returns whether `snapshot` contains changes that never reached the folder's timeline, for example because the
+/// machine that made them died.
 pub(crate) fn is_ahead(fs: &Fs, snapshot: &VersionSnapshot, current: &Publication) -> bool {
     let tags = &snapshot.tags;
     let publisher = tags.publisher.as_deref().and_then(|peer| peer.parse().ok());
@@ -31,8 +32,8 @@ pub(crate) fn is_ahead(fs: &Fs, snapshot: &VersionSnapshot, current: &Publicatio
     !snapshot.path.contains('/') && !is_it(current) && fs.has_missed(&trace_of(snapshot), publisher, is_it)
 }
 
-/// Gives the `versions` the folders that they continue, from the `newest` snapshot of each. Returns the folders that
-/// are known to be removed, each with the offline machines that may have restored it.
+/// Sets the folder id of each of the `versions`, by matching it against the `newest` snapshot of each folder. Returns
+/// the folders that are known to be removed, each with the offline machines that may have restored it.
 pub(crate) async fn assign_folders(
     fs: &Fs,
     versions: &mut [SelectedVersion],
@@ -44,7 +45,7 @@ pub(crate) async fn assign_folders(
         by_origin.extend(selected.traits.origin.clone().map(|origin| (origin, at)));
     }
     let mut removed = BTreeMap::new();
-    // Of two folders that were merged, the later goes on.
+    // If two folders were merged, the one with the later snapshot is processed last and keeps its id.
     newest.sort_by_key(|last| last.tags.number);
     for last in newest {
         let traits = &last.tags.traits;
@@ -57,7 +58,7 @@ pub(crate) async fn assign_folders(
             FolderFate::Stored(current) if !traits.is_conflict => {
                 in_place.or_else(|| by_origin.get(&SelectedVersion::origin_of(&current)?))
             }
-            // A conflict that is resolved counts as removed.
+            // The snapshots of a conflicting version count as a removed folder once the conflict is resolved.
             FolderFate::Stored(_) if in_place.is_none() => {
                 removed.insert(last.tags.folder, Vec::new());
                 continue;
@@ -69,7 +70,8 @@ pub(crate) async fn assign_folders(
             _ => in_place,
         };
         let Some(heir) = heir.map(|at| &mut versions[*at]) else { continue };
-        // It stays the last of its folder, which no thinning removes.
+        // If the snapshot has changes that the version lacks, the version gets a new folder id. The snapshot then stays
+        // the newest of its folder, so pruning keeps it.
         if is_ahead(fs, &last, &heir.version) {
             heir.missed = Some(last);
         } else {

@@ -1,4 +1,6 @@
-//! What makes an entry's CID beside its bytes. It is kept in two fields of a node from which restic restores nothing.
+//! Records an entry's *form*: the details other than its bytes that determine its CID.
+//!
+//! The form is stored in two fields of a restic node, `device_id` and `user`, which restic ignores when restoring.
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bytes::Bytes;
@@ -8,20 +10,21 @@ use rustic_core::repofile::{Metadata, Node};
 
 use crate::node::metadata_of;
 
-/// The bits of `device_id`. Release 0.3 has set none.
+/// The bit layout of a node's `device_id` field. Release 0.3 left all bits unset.
 const MODE: u64 = 0o7777;
 const IS_RECORDED: u64 = 1 << 12;
 const HAS_MODE: u64 = 1 << 13;
 const HAS_TIME: u64 = 1 << 14;
 const IS_WRAPPED: u64 = 1 << 15;
-/// The bits from here on have the size of the first part.
+/// The bits of `device_id` from this position upwards hold the size of the file's first part.
 const PART_SHIFT: u32 = 16;
-/// `user` goes on with the number of a hard link, a colon, and a drive's attributes in Base64.
+/// Prefix of a node's `user` field. It is followed by the hard link number, a colon, and a drive's attributes in
+/// Base64.
 const USER_PREFIX: &str = "p2p-node:";
 
 pub(crate) struct EntryForm {
     pub(crate) annotation: FileAnnotation,
-    /// Whether the root has the file's content as its only part.
+    /// Whether the entry's root node is a wrapper whose only child is the file's content.
     pub(crate) is_wrapped: bool,
 }
 
@@ -44,7 +47,7 @@ fn user_fields(node: &Node) -> Option<(&str, &str)> {
     node.meta.user.as_deref()?.strip_prefix(USER_PREFIX)?.split_once(':')
 }
 
-/// Returns the recorded form, or else the usual ones, always in the same order.
+/// Returns the form recorded in `node`. If there is none, returns the common forms, always in the same order.
 pub(crate) fn possible_forms(node: &Node) -> Vec<EntryForm> {
     let bits = node.meta.device_id;
     let shown = metadata_of(node);
@@ -65,7 +68,7 @@ pub(crate) fn possible_forms(node: &Node) -> Vec<EntryForm> {
     }
 }
 
-/// Returns the sizes that a file's leaves may have, if they all have one.
+/// Returns the candidate leaf sizes of a file, assuming that it was cut into leaves of a fixed size.
 pub(crate) fn possible_leaf_sizes(node: &Node) -> impl Iterator<Item = u32> {
     let width = DagProfile::STANDARD.width() as u64;
     let first = node.meta.device_id >> PART_SHIFT;
@@ -74,7 +77,7 @@ pub(crate) fn possible_leaf_sizes(node: &Node) -> impl Iterator<Item = u32> {
     std::iter::successors(Some(first), below).filter_map(|size| size.try_into().ok())
 }
 
-/// Returns the number that the version gave to the names of one file.
+/// Returns the number that all hard links to this file shared in the backed-up version.
 pub(crate) fn hard_link_of(node: &Node) -> Option<u64> {
     user_fields(node)?.0.parse().ok()
 }

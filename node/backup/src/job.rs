@@ -1,4 +1,4 @@
-//! One job on a backup of this machine: what it works with, on its own thread.
+//! Defines the context of one job (a run, check or prune) on a backup of this machine. Each job has its own thread.
 
 use std::{
     path::PathBuf,
@@ -27,9 +27,9 @@ pub(crate) struct BackupJob {
     pub(crate) progress: Sender<JobProgress>,
     pub(crate) bridge: RuntimeBridge,
     pub(crate) faults: FileFaults,
-    /// The date at which it began, in Unix seconds.
+    /// The job's start time, in Unix seconds.
     pub(crate) began: u64,
-    /// What [`BackupDeps::unsaved`] listed then.
+    /// The result of [`BackupDeps::unsaved`] at the start of the job.
     pub(crate) unsaved: Vec<(String, u64)>,
 }
 
@@ -73,7 +73,8 @@ impl BackupJob {
         lock(&self.ledger).clone()
     }
 
-    /// Changes the ledger and saves it. A backup matters most when this machine's disk fails, so that is no error.
+    /// Applies `change` to the backup's persistent state and saves it. A failed save is only logged, because a backup
+    /// matters most when this machine's disk is failing.
     pub(crate) fn note(&self, change: impl FnOnce(&mut BackupLedger)) {
         change(&mut lock(&self.ledger));
         if let Err(error) = self.deps.save(&self.name, &STATE_FILE, &self.ledger()) {
@@ -81,13 +82,14 @@ impl BackupJob {
         }
     }
 
-    /// Forgets the faults that no repair can end, so that they stop no other work.
+    /// Drops the faults that no repair can fix, so that they do not block other work.
     pub(crate) fn forget_known_faults(&self) {
         let ledger = self.ledger();
         self.faults.retain(|file| !ledger.is_foreign(file) && !ledger.unmendable.contains(file));
     }
 
-    /// Hands the faults to the next run, and records the damage that an outcome shows. Returns whether any is new.
+    /// Saves the faulty files as suspects for the next run, and records any damage that `outcome` reports. Returns
+    /// whether any suspect is new.
     pub(crate) fn note_damage<T>(&self, outcome: &Result<T>) -> bool {
         self.forget_known_faults();
         let files = self.faults.files();

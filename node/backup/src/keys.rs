@@ -1,4 +1,4 @@
-//! Opens a repository's key files, and tells a damaged configuration from that of another repository.
+//! Opens a repository's key files, and distinguishes a damaged configuration from that of another repository.
 
 use p2p_node_util::plain_text::retyped_password;
 use rand::seq::IndexedRandom as _;
@@ -13,17 +13,20 @@ use crate::{
     storage::{RepositoryFile, RepositoryPart},
 };
 
-/// Files of each kind that are tried with a key.
+/// Maximum number of snapshot files, and of index files, that are decrypted to test whether a key belongs to the
+/// repository.
 const MAX_WITNESSES: usize = 4;
 /// An irreducible polynomial: the example in restic's references.
 const SPARE_POLYNOMIAL: u64 = 0x0025_b468_838d_cb75;
 
-/// Returns a configuration with which any repository can be read. Large files are cut elsewhere than with the lost one.
+/// Returns a replacement for a lost configuration. Any repository can be read with it, but large files get different
+/// chunk boundaries than before.
 pub(crate) fn substitute_config() -> ConfigFile {
     ConfigFile::new(2, rustic_core::Id::random().into(), SPARE_POLYNOMIAL)
 }
 
-/// Without the characters that are mistaken for others on paper. Seven groups of four have 137 bits.
+/// The alphabet of generated passwords, which omits characters that are easily confused on paper. Seven groups of four
+/// characters give 137 bits.
 const PASSWORD_ALPHABET: &[u8] = b"23456789abcdefghjkmnpqrstvwxyz";
 const PASSWORD_GROUPS: usize = 7;
 const GROUP_LENGTH: usize = 4;
@@ -35,8 +38,8 @@ pub(crate) fn make_password() -> Zeroizing<String> {
 }
 
 impl TargetConnection {
-    /// Like [`unlock`](Self::unlock), for a password that may have been copied from paper. Also returns the spelling
-    /// that has worked, which is the only one that restic takes.
+    /// Like [`unlock`](Self::unlock), but tolerates a password that was retyped from paper. Also returns the spelling
+    /// that worked, which is the only one that restic accepts.
     pub(crate) fn unlock_typed(&self, typed: &str) -> Result<(MasterKey, Zeroizing<String>)> {
         let made = retyped_password(typed, PASSWORD_GROUPS, GROUP_LENGTH).map(Zeroizing::new);
         match (self.unlock(typed), made) {
@@ -45,9 +48,11 @@ impl TargetConnection {
         }
     }
 
-    /// Returns the key that a password opens. That takes up to 137 MiB, and some tenths of a second for each key file.
+    /// Returns the master key that `password` unlocks. Key derivation takes up to 137 MiB, and a few tenths of a second
+    /// per key file.
     pub(crate) fn unlock(&self, password: &str) -> Result<MasterKey> {
-        // Only this request has every rclone say why it is refused.
+        // Read the configuration first: it is the only request for which every rclone version reports why access was
+        // refused.
         let config = self.fetch(RepositoryFile::config(), None)?;
         self.faults.retain(|file| file.part != RepositoryPart::Config);
         let keys = self.storage.list(RepositoryPart::Keys)?;
@@ -68,7 +73,8 @@ impl TargetConnection {
         })
     }
 
-    /// Returns the configuration, or notes its fault. Fails unless the repository is the one that has this key.
+    /// Returns the repository's configuration, or records a fault and returns `None` if it is damaged. Fails if the
+    /// repository does not belong to the key in `cipher`.
     pub(crate) fn own_config(&self, cipher: &RepositoryCipher) -> Result<Option<ConfigFile>> {
         let shown = self.target.to_string();
         let (fault, otherwise) = match self.config() {

@@ -1,9 +1,10 @@
-//! Backups outside the network: ordinary restic repositories, which restic restores alone (`docs/dev/backup.md`).
+//! Writes backups outside the network, as ordinary restic repositories that restic can restore on its own
+//! (`docs/dev/backup.md`).
 //!
-//! The [`BackupService`] has this machine's backups, and starts each [`job`] on a thread of its own ([`bridge`]). A
-//! [`run`] writes a [`snapshot`] for each version of the [`selection`], a [`check`] reads them back, a [`repair`] ends
-//! their [`faults`], [`prune`] frees space, and [`restore`] mends or fills a network. All reach their [`storage`] through
-//! a [`session`], whose [`backend`] guards against what `rustic_core` lets pass.
+//! The [`BackupService`] owns this machine's backups, and starts each [`job`] on a dedicated thread ([`bridge`]). A
+//! [`run`] writes a [`snapshot`] for each version in the [`selection`], a [`check`] reads the snapshots back, a
+//! [`repair`] fixes their [`faults`], [`prune`] frees space, and [`restore`] repairs or repopulates a network. All jobs
+//! access the [`storage`] through a [`session`], whose [`backend`] catches the errors that `rustic_core` ignores.
 
 mod backend;
 mod blobs;
@@ -58,35 +59,36 @@ pub use self::{
 
 type Result<T, E = BackupError> = std::result::Result<T, E>;
 
-/// What backups are built on.
+/// The services and settings that backups depend on.
 #[allow(missing_docs)] // The types document the fields.
 pub struct BackupDeps {
     pub fs: Fs,
     pub store: Store,
     pub data_dir: PathBuf,
-    /// Directory for what a job needs only while it runs.
+    /// Directory for a job's temporary files.
     pub scratch: PathBuf,
     /// The id of the network.
     pub network_id: String,
-    /// The limits that the traffic with the other machines has too.
+    /// The bandwidth limiter, which is shared with the traffic to other machines.
     pub bandwidth: BandwidthLimiter,
-    /// Lists this machine's folders that have changes in no version, each with the time of the oldest in Unix seconds.
+    /// Lists this machine's folders that have changes not yet saved in a version, each with the time of its oldest such
+    /// change in Unix seconds.
     pub unsaved: Box<dyn Fn() -> Vec<(String, u64)> + Send + Sync>,
     pub tasks: TaskGroup,
 }
 
 impl BackupDeps {
-    /// Returns the directory that has one for each backup.
+    /// Returns the directory that contains one subdirectory per backup.
     fn directory(&self) -> PathBuf {
         self.data_dir.join("backups")
     }
 
-    /// Returns what marks this network's snapshots, and does not reveal its id.
+    /// Returns the hash that tags this network's snapshots without revealing the network id.
     fn network(&self) -> String {
         short_hash(&self.network_id)
     }
 
-    /// Reaches a target for the backup with this `name`.
+    /// Connects to `target` on behalf of the backup called `name`.
     fn connect(
         &self,
         target: &BackupTarget,
@@ -104,7 +106,7 @@ fn short_hash(text: &str) -> String {
     blake3::hash(text.as_bytes()).to_hex()[..12].to_owned()
 }
 
-/// Returns the date in Unix seconds.
+/// Returns the current time in Unix seconds.
 fn now() -> u64 {
     p2p_node_cluster::date::since_epoch().as_secs()
 }

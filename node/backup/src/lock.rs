@@ -1,4 +1,4 @@
-//! restic's locks, which `rustic_core` neither takes nor heeds (restic's references, "Locks").
+//! Implements restic's repository locks, which `rustic_core` neither takes nor respects (restic's references, "Locks").
 
 use std::{
     collections::BTreeMap,
@@ -26,16 +26,18 @@ use crate::{
 /// As in restic: a lock is replaced every five minutes, and is stale after thirty.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(300);
 const STALE_SECONDS: i64 = 1800;
-/// Listings after which locks that keep vanishing count as a conflict.
+/// Maximum number of times that the lock files are listed. If locks still vanish between listing and reading, the
+/// repository is treated as locked.
 const MAX_LOOKS: usize = 5;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum LockMode {
-    /// For adding and reading. It keeps `restic prune` out.
+    /// For adding and reading data. Blocks `restic prune`.
     Shared,
     /// For deleting.
     Exclusive,
-    /// For deleting that can wait. It also yields to a stale lock, whose program may only be asleep.
+    /// An exclusive lock for deletions that can be postponed. It is refused even if the conflicting lock is stale,
+    /// because that lock's owner may only be suspended.
     Pruning,
 }
 
@@ -53,10 +55,12 @@ struct LockFile {
     hostname: String,
     #[serde(default)]
     username: String,
-    /// `restic unlock` on the same host sends SIGHUP to this process, and removes the lock if there is none.
+    /// The owner's process id. `restic unlock` on the same host sends it SIGHUP, and removes the lock if no such
+    /// process exists.
     #[serde(default)]
     pid: u32,
-    /// Marks the locks that a killed run of the same backup has left. restic ignores it.
+    /// Identifies the backup that wrote the lock, so that it can remove the locks left by its own killed runs. restic
+    /// ignores this field.
     #[serde(default)]
     p2p_writer: String,
 }
@@ -66,7 +70,7 @@ struct LockHolder {
     cipher: RepositoryCipher,
     writer: String,
     mode: LockMode,
-    /// Locked while the file is looked at or replaced. `None` once the lock is lost.
+    /// The current lock file, or `None` once the lock is lost. The mutex is held while the file is checked or replaced.
     file: Mutex<Option<RepositoryFile>>,
 }
 
@@ -85,11 +89,12 @@ impl HeldRepositoryLock {
         mode: LockMode,
     ) -> Result<Self> {
         let holder = Arc::new(LockHolder { storage, cipher, writer: writer.to_owned(), mode, file: Mutex::default() });
-        // A first look keeps a lock that cannot be had from disturbing the program that has it.
+        // Check for conflicts before writing, so that an attempt that is bound to fail does not disturb the lock's
+        // current holder.
         holder.check_others(None)?;
         *lock(&holder.file) = Some(holder.write()?);
         let mut held = Self { holder: holder.clone(), refresher: None };
-        // Of two programs that lock at once, at least one now sees the other.
+        // Check again after writing: if two programs lock concurrently, at least one of them now sees the other's lock.
         held.confirm()?;
         let (stop, stopped) = mpsc::channel();
         let refresh = move || {
@@ -104,7 +109,8 @@ impl HeldRepositoryLock {
         Ok(held)
     }
 
-    /// Checks that the lock has been there all the time, and that no other program has disregarded it.
+    /// Checks that this lock has been held without interruption, and that no other program has taken a conflicting
+    /// lock.
     pub(crate) fn confirm(&self) -> Result<()> {
         let own = lock(&self.holder.file);
         self.holder.check_others(Some(own.ok_or(BackupError::LockLost)?))
@@ -144,7 +150,8 @@ impl LockHolder {
         let mut own = lock(&self.file);
         let old = own.ok_or(BackupError::LockLost)?;
         let new = self.write()?;
-        // After a sleep, `restic unlock` may have taken the old one for stale. A new one must not hide that.
+        // If this machine was suspended, `restic unlock` may have removed the old lock as stale. The new lock must not
+        // hide that loss.
         if self.storage.read(old, None)?.is_none() {
             *own = None;
             self.storage.remove(new)?;
@@ -154,8 +161,10 @@ impl LockHolder {
         self.storage.remove(old)
     }
 
-    /// Fails if `own` is gone, or another lock conflicts. It removes this writer's earlier ones, and the stale
-    /// ones that conflict: a restic that wakes goes on if it still finds its lock, whatever was deleted meanwhile.
+    /// Fails if the lock `own` is gone, or if another lock conflicts with it.
+    ///
+    /// Removes this writer's earlier locks. Also removes conflicting stale locks, because a restic process that resumes
+    /// from suspension continues if it still finds its lock, even if data was deleted in the meantime.
     fn check_others(&self, own: Option<RepositoryFile>) -> Result<()> {
         let mut missed = Vec::new();
         'look: for _ in 0..MAX_LOOKS {
@@ -168,7 +177,8 @@ impl LockHolder {
             for file in files.into_iter().filter(|file| Some(*file) != own) {
                 let bytes = match self.storage.read(file, None) {
                     Ok(Some(bytes)) => bytes,
-                    // It may have been replaced by one that the listing lacks.
+                    // The lock may have been refreshed, which replaces it with a file that this listing does not
+                    // include.
                     Ok(None) if !missed.contains(&file) => {
                         missed.push(file);
                         continue 'look;
@@ -198,7 +208,7 @@ impl LockHolder {
             if stale.is_empty() {
                 return Ok(());
             }
-            // The next look finds the new lock of a program that has woken just before this.
+            // If a lock's owner has resumed and refreshed it just now, the next listing finds the new lock.
             for file in stale {
                 self.storage.remove(file)?;
             }
@@ -207,7 +217,8 @@ impl LockHolder {
     }
 }
 
-/// Deletes the locks that have been unreadable for so long that any lock is stale. restic does nothing while one exists.
+/// Deletes the lock files that have been unreadable for longer than the stale timeout. restic refuses to work while an
+/// unreadable lock exists.
 pub(crate) fn remove_unreadable_locks(job: &BackupJob, session: &RepositorySession) -> Result<()> {
     let now = job.fs().running_seconds();
     let before = job.ledger().unreadable_locks;

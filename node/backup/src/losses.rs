@@ -1,6 +1,6 @@
-//! Finds the files whose content the index lacks, and writes snapshots without them.
+//! Finds the files whose content is missing from the repository's index, and rewrites snapshots without them.
 //!
-//! What the index has and the target does not deliver is never a loss, but an error.
+//! Data that is indexed but that the target fails to deliver is reported as an error, never as lost.
 
 use std::{collections::HashMap, rc::Rc};
 
@@ -19,10 +19,10 @@ use crate::{
     storage::RepositoryPart,
 };
 
-/// What is lost below one tree.
+/// The entries that are lost below one tree.
 #[derive(Default, Debug)]
 pub(crate) struct TreeLosses {
-    /// The first paths. The tree itself has the empty one.
+    /// The lost paths, up to `MAX_LISTED`. The empty path means the tree itself.
     pub(crate) paths: Vec<String>,
     pub(crate) has_lost_trees: bool,
 }
@@ -30,11 +30,11 @@ pub(crate) struct TreeLosses {
 pub(crate) struct LossFinder<'a> {
     session: &'a RepositorySession,
     repository: &'a IndexedRepository,
-    /// Snapshots share most of their trees.
+    /// Cached results by tree, since snapshots share most of their trees.
     known: HashMap<TreeId, Option<Rc<TreeLosses>>>,
 }
 
-/// Fails unless the index has all that these trees need.
+/// Fails unless the index contains every blob that `trees` refer to.
 pub(crate) fn check_trees(
     session: &RepositorySession,
     repository: &IndexedRepository,
@@ -54,7 +54,7 @@ impl<'a> LossFinder<'a> {
         Self { session, repository, known: HashMap::new() }
     }
 
-    /// Returns `None` if all is there.
+    /// Returns the losses below `tree`, or `None` if nothing is missing.
     pub(crate) fn below(&mut self, tree: TreeId) -> Result<Option<Rc<TreeLosses>>> {
         let losses = self.walk(tree)?;
         self.session.connection.check_faults().map(|()| losses)
@@ -90,8 +90,8 @@ impl<'a> LossFinder<'a> {
         Ok(losses)
     }
 
-    /// Saves a copy of a snapshot without what it has lost, unless that is everything. Trees and snapshots are edited
-    /// as JSON, since other programs' have fields that the library would drop.
+    /// Saves a copy of a snapshot without its lost entries, unless everything is lost. Trees and snapshots are edited
+    /// as raw JSON, because those written by other programs have fields that `rustic_core` would drop.
     pub(crate) fn save_remains(&mut self, snapshot: Id, tree: TreeId, losses: &TreeLosses) -> Result<()> {
         let session = self.session;
         let file = session.repository.cat_file(rustic_core::FileType::Snapshot, snapshot.to_hex().as_str());
@@ -112,7 +112,7 @@ impl<'a> LossFinder<'a> {
             file["description"] = json!(lacking).to_string().into();
             tags.iter_mut().filter(|tag| *tag == "complete").for_each(|tag| tag.insert_str(0, "in"));
         } else {
-            // As `restic repair snapshots` does.
+            // Tag another program's snapshot in the same way as `restic repair snapshots`.
             tags.push("repaired".to_owned());
         }
         file["tags"] = json!(tags);

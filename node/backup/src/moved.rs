@@ -1,4 +1,4 @@
-//! Tells a folder that was moved into another from one that was deleted, while the other has no snapshot yet.
+//! Distinguishes a deleted folder from one that was moved into another folder whose new version has no snapshot yet.
 
 use std::{
     collections::{BTreeSet, HashSet},
@@ -22,7 +22,8 @@ pub(crate) fn may_have_moved_files(job: &BackupJob, session: &RepositorySession)
     Ok(!selection.removed.is_empty() && selection.versions.iter().any(|it| current_tree(&snapshots, it).is_none()))
 }
 
-/// Returns the removed folders of whose bytes such versions have more than half. It reads all their directories.
+/// Returns the removed folders that appear to have been moved: more than half of their bytes are found in versions that
+/// have no snapshot yet. Reads every directory of those versions.
 pub(crate) fn moved_folders(job: &BackupJob, session: &RepositorySession) -> Result<BTreeSet<String>> {
     let snapshots = SnapshotList::read(session)?;
     let selection = job.selection(&snapshots)?;

@@ -1,4 +1,5 @@
-//! Turns an entry of a version into a node of restic's trees, and back (restic's references, "Trees and Data").
+//! Converts between the entries of a stored version and the nodes of restic's trees (restic's references, "Trees and
+//! Data").
 
 use std::path::Path;
 
@@ -21,12 +22,15 @@ const SET_IDS: u32 = 0o6000;
 const SPECIAL_BITS: [(u32, u32); 3] = [(0o4000, 1 << 23), (0o2000, 1 << 22), (0o1000, 1 << 20)];
 const GO_DIRECTORY: u32 = 1 << 31;
 const GO_SYMLINK: u32 = 1 << 27;
-/// The start of the 34 years over which content ids are spread, in 2001. Every zone's offset is whole minutes there.
+/// The start, in 2001, of the 34-year range of timestamps onto which content ids are hashed. Every time zone's offset
+/// is a whole number of minutes in that range.
 const FIRST_STAMP_SECOND: i64 = 1_000_000_000;
-/// The years 1 to 9999, less a day for the zone. restic cannot read a tree with another.
+/// The Unix times of the years 1 to 9999, less a day for time zone offsets. restic cannot read a tree that contains a
+/// time outside this range.
 const VALID_SECONDS: std::ops::RangeInclusive<i64> = -62_135_510_400..=253_402_100_000;
 
-/// Returns a time of change that stands for content. The library tells changed files by it, and restic restores none.
+/// Returns the *content stamp*: a hash of the content id, encoded as a ctime. `rustic_core` detects changed files by
+/// their ctime, and restic does not restore it.
 pub(crate) fn content_stamp(content: &Cid, salt: u8) -> Timestamp {
     let hash = blake3::Hasher::new().update(&content.hash.digest).update(&[salt]).finalize();
     let bits = hash.as_bytes().first_chunk().copied().map_or(0, u64::from_be_bytes);
@@ -34,12 +38,12 @@ pub(crate) fn content_stamp(content: &Cid, salt: u8) -> Timestamp {
     Timestamp::new(seconds, ((bits & ((1 << 34) - 1)) % 1_000_000_000) as i32).unwrap_or_default()
 }
 
-/// Returns whether a node was made of this content.
+/// Returns whether the ctime of `node` is the content stamp of `content`.
 pub(crate) fn has_stamp(node: &Node, content: &Cid) -> bool {
     (0..=u8::from(node.is_dir())).any(|salt| node.meta.ctime == Some(content_stamp(content, salt)))
 }
 
-/// Quotes a name as Go does, as far as its reader needs that. The library does not on Windows.
+/// Escapes a file name as far as Go needs to unquote it. `rustic_core` does not escape names on Windows.
 pub(crate) fn quote_name(name: &str) -> String {
     name.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
 }
@@ -47,13 +51,13 @@ pub(crate) fn quote_name(name: &str) -> String {
 /// Returns the name of a node, or `None` if it is not UTF-8.
 pub(crate) fn name_of(node: &Node) -> Option<String> {
     if cfg!(windows) {
-        // JSON has the same three escapes.
+        // Decode as JSON, which has the same three escapes as `quote_name`.
         return serde_json::from_str(&format!("\"{}\"", node.name)).ok().or_else(|| Some(node.name.clone()));
     }
     node.name().to_str().map(str::to_owned)
 }
 
-/// Returns the node of a directory that only the snapshot has.
+/// Returns the node of a synthetic directory, which exists only in the snapshot.
 pub(crate) fn plain_directory(name: &str, time: Timestamp) -> Node {
     let meta =
         Metadata { mode: Some(GO_DIRECTORY | 0o755), mtime: Some(time), atime: Some(time), ..Metadata::default() };
@@ -72,7 +76,7 @@ pub(crate) fn to_node(name: &str, walked: &WalkedEntry, stamp: Timestamp, undate
     };
     let allowed = match attributes {
         None => PERMISSIONS,
-        // Such a program would run as the user who restores it.
+        // Without a stored owner, a set-id program would run as the user who restores it, so clear those bits.
         Some(EntryAttributes { owner: None, .. }) => !SET_IDS,
         Some(_) => u32::MAX,
     };
@@ -90,20 +94,20 @@ pub(crate) fn to_node(name: &str, walked: &WalkedEntry, stamp: Timestamp, undate
         ctime: Some(stamp),
         uid: owner.map(|(user, _)| user),
         gid: owner.map(|(_, group)| group),
-        // Two disks, or two machines, can have given the same number to different files.
+        // Use the link group, because two disks or machines may have given the same inode number to different files.
         inode: link_group.unwrap_or(0),
         size: if node_type == NodeType::File { entry.content.size } else { 0 },
-        // restic only asks whether there are several.
+        // restic only checks whether the link count is greater than one.
         links: if link_group.is_some() { 2 } else { 0 },
         ..Metadata::default()
     };
     if node_type == NodeType::Dir {
-        // With the stamp, this shows that nothing below it has changed.
+        // If both this hash of the attributes and the ctime are unchanged, nothing below the directory has changed.
         meta.inode = walked.attributes_key() >> 1;
     }
     crate::form::record(walked, &mut meta);
     for (name, value) in attributes.iter().flat_map(|attributes| &attributes.extended) {
-        // The library does not export the type.
+        // `rustic_core` does not export its type for extended attributes, so the value is built through JSON.
         let value = base64::Engine::encode(&base64::prelude::BASE64_STANDARD, value);
         let attribute = serde_json::from_value(json!({ "name": String::from_utf8_lossy(name), "value": value }));
         meta.extended_attributes.extend(attribute.ok());
@@ -122,7 +126,7 @@ pub(crate) fn metadata_of(node: &Node) -> FileMetadata {
     FileMetadata { mode: node.meta.mode.map(to_posix), mtime: node.meta.mtime.map(split) }
 }
 
-/// Returns the attributes of a node, always with its owner if it has one.
+/// Returns the attributes of a node. The owner is included whenever the node records one.
 pub(crate) fn attributes_of(Node { meta, .. }: &Node) -> EntryAttributes {
     let extended = meta.extended_attributes.iter();
     EntryAttributes {

@@ -1,4 +1,4 @@
-//! Reads and writes single packs, which the library does not offer (restic's references, "Pack Format").
+//! Reads and writes individual pack files, for which `rustic_core` has no API (restic's references, "Pack Format").
 
 use std::num::NonZeroU32;
 
@@ -10,7 +10,7 @@ use rustic_core::{
 
 use crate::{Result, cipher::RepositoryCipher, faults::FileFault, session::RepositorySession, storage::RepositoryPart};
 
-/// The bits of an entry's first byte in a pack's header.
+/// Flags in the first byte of each entry in a pack's header.
 const TREE_BIT: u8 = 1;
 const COMPRESSED_BIT: u8 = 2;
 
@@ -20,7 +20,7 @@ pub(crate) struct PackedBlob {
     pub(crate) is_tree: bool,
     offset: u32,
     length: u32,
-    /// Set if it is compressed.
+    /// The uncompressed length, if the blob is compressed.
     plain_length: Option<NonZeroU32>,
 }
 
@@ -35,20 +35,21 @@ impl PackedBlob {
         })
     }
 
-    /// Returns the length of its content.
+    /// Returns the length of the blob's plaintext, after decompression.
     pub(crate) fn size(&self) -> u32 {
-        /// A nonce and a MAC.
+        /// The encryption overhead: a nonce and a MAC.
         const SEAL_BYTES: u32 = 32;
         self.plain_length.map_or(self.length.saturating_sub(SEAL_BYTES), NonZeroU32::get)
     }
 
-    /// Returns its sealed bytes. An error is one of the whole target.
+    /// Returns the blob's encrypted bytes, or `None` if they are unreadable. An error means that the whole target has
+    /// failed.
     pub(crate) fn read(&self, session: &RepositorySession, pack: Id) -> Result<Option<Bytes>> {
         let read = session.backend.read_partial(FileType::Pack, &pack, self.is_tree, self.offset, self.length);
         session.backend.check().map(|()| read.ok())
     }
 
-    /// Returns its content, if that matches its id.
+    /// Decrypts and decompresses the blob. Returns `None` unless the content matches the blob's id.
     pub(crate) fn open(&self, cipher: &RepositoryCipher, sealed: &[u8]) -> Option<Bytes> {
         let mut content = cipher.open(sealed)?;
         if let Some(length) = self.plain_length {
@@ -59,7 +60,7 @@ impl PackedBlob {
     }
 }
 
-/// Calls `visit` with each pack of the index files that can be read.
+/// Calls `visit` for each pack that a readable index file lists.
 pub(crate) fn each_indexed(session: &RepositorySession, mut visit: impl FnMut(&IndexPack) -> Result<()>) -> Result<()> {
     for id in session.backend.outcome(session.repository.list::<IndexId>())? {
         let index = session.repository.get_file::<IndexFile>(&id);
@@ -72,7 +73,8 @@ pub(crate) fn each_indexed(session: &RepositorySession, mut visit: impl FnMut(&I
     Ok(())
 }
 
-/// Notes the faults that the index and the list of packs show together. Returns whether a pack is in no index.
+/// Compares the index with the target's list of packs, and records a fault for each pack that is missing or has the
+/// wrong size. Returns whether any pack is unindexed.
 pub(crate) fn survey(session: &RepositorySession) -> Result<bool> {
     let mut indexed = Vec::new();
     each_indexed(session, |pack| {
@@ -81,7 +83,7 @@ pub(crate) fn survey(session: &RepositorySession) -> Result<bool> {
     })?;
     indexed.sort_unstable();
     indexed.dedup();
-    // Packs are written before their index, so they are listed after it.
+    // Writers store packs before their index file, so the packs must be listed after the index is read.
     let mut listed = session.list(FileType::Pack)?;
     for (pack, size) in indexed {
         match listed.remove(&pack) {
@@ -93,7 +95,7 @@ pub(crate) fn survey(session: &RepositorySession) -> Result<bool> {
     Ok(!listed.is_empty())
 }
 
-/// Reads all of a pack, and notes a fault unless it is as it was written and has these `blobs`.
+/// Reads a whole pack, and returns whether it is intact and contains `blobs`. Records a fault if not.
 pub(crate) fn check_pack(session: &RepositorySession, pack: Id, blobs: &[PackedBlob]) -> Result<bool> {
     let file = RepositoryPart::Data.file(pack);
     let Some(bytes) = session.connection.fetch_whole(file)? else { return Ok(false) };
@@ -105,7 +107,7 @@ pub(crate) fn check_pack(session: &RepositorySession, pack: Id, blobs: &[PackedB
     Ok(is_whole)
 }
 
-/// Returns the blobs that the header of a pack with this `size` lists, or none if that cannot be read.
+/// Returns the blobs listed in the header of a pack of `size` bytes, or an empty list if the header is unreadable.
 pub(crate) fn read_header(session: &RepositorySession, pack: Id, size: u32) -> Result<Vec<PackedBlob>> {
     let read = |end: u32, length: u32| {
         session.backend.read_partial(FileType::Pack, &pack, false, end.checked_sub(length)?, length).ok()
@@ -130,7 +132,7 @@ fn decode_header(mut header: &[u8]) -> Option<Vec<PackedBlob>> {
     Some(blobs)
 }
 
-/// A pack in memory.
+/// A pack that is being built in memory.
 #[derive(Default)]
 pub(crate) struct NewPack {
     content: Vec<u8>,
@@ -143,7 +145,7 @@ impl NewPack {
         self.header.put_u8(kind | blob.plain_length.map_or(0, |_| COMPRESSED_BIT));
         self.header.put_u32_le(sealed.len() as u32);
         self.header.extend(blob.plain_length.iter().flat_map(|length| length.get().to_le_bytes()));
-        // The library does not give the bytes of an id.
+        // `rustic_core` does not expose the bytes of an id, so they are decoded from its hex form.
         let hex = blob.id.to_hex();
         self.header.extend((0..32).filter_map(|at| u8::from_str_radix(&hex.as_str()[2 * at..][..2], 16).ok()));
         self.content.put(sealed);
@@ -155,7 +157,7 @@ impl NewPack {
         Ok(id)
     }
 
-    /// Writes it unless it is empty. No index has it yet.
+    /// Writes the pack unless it is empty. Does not add it to the index.
     pub(crate) fn write(mut self, session: &RepositorySession) -> Result<()> {
         if self.content.is_empty() {
             return Ok(());

@@ -1,4 +1,4 @@
-//! Refuses the targets at which a backup would contain itself, or be lost with the files.
+//! Rejects backup targets where the backup would contain itself, or would be lost together with the original files.
 
 use std::path::{Path, PathBuf};
 
@@ -10,14 +10,15 @@ use p2p_protocol::catalogue::{Publication, WriterKind};
 
 use crate::{BackupDeps, BackupError, BackupTarget, Result, run::reader::bytes_of, session::TargetConnection};
 
-/// Resolves the links in the part of a path that exists.
+/// Resolves the symlinks in the longest existing prefix of `path`.
 fn resolved(path: &Path) -> PathBuf {
     let resolve = |above: &Path| Some(above.canonicalize().ok()?.join(path.strip_prefix(above).ok()?));
     path.ancestors().find_map(resolve).unwrap_or_else(|| path.to_owned())
 }
 
 impl BackupDeps {
-    /// Fails for a directory that p2p-node itself keeps, or that rclone would choose by a slip. Blocks.
+    /// Fails if `target` is inside a directory that p2p-node manages, or is an rclone target without a remote, which
+    /// rclone would treat as a local path. Blocks.
     pub(crate) fn check_place(&self, target: &BackupTarget) -> Result<()> {
         if target.lacks_remote() {
             return Err(BackupError::NoRemote(target.to_string()));
@@ -36,7 +37,8 @@ impl BackupDeps {
         }
     }
 
-    /// Fails for a server that is a machine of this network. No address shows that, but its repository is a name here.
+    /// Fails if the target server is a machine of this network. The address does not reveal that, so the repository's
+    /// `config` is compared with those of the restic repositories stored in the network.
     pub(crate) fn check_server(&self, connection: &TargetConnection) -> Result<()> {
         if matches!(connection.target, BackupTarget::Directory(_)) {
             return Ok(());
@@ -55,9 +57,9 @@ impl BackupDeps {
     }
 }
 
-/// Returns the file `config` of each repository that restic writes into this network, as far as it can be read.
+/// Returns the `config` file of each restic repository stored in this network, skipping unreadable ones.
 async fn repository_configs(fs: Fs) -> Vec<Bytes> {
-    /// One has some hundred bytes.
+    /// Read limit for a `config` file, which normally has a few hundred bytes.
     const MAX_BYTES: u64 = 4096;
     let is_repository = |version: &Publication| {
         std::future::ready(version.lineage.writer.is_some_and(|writer| writer.kind == WriterKind::Restic))

@@ -1,4 +1,4 @@
-//! Removes snapshots and frees their space: by itself within a budget, or on a person's word.
+//! Removes snapshots and frees their space, either automatically within a budget or at the user's request.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
@@ -25,38 +25,38 @@ use crate::{
     update::update,
 };
 
-/// Within this period, thinning frees at most one part in so many.
+/// Within this period, automatic pruning frees at most 1/`BUDGET_DIVISOR` of the repository.
 const BUDGET_SECONDS: u64 = 30 * DAY_SECONDS;
 const BUDGET_DIVISOR: u64 = 5;
 
 /// What a prune has removed, or would remove.
 #[derive(Clone, Default, Debug)]
 pub struct PruneOutcome {
-    /// The number of snapshots.
+    /// The number of snapshots removed.
     pub snapshots: u64,
-    /// The names that are no longer stored, and lose all their snapshots.
+    /// The names that are no longer stored in the network. All their snapshots are removed.
     pub names: Vec<String>,
     /// The removed names whose snapshots stay, because one of the `awaited` machines may have restored them.
     pub kept: Vec<String>,
-    /// Those machines, which are offline.
+    /// The offline machines that may have restored a name in `kept`.
     pub awaited: BTreeSet<PeerId>,
-    /// The first things that the backup has lost for good, and that are taken out of their snapshots.
+    /// Descriptions of the permanently lost items that are removed from their snapshots. The list may be truncated.
     pub lost: Vec<String>,
-    /// About the space that comes free.
+    /// The approximate number of bytes freed.
     pub freed_bytes: u64,
 }
 
 /// Whether a prune changes anything.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PruneMode {
-    /// It only says what would go.
+    /// Only reports what would be removed.
     DryRun,
-    /// It removes that.
+    /// Removes the snapshots and frees their space.
     Remove,
 }
 
-/// Removes the snapshots whose time is over, at most once a day, unless that frees too much. A stale lock in its way is
-/// noted for a person, and fails no run.
+/// Removes expired snapshots, at most once a day, unless that would exceed the pruning budget. If a stale lock prevents
+/// this, the lock is reported to the user and the run does not fail.
 pub(crate) fn forget_expired(job: &BackupJob, session: &RepositorySession, snapshots: &SnapshotList) -> Result<()> {
     let stale_lock = match prune_if_due(job, session, snapshots) {
         Ok(()) => None,
@@ -74,7 +74,7 @@ fn prune_if_due(job: &BackupJob, session: &RepositorySession, snapshots: &Snapsh
     let expired = expired(job, snapshots);
     let ledger = job.ledger();
     let is_due = ledger.thinned_at.is_none_or(|at| now.abs_diff(at) >= DAY_SECONDS);
-    // The earlier snapshots of a damaged backup may be the ones that are whole.
+    // Never prune a damaged backup: its older snapshots may be the only intact ones.
     if expired.is_empty() || !is_due || ledger.damage.is_some() || !snapshots.unreadable.is_empty() {
         return Ok(());
     }
@@ -92,7 +92,8 @@ fn prune_if_due(job: &BackupJob, session: &RepositorySession, snapshots: &Snapsh
     let earlier: u64 = freed.iter().map(|(_, bytes)| bytes).sum();
     let sizes = plan.stats.size_sum();
     let has_vanished = !SpareFiles { job, session }.vanished()?.is_empty();
-    // What stays in partly used packs is out of reach too once its snapshots are gone.
+    // Unused data in partly used packs counts against the budget too, because it is unreachable once its snapshots are
+    // removed.
     let is_within_budget = !has_vanished && earlier + sizes.unused <= (earlier + sizes.total()) / BUDGET_DIVISOR;
     if is_within_budget {
         freed.push((now, sizes.remove + sizes.repackrm));
@@ -105,7 +106,7 @@ fn prune_if_due(job: &BackupJob, session: &RepositorySession, snapshots: &Snapsh
     if is_within_budget { remove(job, session, &lock, &expired, plan) } else { Ok(()) }
 }
 
-/// Removes the snapshots whose time is over, those of removed folders, and what a repair has named as lost.
+/// Removes expired snapshots, the snapshots of removed folders, and the entries that a repair has reported as lost.
 pub(crate) fn prune(job: &BackupJob, mode: PruneMode) -> Result<PruneOutcome> {
     let pruned = try_prune(job, mode);
     job.note_damage(&pruned);
@@ -119,7 +120,8 @@ fn try_prune(job: &BackupJob, mode: PruneMode) -> Result<PruneOutcome> {
     let mut lost = job.ledger().lost;
     if mode == PruneMode::Remove && !lost.is_empty() {
         let named = job.ledger().unmendable;
-        // What could not be read may be back, and so may a machine that has it.
+        // Try one more repair first: unreadable files may be readable again, or a machine that holds the data may be
+        // back online.
         job.note(|ledger| ledger.damage.get_or_insert_default().is_repair_due = true);
         update(job)?;
         let now = job.ledger();
@@ -132,7 +134,7 @@ fn try_prune(job: &BackupJob, mode: PruneMode) -> Result<PruneOutcome> {
     session.check_deletions()?;
     let mut moved = BTreeSet::new();
     if mode == PruneMode::DryRun && !lost.is_empty() {
-        // The library plans nothing while a blob is missing.
+        // `rustic_core` cannot plan a prune while a blob is missing, so the freed space is not estimated.
         let (_, outcome) = doomed(job, &SnapshotList::read(&session)?, &moved)?;
         return Ok(PruneOutcome { lost, ..outcome });
     }
@@ -160,7 +162,7 @@ fn try_prune(job: &BackupJob, mode: PruneMode) -> Result<PruneOutcome> {
     Ok(PruneOutcome { lost, ..pruned? })
 }
 
-/// Returns the snapshots that a prune removes, and what that means for the names. The `moved` folders stay.
+/// Returns the snapshots that a prune would remove, and a summary of the affected names. The `moved` folders are kept.
 fn doomed(job: &BackupJob, snapshots: &SnapshotList, moved: &BTreeSet<String>) -> Result<(BTreeSet<Id>, PruneOutcome)> {
     let selection = job.selection(snapshots)?;
     let lacking = job.ledger().lacking;
@@ -168,7 +170,8 @@ fn doomed(job: &BackupJob, snapshots: &SnapshotList, moved: &BTreeSet<String>) -
     let has_gaps = selection.versions.iter().any(|selected| lacking.contains_key(selected.shown()));
     let mut doomed = expired(job, snapshots);
     let mut outcome = PruneOutcome::default();
-    // Otherwise it may have been restored or renamed without this machine's knowledge.
+    // Drop removed folders only with full knowledge. Otherwise a folder may have been restored or renamed without this
+    // machine knowing.
     if job.fs().knows_all_names() && !has_gaps {
         for (folder, awaited) in selection.removed.iter().filter(|(folder, _)| !moved.contains(*folder)) {
             let all = snapshots.of_folder(folder);
@@ -216,15 +219,15 @@ fn prune_in(
     Ok(PruneOutcome { freed_bytes, ..outcome })
 }
 
-/// Notes when each of this network's snapshots was first seen, and returns that. Those of an earlier network never
-/// expire: they may be all that is left of it.
+/// Records and returns when each of this network's snapshots was first seen. Snapshots of an earlier network never
+/// expire, because they may be all that is left of that network.
 pub(crate) fn note_ages(job: &BackupJob, snapshots: &SnapshotList) -> BTreeMap<Id, u64> {
     let now = job.fs().running_seconds();
     let before = job.ledger().seen;
-    // A repair knows by this that a damaged snapshot is its own.
+    // Keep the entries of unreadable snapshots: a repair uses them to recognise a damaged snapshot as this network's.
     let mut seen = BTreeMap::from_iter(snapshots.unreadable.iter().filter_map(|id| Some((*id, *before.get(id)?))));
     for snapshot in snapshots.folders_of(job.deps.network()).flatten() {
-        // The running time goes back if the store's index is rebuilt.
+        // Clamp to `now`, because the node's running time goes backwards if the store's index is rebuilt.
         seen.insert(snapshot.id, before.get(&snapshot.id).map_or(now, |since| now.min(*since)));
     }
     if seen != before {
@@ -233,7 +236,7 @@ pub(crate) fn note_ages(job: &BackupJob, snapshots: &SnapshotList) -> BTreeMap<I
     seen
 }
 
-/// Returns the snapshots that the retention rule lets go.
+/// Returns the snapshots that the retention policy no longer keeps.
 fn expired(job: &BackupJob, snapshots: &SnapshotList) -> BTreeSet<Id> {
     let seen = note_ages(job, snapshots);
     let now = job.fs().running_seconds();
@@ -251,13 +254,14 @@ fn expired(job: &BackupJob, snapshots: &SnapshotList) -> BTreeSet<Id> {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Repacking {
-    /// Only packs that are wholly unused go, which needs hardly any room.
+    /// Deletes only entirely unused packs, which needs almost no free space.
     None,
-    /// Until at most 5 % are unused, as restic does.
+    /// Repacks until at most 5 % of the data is unused, as restic does.
     Some,
 }
 
-/// With an exclusive lock no writer can need an unused pack, so the library's day of waiting is left out.
+/// Builds the prune options. Under an exclusive lock no writer can need an unused pack, so packs are deleted at once
+/// instead of after `rustic_core`'s one-day delay.
 fn options(without: &BTreeSet<Id>, repacking: Repacking) -> PruneOptions {
     let limit = if repacking == Repacking::Some { LimitOption::Unlimited } else { LimitOption::Percentage(0) };
     let without = Vec::from_iter(without.iter().map(|id| (*id).into()));
@@ -266,7 +270,7 @@ fn options(without: &BTreeSet<Id>, repacking: Repacking) -> PruneOptions {
 
 fn plan(session: &RepositorySession, without: &BTreeSet<Id>, repacking: Repacking) -> Result<PrunePlan> {
     let planned = session.backend.outcome(session.repository.prune_plan(&options(without, repacking)));
-    // The library does not say which of its errors are damage.
+    // `rustic_core` does not say which of its errors indicate damage, so check for missing data here.
     if let Err(BackupError::Internal(_)) = planned {
         check_trees(session, &session.indexed()?, SnapshotList::read(session)?.trees())?;
     }
@@ -287,14 +291,14 @@ fn remove(
     job.note(|ledger| ledger.whole_trees = &ledger.whole_trees & &BTreeSet::from_iter(staying.iter().copied()));
     lock.confirm()?;
     snapshots.iter().try_for_each(|id| SpareFiles { job, session }.remove(RepositoryPart::Snapshots.file(*id)))?;
-    // Repacking fills what room there is, so it never gets the reserve.
+    // Repacking uses up all available space, so the reserved space is released only for a step that does not repack.
     let storage = session.storage();
     let free_anew = |repacking| {
         match repacking {
             Repacking::None => storage.release_reserve()?,
             Repacking::Some => storage.keep_reserve()?,
         }
-        // The first session keeps its failure.
+        // Open a new session, because the first one keeps returning its recorded failure.
         let session = job.open()?;
         free(&session, lock, &staying, plan(&session, &BTreeSet::new(), repacking)?)
     };
@@ -303,7 +307,7 @@ fn remove(
             free_anew(Repacking::None)?;
             let repacked = free_anew(Repacking::Some);
             if let Err(BackupError::Full { .. }) = repacked {
-                // The packs of that attempt have taken the room that the step before it made.
+                // The failed repack has filled the space that the previous step freed, so delete its packs again.
                 free_anew(Repacking::None)?;
             }
             repacked?;
@@ -313,7 +317,7 @@ fn remove(
     Ok(())
 }
 
-/// Writes the new packs and index, and deletes the old ones only if the `staying` trees are whole without them.
+/// Writes the new packs and index, and deletes the old ones only if the `staying` trees are complete without them.
 fn free(session: &RepositorySession, lock: &HeldRepositoryLock, staying: &[TreeId], plan: PrunePlan) -> Result<()> {
     let ambiguous = ambiguous_packs(session)?;
     session.backend.outcome(session.repository.prune(&options(&BTreeSet::new(), Repacking::Some), plan))?;
@@ -333,8 +337,8 @@ fn free(session: &RepositorySession, lock: &HeldRepositoryLock, staying: &[TreeI
     session.delete_doomed(lock)
 }
 
-/// Returns a pack for each tree that has the same bytes as a file's content, and one for that content. The library takes
-/// the two for duplicates, and would drop one.
+/// Returns the packs to keep when a tree blob and a data blob have identical bytes: one pack for each of the two blobs.
+/// `rustic_core` treats them as duplicates, and would drop one.
 fn ambiguous_packs(session: &RepositorySession) -> Result<Vec<IndexPack>> {
     let each_pack = |visit: &mut dyn FnMut(IndexPack)| -> Result<()> {
         for index in session.backend.outcome(session.repository.stream_files::<IndexFile>())? {

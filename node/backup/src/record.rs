@@ -1,4 +1,5 @@
-//! What the writer of a backup keeps in `backups/NAME` of its data directory (`docs/dev/backup.md`).
+//! Defines the settings and state that are persisted for each backup in `backups/NAME` of the data directory
+//! (`docs/dev/backup.md`).
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -30,7 +31,7 @@ pub(crate) const STATE_FILE: LocalStateFile<BackupLedger> = LocalStateFile::inde
         loss: "forgets the ages of its snapshots and the results of its checks",
     },
 );
-/// That of the directory which has one for each backup.
+/// Describes the directory that contains all backups, for reporting it as unreadable.
 pub(crate) const ALL_BACKUPS: RecordPurpose = RecordPurpose {
     what: "its backups",
     loss: "stops those backups until you add them again with their passwords (their targets are not changed)",
@@ -38,96 +39,106 @@ pub(crate) const ALL_BACKUPS: RecordPurpose = RecordPurpose {
 pub(crate) const FORMATS: StoredFormats = &[&SETTINGS_FILE, &STATE_FILE];
 pub(crate) const CACHE_DIRECTORY: &str = "cache";
 
-/// What the user has chosen, with all secrets. Times are Unix seconds, and durations seconds.
+/// The user's settings for a backup, including all secrets. Times are in Unix seconds, and durations in seconds.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct BackupSettings {
     pub(crate) target: BackupTarget,
-    /// Only checks use it, to show that it still opens the repository.
+    /// The repository's password. Runs open the repository with `key` instead; checks verify that the password still
+    /// works, and a repair uses it to replace a lost key file.
     pub(crate) password: Zeroizing<String>,
     pub(crate) is_password_made: bool,
-    /// Spares each run the derivation from the password.
+    /// The repository's master key, stored so that runs need not derive it from the password.
     pub(crate) key: MasterKey,
     pub(crate) every: u64,
     pub(crate) warn_after: u64,
     pub(crate) only: Vec<String>,
     pub(crate) added_at: u64,
-    /// Those that a server's must be, or be signed by, in PEM.
+    /// Trusted certificates in PEM. The server's certificate must be one of them, or be signed by one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) certificates: Option<String>,
-    /// Whether the user has chosen `warn_after`. Release 0.3 did not note that.
+    /// Whether the user set `warn_after` explicitly. Release 0.3 did not record this.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_warn_after_given: bool,
 }
 
-/// What the jobs have found. Without it, all snapshots count as new, and the next run looks at everything.
+/// The persistent state of a backup, as recorded by its jobs. If it is lost, all snapshots count as new, and the next
+/// run examines everything.
 #[derive(Clone, Default, Debug, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct BackupLedger {
-    /// The start of the last run that came to its end.
+    /// The start time of the last run that finished.
     pub(crate) ran_at: Option<u64>,
-    /// The start of the last run that left no stored file out, or the oldest change that was `unsaved` then.
+    /// The time up to which the backup is complete: the start of the last run that omitted no stored file, or the time
+    /// of the oldest change that was `unsaved` at that point.
     pub(crate) complete_at: Option<u64>,
-    /// The folders of this machine that had changes in no version when the last run began.
+    /// This machine's folders that had changes not yet saved in a version when the last run began.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) unsaved: Vec<String>,
-    /// When the last drill or whole check passed, and when the last one ended in any way.
+    /// When the last restore test or full check passed. `drilled_at` is when the last one finished, even if it found
+    /// damage.
     pub(crate) checked_at: Option<u64>,
     pub(crate) drilled_at: Option<u64>,
-    /// What the last run left out, by stored name: the number of its files, or 0 for all of it.
+    /// For each stored name that the last run could not back up in full, the number of omitted files, or 0 if the whole
+    /// name was omitted.
     pub(crate) lacking: BTreeMap<String, u64>,
     pub(crate) keyless: u64,
     pub(crate) damage: Option<BackupDamage>,
-    /// Only release 0.3 reads it. A run clears it, so that such a writer looks for packs without an index.
+    /// Read only by release 0.3. Each run clears it, so that after a downgrade that release looks for unindexed packs.
     pub(crate) has_indexed_all: bool,
     /// The fingerprint of the index and the packs, as the last run left them.
     pub(crate) index: Option<Id>,
-    /// The trees of the newest snapshots, as far as the index then had all of them.
+    /// The root trees of the newest snapshots whose blobs were all indexed after the last run.
     pub(crate) whole_trees: BTreeSet<TreeId>,
-    /// The names that the last run left out because they are empty, and an earlier network's snapshot is not.
+    /// The names that the last run skipped because they are empty, while an earlier network's snapshot of them has
+    /// files.
     pub(crate) unrestored: Vec<String>,
-    /// The names that the last run left out because their snapshots are newer.
+    /// The names that the last run skipped because their snapshots are newer than their current versions.
     #[serde(default)]
     pub(crate) outdated: Vec<String>,
-    /// The [missed snapshots](crate::RunOutcome::forked) that a notice has named.
+    /// The [snapshots with changes that their folders lack](crate::RunOutcome::forked) about which the user has already
+    /// been notified.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) told_forks: Vec<(String, i64)>,
-    /// By folder, the name under which `--only` has chosen it. Thinning may remove the last snapshot with that name.
+    /// For each folder id, the name under which `--only` selected it. It is recorded here because pruning may remove
+    /// the last snapshot with that name.
     pub(crate) chosen: BTreeMap<String, String>,
-    /// What those folders were called at the last run.
+    /// The names that the folders selected by `--only` had at the last run.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) chosen_names: BTreeSet<String>,
     /// Whether the target lacks snapshots that this machine has not removed.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) lacks_snapshots: bool,
-    /// The files that the next run reads again, and replaces if need be.
+    /// Possibly damaged files, which the next run reads again and replaces if necessary.
     pub(crate) suspects: BTreeSet<RepositoryFile>,
-    /// The files that a repair has replaced, and not deleted yet. No job sees them.
+    /// The files that a repair has replaced but not yet deleted. They are hidden from all jobs.
     pub(crate) set_aside: BTreeSet<RepositoryFile>,
-    /// The snapshots and keys that a repair could not make whole, and the first things that they lack, in words.
+    /// The snapshot and key files that a repair could not fix. `lost` describes the first items that are missing from
+    /// them.
     pub(crate) unmendable: BTreeSet<RepositoryFile>,
     pub(crate) lost: Vec<String>,
-    /// When each was first found so, in seconds of running time.
+    /// When each lock file was first found unreadable, in seconds of the node's running time.
     pub(crate) unreadable_locks: BTreeMap<Id, u64>,
     /// Whether the last check found the password changed.
     pub(crate) needs_password: bool,
-    /// The start of the first check since one came to its end, and why the last did not.
+    /// Set while checks fail to finish: the start time of the first unfinished check, and the error of the latest one.
     pub(crate) unchecked: Option<(u64, String)>,
-    /// By path, the tree of what an unfinished snapshot has so far.
+    /// For each snapshot path, the partial tree that an unfinished snapshot has stored so far.
     pub(crate) checkpoints: BTreeMap<String, TreeId>,
-    /// When each of this network's snapshots was first seen. This and the next two are in seconds of running time.
+    /// When each of this network's snapshots was first seen. The times here, in `thinned_at` and in `freed` are seconds
+    /// of the node's running time.
     pub(crate) seen: BTreeMap<Id, u64>,
     pub(crate) thinned_at: Option<u64>,
-    /// When thinning freed how many bytes, within the last 30 days.
+    /// The time and the freed bytes of each automatic prune in the last 30 days.
     pub(crate) freed: Vec<(u64, u64)>,
-    /// The bytes that thinning would free, and that are too many to go without a person.
+    /// The bytes that automatic pruning would free, if they exceed its budget and so wait for a manual prune.
     pub(crate) waiting_bytes: u64,
-    /// The host whose stale lock keeps thinning waiting.
+    /// The host whose stale lock blocks automatic pruning.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) stale_lock: Option<String>,
 }
 
 impl BackupLedger {
-    /// Returns whether a file is a snapshot that this machine has never read as one of its network.
+    /// Returns whether `file` is a snapshot that this machine has never identified as belonging to its own network.
     pub(crate) fn is_foreign(&self, file: &RepositoryFile) -> bool {
         file.part == RepositoryPart::Snapshots && !self.seen.contains_key(&file.id)
     }
@@ -140,7 +151,7 @@ impl BackupLedger {
         !self.suspects.is_empty() || self.damage.as_ref().is_some_and(|damage| damage.is_repair_due)
     }
 
-    /// Says what a repair has left. It names no stored file.
+    /// Describes the damage that remains after a repair, without revealing the name of any stored file.
     pub(crate) fn remaining_damage(&self) -> Option<String> {
         if !self.unmendable.is_empty() {
             return Some("it has lost data that no connected machine has".to_owned());
@@ -153,9 +164,9 @@ impl BackupLedger {
 #[derive(Clone, Default, Debug, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct BackupDamage {
-    /// It names no stored file.
+    /// A description of the damage, which does not reveal the name of any stored file.
     pub(crate) what: String,
-    /// The suspects of release 0.3.
+    /// The possibly damaged files, as recorded by release 0.3.
     pub(crate) files: BTreeSet<RepositoryFile>,
     pub(crate) is_repair_due: bool,
 }
@@ -165,14 +176,14 @@ pub(crate) fn record_error(path: &Path, why: &io::Error) -> BackupError {
 }
 
 impl BackupDeps {
-    /// Replaces a file of the backup `name`. Blocks.
+    /// Replaces the settings or state file of the backup called `name`. Blocks.
     pub(crate) fn save<T>(&self, name: &str, file: &LocalStateFile<T>, value: &T) -> Result<()> {
         let path = self.directory().join(name).join(file.name);
         file.save(&path, value, self.store.unreadable()).map_err(|why| record_error(&path, &why))
     }
 
-    /// Saves the unreadable files of a backup that its user removes or replaces. One may have the only copy of the
-    /// password. Blocks.
+    /// Moves aside the unreadable local files of a backup that the user is removing or replacing, because one of them
+    /// may hold the only copy of the password. Blocks.
     pub(crate) fn set_aside_unreadable(&self, name: &str) -> Result<()> {
         for file in [SETTINGS_FILE.name, STATE_FILE.name] {
             let path = self.directory().join(name).join(file);

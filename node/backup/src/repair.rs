@@ -1,11 +1,12 @@
-//! Ends the damage in a repository.
+//! Repairs a damaged repository.
 //!
 //! ```text
-//! suspects ─▶ read again ─▶ salvage, set aside, index anew ─▶ a run stores what the network has
-//!                 delete what is set aside ◀─ no ─ is anything still lost? ─ yes ─▶ name it, until a prune drops it
+//! suspects ─▶ read again ─▶ salvage, set aside, reindex ─▶ a run stores what the network has
+//!                 delete what is set aside ◀─ no ─ is anything still lost? ─ yes ─▶ report it until a prune drops it
 //! ```
 //!
-//! A pack that could not be read may be whole, so it stays on the target while a snapshot lacks anything.
+//! A pack that could not be read may still be intact, so it stays on the target as long as any snapshot is missing
+//! data.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,10 +26,10 @@ use crate::{
     storage::{RepositoryFile, RepositoryPart},
 };
 
-/// Lost files that the ledger names.
+/// Maximum number of lost files that are listed by name in the backup's state.
 const MAX_NAMED: usize = 20;
 
-/// Takes the faulty packs and index files out of use, and keeps every blob of them that can be read.
+/// Takes the faulty packs and index files out of use, and salvages every blob that can still be read from them.
 pub(crate) fn set_damage_aside(job: &BackupJob, session: &RepositorySession) -> Result<()> {
     let lock = session.lock(LockMode::Exclusive)?;
     let ledger = job.ledger();
@@ -48,7 +49,7 @@ pub(crate) fn set_damage_aside(job: &BackupJob, session: &RepositorySession) -> 
         if blobs.is_empty() {
             blobs = read_header(session, pack, size)?;
         }
-        // It may have been the cable.
+        // Read the pack again: the earlier failure may have been transient, such as a loose cable.
         if check_pack(session, pack, &blobs)? {
             continue;
         }
@@ -69,7 +70,7 @@ pub(crate) fn set_damage_aside(job: &BackupJob, session: &RepositorySession) -> 
         ledger.whole_trees.clear();
         ledger.checkpoints.clear();
     });
-    // A pack whose header could not be read just now is in no new index.
+    // Fail if a pack's header was unreadable during reindexing, because the new index does not include that pack.
     job.forget_known_faults();
     if job.faults.files().iter().any(is_pack) {
         return session.connection.check_faults();
@@ -90,7 +91,7 @@ fn salvage(session: &RepositorySession, pack: RepositoryFile, blobs: &[PackedBlo
     salvaged.write(session)
 }
 
-/// A target that refuses deletions keeps the files, and they stay set aside.
+/// Deletes the set-aside files of the given `parts`. If the target refuses deletions, the files remain set aside.
 fn delete_set_aside(job: &BackupJob, session: &RepositorySession, parts: &[RepositoryPart]) -> Result<()> {
     let mut aside = job.ledger().set_aside;
     let due = Vec::from_iter(parts.iter().flat_map(|part| aside.iter().filter(|file| file.part == *part)).copied());
@@ -106,7 +107,8 @@ fn delete_set_aside(job: &BackupJob, session: &RepositorySession, parts: &[Repos
     Ok(())
 }
 
-/// Names what the run could not store again, or else deletes what is set aside.
+/// Finishes a repair: records the data that the run could not store again or, if nothing is lost, deletes the set-aside
+/// files.
 pub(crate) fn conclude(job: &BackupJob, session: &RepositorySession) -> Result<()> {
     let lock = session.lock(LockMode::Exclusive)?;
     delete_set_aside(job, session, &[RepositoryPart::Snapshots])?;
@@ -153,7 +155,7 @@ pub(crate) fn conclude(job: &BackupJob, session: &RepositorySession) -> Result<(
     Ok(())
 }
 
-/// Drops what [`conclude`] has named, as far as it is still lost. The rest of each snapshot stays.
+/// Removes the entries that [`conclude`] reported as lost, if they are still lost. The rest of each snapshot is kept.
 pub(crate) fn drop_unmendable(job: &BackupJob, session: &RepositorySession) -> Result<()> {
     let lock = session.lock(LockMode::Exclusive)?;
     let snapshots = SnapshotList::read(session)?;

@@ -1,4 +1,5 @@
-//! `backup restore`: mends the names that the network has, and turns the newest snapshot of each other into a version.
+//! Implements `backup restore`: repairs the names that still exist in the network, and publishes the newest snapshot of
+//! every other name as a version.
 
 mod choice;
 mod chunks;
@@ -32,13 +33,13 @@ use crate::{
 pub struct BackupRestoreOptions {
     /// Where the repository is.
     pub target: BackupTarget,
-    /// The certificates that its server's must be, or be signed by, in PEM.
+    /// Trusted certificates in PEM. The server's certificate must be one of them, or be signed by one.
     pub certificates: Option<String>,
-    /// Its password.
+    /// The repository's password.
     pub password: Zeroizing<String>,
-    /// The latest time of a snapshot, in Unix seconds.
+    /// If set, snapshots later than this time, in Unix seconds, are ignored.
     pub at: Option<i64>,
-    /// The names, or none for everything.
+    /// The names to restore. An empty list means all names.
     pub only: Vec<String>,
 }
 
@@ -48,56 +49,59 @@ impl fmt::Debug for BackupRestoreOptions {
     }
 }
 
-/// What became of one name, or of content without one.
+/// The result of restoring one name, or one item of unnamed content.
 #[derive(Clone, Debug)]
 pub struct RestoredName {
-    /// The name, or else the label.
+    /// The name, or the label of unnamed content.
     pub name: String,
-    /// The time of its snapshot, in Unix seconds.
+    /// The time of the chosen snapshot, in Unix seconds.
     pub time: i64,
     /// The times of the last snapshots of other folders that have had this name.
     pub namesakes: Vec<i64>,
-    /// An error concerns this name alone.
+    /// The result for this name. An error here does not affect the other names.
     pub outcome: Result<NameRestoral>,
 }
 
-/// A name that the network has now.
+/// Describes a name that exists in the network after a restore.
 #[derive(Clone, Debug)]
 pub struct NameRestoral {
-    /// It is not the snapshot's after a rename.
+    /// The current name, which differs from the snapshot's if the folder was renamed.
     pub name: Option<String>,
-    /// Its root.
+    /// The root CID of the version.
     pub root: Cid,
-    /// Its content bytes.
+    /// The size of the content, in bytes.
     pub size: u64,
-    /// How it came here.
+    /// What the restore did for this name.
     pub kind: RestoralKind,
-    /// Whether it has all that its version had.
+    /// Whether the result contains everything that the original version had.
     pub is_complete: bool,
-    /// The first paths that are missing, or come from an earlier snapshot.
+    /// The paths that are missing or were taken from an earlier snapshot. The list may be truncated.
     pub lacking: Vec<String>,
 }
 
 /// What a restore has done for a name.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum RestoralKind {
-    /// It has published the snapshot.
+    /// The snapshot was published as a new version.
     Published,
-    /// Nothing, since every chunk was found.
+    /// Nothing had to be done, because the network still has every chunk.
     Found,
-    /// It has stored the chunks again that the name's versions had lost.
+    /// The chunks that the name's versions had lost were stored again.
     Repaired,
-    /// It has published the snapshot under this other name, because a synced folder has its own.
+    /// The snapshot was published under this alternative name, because a synced folder occupies the original name.
     Beside(String),
-    /// It has published the snapshot under this other name, because the network has never heard of its version.
+    /// The snapshot was published under this alternative name, because its version never reached the network.
     Ahead(String),
-    /// All files are there, and may be newer than the snapshot. Their attributes or their two-way state stay lost.
+    /// All files are present, and may be newer than the snapshot, but their attributes or two-way sync state could not
+    /// be recovered.
     LacksRecords,
-    /// Files stay lost.
+    /// Some files could not be recovered.
     StillLost {
-        /// The other name that has what the backup has at their paths, if it has anything.
+        /// The alternative name under which the backup's copies of the lost paths were published, if the backup has
+        /// any.
         aside: Option<String>,
-        /// The first paths that are missing there too, or come from an earlier snapshot.
+        /// The paths that are also missing under `aside`, or were taken from an earlier snapshot. The list may be
+        /// truncated.
         unread: Vec<String>,
     },
 }
@@ -117,7 +121,7 @@ pub(crate) fn restore(
     options: &BackupRestoreOptions,
     progress: &Sender<JobProgress>,
 ) -> Result<Vec<RestoredName>> {
-    // No backup can have this name, so its lock is taken for no other's.
+    // Use the empty name, which no backup can have, so that the restore's lock is not mistaken for a backup's.
     let connection = deps.connect(&options.target, options.certificates.as_deref(), "", bridge.clone())?;
     let (key, _) = connection.unlock_typed(&options.password)?;
     let session = connection.open(&key, None)?;
@@ -139,7 +143,7 @@ pub(crate) fn restore(
     }));
     let restore =
         BackupRestore { deps, bridge, options, snapshots: &snapshots, blobs: BlobReader::open(&session)?, progress };
-    // A machine that has just joined hears of the network's names first.
+    // If this machine has just joined, wait until it has received the network's names.
     let fs = deps.fs.clone();
     bridge.run(async move { drop(fs.all_names().await) })?;
     let all = restore.choose().map_err(|why| match restored.len() {
@@ -170,7 +174,7 @@ pub(crate) fn restore(
 }
 
 impl BackupRestore<'_> {
-    /// Waits for the file system.
+    /// Runs an async file system operation, and blocks until it finishes.
     fn ask<T: Send + 'static, F: Future<Output = Result<T, FsError>> + Send + 'static>(
         &self,
         question: impl FnOnce(Fs) -> F,
@@ -211,7 +215,8 @@ impl BackupRestore<'_> {
                 return Ok(NameRestoral { kind, ..NameRestoral::of(current) });
             }
         }
-        // A synced name cannot be moved out of the way. One that has simply gone on since needs no copy.
+        // The user cannot rename a synced folder to free its name, so the snapshot is published under another name,
+        // unless the folder has merely moved on to a newer version.
         let is_synced = occupant.is_some_and(|occupant| occupant.lineage.writer.is_some());
         match self.publish(chosen, &snapshot.path, None) {
             Err(BackupError::NameInUse(name)) if is_synced && (chosen.heir.is_none() || self.options.at.is_some()) => {
@@ -223,14 +228,15 @@ impl BackupRestore<'_> {
         }
     }
 
-    /// Publishes under the first name like `name` that is free, or has the same already. Also returns that.
+    /// Publishes the snapshot under the first of `NAME (restored)`, `NAME (restored 2)` and so on that is free or
+    /// already holds it. Also returns the name used.
     fn publish_beside(
         &self,
         chosen: &ChosenSnapshot<'_>,
         name: &str,
         only: Option<&BTreeSet<String>>,
     ) -> Result<(String, NameRestoral)> {
-        /// Leaves room for the ending.
+        /// Maximum length of the original name, which leaves space for the ` (restored N)` suffix.
         const MAX_STEM_BYTES: usize = 200;
         let stem = &name[..name.floor_char_boundary(MAX_STEM_BYTES)];
         let mut other = format!("{stem} (restored)");
@@ -244,7 +250,8 @@ impl BackupRestore<'_> {
         }
     }
 
-    /// Gives what the backup has at the `lost` paths another name, since it may be older than what is lost.
+    /// Publishes the backup's copies of the `lost` paths under another name, since they may be older than the lost
+    /// files.
     fn restore_aside(
         &self,
         chosen: &ChosenSnapshot<'_>,
@@ -253,7 +260,7 @@ impl BackupRestore<'_> {
     ) -> Result<NameRestoral> {
         let path = &chosen.snapshot.path;
         let name = current.name.as_deref().unwrap_or(shown(path));
-        // Its user may have renamed it to make room.
+        // The user may have renamed the damaged folder to free its original name, so try that name first.
         let in_place = (composed(name) != shown(path)).then(|| self.publish(chosen, path, None));
         let published = match in_place {
             None | Some(Err(BackupError::NameInUse(_))) => self.publish_beside(chosen, name, Some(&lost)),

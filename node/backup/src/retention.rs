@@ -1,6 +1,8 @@
-//! Decides which snapshots of one path stay: all for a day, then one a day for 31 days with changes, then one a month.
+//! Decides which snapshots of one path are kept: all for a day, then one per day for 31 days with changes, then one per
+//! month.
 //!
-//! Ages are the writer's running time, so no date can end a period. Dates only say which snapshots share a day.
+//! Ages are measured in the running time of the machine that writes the backup, so a jump of the wall clock cannot
+//! expire a snapshot. Dates are used only to group snapshots by day and month.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +14,7 @@ const KEPT_DAYS: usize = 31;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct AgedSnapshot {
     pub(crate) day: Date,
-    /// Seconds of running time since this machine first saw it.
+    /// Seconds of running time since this machine first saw the snapshot.
     pub(crate) age: u64,
     pub(crate) is_complete: bool,
 }
@@ -21,11 +23,12 @@ pub(crate) fn local_day(unix_seconds: i64) -> Date {
     Timestamp::from_second(unix_seconds).unwrap_or_default().to_zoned(TimeZone::system()).date()
 }
 
-/// Returns the positions of the snapshots that stay. The oldest is the first.
+/// Returns the indices of the snapshots to keep. `snapshots` must be sorted oldest first.
 pub(crate) fn retained(snapshots: &[AgedSnapshot]) -> BTreeSet<usize> {
     let all = Vec::from_iter(snapshots.iter().copied().enumerate());
     let complete = Vec::from_iter(all.iter().copied().filter(|(_, snapshot)| snapshot.is_complete));
-    // The complete ones are judged among themselves too, so an incomplete one displaces none of them.
+    // Also apply the policy to the complete snapshots alone, so that an incomplete snapshot never displaces a complete
+    // one.
     &retained_among(&all) | &retained_among(&complete)
 }
 
@@ -33,12 +36,13 @@ fn retained_among(snapshots: &[(usize, AgedSnapshot)]) -> BTreeSet<usize> {
     let mut kept = BTreeSet::new();
     let mut days = BTreeSet::new();
     let mut months = BTreeSet::new();
-    // The time for which the snapshot has not been the newest.
+    // How long ago the snapshot was superseded by the next one, in seconds.
     let mut replaced_for = 0;
     for (position, snapshot) in snapshots.iter().rev() {
         let ends_day = days.insert(snapshot.day);
         let ends_month = months.insert(snapshot.day.first_of_month());
-        // A clock that jumps about makes many days in a short time.
+        // Check the age as well as the number of days, because an erratic clock can produce many distinct days in a
+        // short time.
         let is_daily = ends_day && (days.len() <= KEPT_DAYS || replaced_for < KEPT_DAYS as u64 * DAY_SECONDS);
         if replaced_for < DAY_SECONDS || is_daily || ends_month {
             kept.insert(*position);
@@ -66,7 +70,7 @@ mod tests {
 
     #[test]
     fn a_day_of_all_then_31_days_then_months() {
-        // Four a day, until the end of April 10.
+        // Four snapshots a day, until the end of April 10.
         let expected = [123, 235].into_iter().chain((275..=391).step_by(4)).chain(395..400);
         assert_eq!(retained(&series(400, 6)), BTreeSet::from_iter(expected));
     }

@@ -1,4 +1,7 @@
-//! One run: gives each selected version a snapshot, unless its newest one has it.
+//! Performs one backup run: writes a snapshot of each selected version, unless the newest snapshot already contains it.
+//!
+//! A *pass* is one call of `rustic_core` on one version. A pass that exceeds its *time slice* stops at a checkpoint,
+//! from which the next pass continues.
 //!
 //! ```text
 //! select ─▶ unchanged? ─▶ lock ─▶ pass ─▶ read the index again ─▶ walk the new trees ─▶ confirm the lock ─▶ snapshot
@@ -44,48 +47,51 @@ use crate::{
     storage::RepositoryPart,
 };
 
-/// A restart loses the work of a twelfth of the time between two runs, within these bounds.
+/// A checkpoint is saved after each time slice: the backup interval divided by this number, clamped to
+/// `MIN_SLICE..=MAX_SLICE`. A restart loses the work of the current slice.
 const SLICES_PER_INTERVAL: u32 = 12;
 const MIN_SLICE: Duration = Duration::from_secs(1);
 const MAX_SLICE: Duration = Duration::from_secs(300);
-/// The index is read again after passes that took so many times as long as reading it. Versions between two readings
-/// share no new content, but thousands of small ones cost no more than their files.
+/// The index is reloaded once archiving has taken this many times as long as the last load. Versions archived between
+/// two loads are not deduplicated against each other, but thousands of small versions do not each pay for a load.
 const INDEX_FACTOR: u32 = 10;
 const MAX_SHOWN_PATHS: usize = 20;
 
 /// What a run has done.
 #[derive(Clone, Default, Debug)]
 pub struct RunOutcome {
-    /// The snapshots that it has written.
+    /// The number of snapshots written.
     pub snapshots: u64,
-    /// The versions that the backup had already.
+    /// The number of versions that were already in the backup.
     pub unchanged: u64,
-    /// The files that it has read.
+    /// The number of files read.
     pub read_files: u64,
-    /// Their size.
+    /// The total size of the files read, in bytes.
     pub read_bytes: u64,
-    /// By how much the repository has grown.
+    /// The number of bytes added to the repository.
     pub added_bytes: u64,
-    /// By stored name, the number of entries that could not be read, or 0 for all of it.
+    /// For each incompletely saved name, the number of entries that could not be read, or 0 if the whole name was
+    /// omitted.
     pub lacking: BTreeMap<String, u64>,
-    /// The paths of the first of them.
+    /// The first few paths that could not be read.
     pub lacking_paths: Vec<String>,
-    /// The spare copies of the snapshots that have vanished from the target.
+    /// Paths of the local spare copies of snapshots that have vanished from the target.
     pub vanished: Vec<PathBuf>,
-    /// The names that went on without changes which a recent snapshot has, with its time in Unix seconds.
+    /// The names whose current version lacks changes that a recent snapshot contains, each with that snapshot's time in
+    /// Unix seconds.
     pub forked: Vec<(String, i64)>,
 }
 
 /// An index, and how long reading it took.
 type TimedIndex = (Arc<IndexedRepository>, Duration);
 
-/// A version that is to get a snapshot.
+/// A version that needs a snapshot.
 struct DueVersion {
     selected: SelectedVersion,
-    /// The entries that earlier slices of this run have covered.
+    /// The number of entries that earlier time slices of this run have processed.
     done: u64,
     is_retry: bool,
-    /// Set if the version has had a snapshot, which this pass is to make whole.
+    /// The version's existing snapshot, if it is damaged and this pass is meant to repair it.
     repairs: Option<BrokenSnapshot>,
 }
 
@@ -100,7 +106,7 @@ struct BackupRun<'a> {
     job: &'a BackupJob,
     session: &'a RepositorySession,
     snapshots: &'a mut SnapshotList,
-    /// The trees of snapshots of which the index is known to have everything.
+    /// The root trees of the snapshots whose blobs are all known to be indexed.
     whole_trees: BTreeSet<TreeId>,
     outcome: RunOutcome,
 }
@@ -164,7 +170,8 @@ pub(crate) fn run(
     Ok(outcome)
 }
 
-/// Gives one notice for each missed snapshot, since no person reads a scheduled run's answer. Returns those with one.
+/// Notifies the user once of each snapshot in `forked`, since nobody reads the result of a scheduled run. Returns the
+/// snapshots for which a notice has been given.
 fn tell_of_forks(job: &BackupJob, forked: &[(String, i64)]) -> Vec<(String, i64)> {
     let told = job.ledger().told_forks;
     let tell = |(name, seconds): &(String, i64)| {
@@ -180,10 +187,10 @@ fn last_complete_of<'a>(snapshots: &'a SnapshotList, selected: &SelectedVersion)
     snapshots.of_folder(&selected.folder).iter().rfind(|snapshot| snapshot.tags.is_complete)
 }
 
-/// Returns the tree of a version's newest snapshot, if that was made of all of it.
+/// Returns the tree of the folder's newest snapshot, if that is a complete snapshot of the `selected` version.
 pub(crate) fn current_tree(snapshots: &SnapshotList, selected: &SelectedVersion) -> Option<TreeId> {
     let last = snapshots.of_folder(&selected.folder).last()?;
-    // A restore takes the newest at each path, which may be that of a namesake.
+    // A restore picks the newest snapshot at each path, which may belong to another folder that had the same name.
     let is_newest = snapshots.at_path(&selected.path).last()?.id == last.id;
     (is_newest && last.tags.is_complete && last.tags.traits == selected.traits).then_some(last.tree)
 }
@@ -193,19 +200,19 @@ impl BackupRun<'_> {
         current_tree(self.snapshots, selected).is_some_and(|tree| self.whole_trees.contains(&tree))
     }
 
-    /// Fails if a pack is missing, and takes those into use again that an interrupted run or a lost index has left.
+    /// Fails if a pack is missing. Reindexes the packs that an interrupted run or a lost index file has left unindexed.
     fn index_all_packs(&self) -> Result<()> {
         let session = self.session;
         let has_unindexed = survey(session)?;
         session.connection.check_faults()?;
         if has_unindexed {
-            // Index files that this replaces stay until a prune.
+            // The index files that this step supersedes are not deleted until the next prune.
             session.backend.outcome(session.repository.repair_index(&RepairIndexOptions::default(), false))?;
         }
         Ok(())
     }
 
-    /// Returns the versions without a snapshot, and those from whose snapshot something has gone.
+    /// Returns the versions that have no snapshot, or whose snapshot has lost data.
     fn find_due(
         &mut self,
         repository: &IndexedRepository,
@@ -227,7 +234,7 @@ impl BackupRun<'_> {
         Ok(due)
     }
 
-    /// Writes the versions of the `queue`, and returns the index afterwards.
+    /// Writes snapshots of the versions in `queue`, and returns the updated index.
     fn write(
         &mut self,
         lock: &HeldRepositoryLock,
@@ -252,17 +259,19 @@ impl BackupRun<'_> {
             }
             drop(repository);
             (repository, reading) = self.read_index()?;
-            // The index has grown, and the next pass may fill the disk.
+            // Enlarge the reserved space now: the index has grown, and the next pass may fill the disk.
             session.try_to_keep_reserve();
             for pass in finished {
-                // A long version goes last, so that it does not hold up the others for days.
+                // An unfinished version goes to the back of the queue, so that a large one does not delay the others
+                // for days.
                 queue.extend(self.conclude(lock, &repository, pass)?);
             }
         }
         Ok((repository, reading))
     }
 
-    /// Returns the top nodes of a folder's last complete snapshot if that is whole, with the name that it has now.
+    /// Returns the top-level nodes of the folder's last complete snapshot, renamed to the folder's current name.
+    /// Returns nothing unless that snapshot is known to be intact.
     fn whole_tops(&self, repository: &IndexedRepository, selected: &SelectedVersion) -> Result<Vec<Node>> {
         let Some(last) = last_complete_of(self.snapshots, selected) else { return Ok(Vec::new()) };
         if !self.whole_trees.contains(&last.tree) {
@@ -281,7 +290,7 @@ impl BackupRun<'_> {
         Ok((Arc::new(self.session.indexed()?), began.elapsed()))
     }
 
-    /// Returns `None` if not even the top of the version can be read.
+    /// Archives a version for one time slice. Returns `None` if even the version's root cannot be read.
     fn pass(&mut self, repository: &Arc<IndexedRepository>, due: DueVersion) -> Result<Option<FinishedPass>> {
         let Self { job, session, .. } = *self;
         let SelectedVersion { path, version, .. } = due.selected.clone();
@@ -330,7 +339,7 @@ impl BackupRun<'_> {
                 last_complete_of(self.snapshots, &due.selected).is_some_and(|it| !it.tags.is_plain);
         }
         if findings.cut_at.is_some() {
-            // The next slice counts its files again.
+            // Reset the progress, because the next time slice counts the same files again.
             job.progress.send_modify(|progress| progress.bytes = bytes_before);
         }
         self.outcome.read_files += findings.read_files;
@@ -339,7 +348,7 @@ impl BackupRun<'_> {
         Ok(Some(FinishedPass { due, snapshot, findings }))
     }
 
-    /// Saves the snapshot of a pass, or returns its version for another one.
+    /// Saves the snapshot of a finished pass, or returns the version if it needs another pass.
     fn conclude(
         &mut self,
         lock: &HeldRepositoryLock,
@@ -356,7 +365,8 @@ impl BackupRun<'_> {
                 let shown = due.selected.shown();
                 return Err(BackupError::Damaged(format!("a new snapshot of {shown} could not be read back")));
             }
-            // The library loses a tree if a file has the same bytes, and stores no tree that its parent has.
+            // Retry with a salt that changes every tree. `rustic_core` drops a tree if a file has the same bytes, and
+            // does not store a tree that the parent snapshot already has.
             self.job.note(|ledger| ledger.checkpoints.extend([(path, snapshot.tree)]));
             return Ok(Some(DueVersion { is_retry: true, ..due }));
         }
@@ -373,7 +383,7 @@ impl BackupRun<'_> {
         if findings.lacks_state {
             traits.state = None;
         }
-        // The library has not seen the files of unchanged directories.
+        // Correct the total size, because `rustic_core` has not seen the files in unchanged directories.
         if let Some(summary) = &mut snapshot.summary {
             summary.total_bytes_processed = due.selected.version.size;
         }
@@ -390,7 +400,7 @@ impl BackupRun<'_> {
         };
         let tops = self.session.tree(repository, snapshot.tree)?.into_iter().flatten();
         let has_top = tops.map(|node| node.name).any(|name| name != STATE_DIRECTORY || name == path);
-        // A version with a lost file is tried at every run.
+        // A version with a lost file is retried on every run, so avoid saving the same incomplete snapshot again.
         let is_repeated = self.snapshots.at_path(&path).last().is_some_and(|last| {
             last.tree == snapshot.tree && SnapshotTags { number: last.tags.number + 1, ..last.tags.clone() } == tags
         });
@@ -403,7 +413,8 @@ impl BackupRun<'_> {
 
     fn save(&mut self, path: &str, made: SnapshotFile, tags: &SnapshotTags, lacking: &[String]) -> Result<()> {
         let began = Timestamp::from_second(self.job.began.cast_signed()).unwrap_or_default();
-        // restic takes the latest by its time. Two runs can begin in one second, and a clock may have been ahead.
+        // restic picks the latest snapshot by time, so times must increase even if two runs start in the same second or
+        // the clock was ahead earlier.
         let second = self.snapshots.latest_time(path).unwrap_or(0).max(began.as_second());
         let mut encoded = tags.encode();
         if second != began.as_second() {

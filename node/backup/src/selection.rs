@@ -1,4 +1,4 @@
-//! The versions that a backup is to have now, and the path of each in its snapshot.
+//! Selects the versions that a backup should currently contain, and assigns each its path in the snapshot.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +16,7 @@ use crate::{
     snapshot::{SnapshotList, VersionSnapshot, VersionTraits, first_folder_at, shown},
 };
 
-/// For how long runs tell of a snapshot that its folder has missed.
+/// How long runs keep reporting a snapshot that contains changes which its folder never received.
 const FORK_NOTICE_SECONDS: u64 = 31 * DAY_SECONDS;
 
 #[derive(Clone, Debug)]
@@ -27,24 +27,25 @@ pub(crate) struct SelectedVersion {
     pub(crate) folder: String,
     pub(crate) version: Publication,
     pub(crate) traits: VersionTraits,
-    /// The last snapshot that [is ahead](crate::folders::is_ahead) of it.
+    /// The last snapshot that [is ahead](crate::folders::is_ahead) of this version, meaning that it has changes which
+    /// the version lacks.
     pub(crate) missed: Option<VersionSnapshot>,
 }
 
 #[derive(Default, Debug)]
 pub(crate) struct BackupSelection {
     pub(crate) versions: Vec<SelectedVersion>,
-    /// The folders with snapshots that are known to be removed, each with the offline machines that may know better.
+    /// The backed-up folders that are known to be removed, each with the offline machines that may have restored it.
     pub(crate) removed: BTreeMap<String, Vec<p2p_protocol::PeerId>>,
-    /// The empty names whose snapshots would hide those of an earlier network.
+    /// The empty names that are skipped because their snapshots would hide those of an earlier network.
     pub(crate) unrestored: Vec<String>,
-    /// The names whose snapshots would hide newer ones.
+    /// The names that are skipped because their snapshots would hide newer ones.
     pub(crate) outdated: Vec<String>,
     /// See [`RunOutcome::forked`](crate::RunOutcome::forked).
     pub(crate) forked: Vec<(String, i64)>,
     /// The names that were asked for, and are not stored.
     pub(crate) unknown: Vec<String>,
-    /// The items that were encrypted without a name. No machine has their keys.
+    /// The number of encrypted items without a name. They are skipped, because no machine has their keys.
     pub(crate) keyless: u64,
 }
 
@@ -52,7 +53,7 @@ impl SelectedVersion {
     pub(crate) fn new(path: String, version: Publication) -> Self {
         let mut content = blake3::Hasher::new();
         content.update(&version.root.hash.digest);
-        // That of a two-way name has its state, which changes also when the files do not.
+        // For a two-way name, the attribute tree holds the sync state, which can change even when the files do not.
         if !version.lineage.has_state
             && let Some(attributes) = version.lineage.attributes
         {
@@ -77,7 +78,8 @@ impl SelectedVersion {
         Some((composed(version.name.as_ref()?).into_owned(), FolderTrace::origin_of(version)))
     }
 
-    /// Returns whether the backup has it already, before the snapshot that it has missed.
+    /// Returns whether this version was already backed up earlier, and is therefore older than the snapshot in
+    /// `missed`.
     fn is_outdated(&self, snapshots: &SnapshotList) -> bool {
         let Some(VersionSnapshot { tags, .. }) = &self.missed else { return false };
         let earlier = snapshots.of_folder(&tags.folder);
@@ -85,7 +87,7 @@ impl SelectedVersion {
             && snapshots.of_folder(&self.folder).is_empty()
     }
 
-    /// Returns what messages call it.
+    /// Returns the name under which messages refer to this version.
     pub(crate) fn shown(&self) -> &str {
         shown(&self.path)
     }
@@ -110,7 +112,7 @@ impl BackupSelection {
         for mut selected in stored {
             let earlier = snapshots.of_folder(&selected.folder);
             let names = selected.traits.origin.iter().map(|(name, _)| name).chain(chosen.get(&selected.folder));
-            // A name that another folder has now means that one.
+            // If another folder now has one of this folder's former names, `--only` selects that other folder.
             let former = earlier.iter().map(|it| &it.path).filter(|path| !stored_paths.contains(*path));
             let chosen_as = names.chain(former).find(|name| only.contains(*name)).cloned();
             if earlier.is_empty() {
@@ -137,7 +139,8 @@ impl BackupSelection {
         let since = job.began.saturating_sub(FORK_NOTICE_SECONDS).cast_signed();
         let missed = selection.versions.iter().filter_map(|selected| selected.missed.as_ref());
         selection.forked = missed.filter(|it| it.time > since).map(|it| (it.path.clone(), it.time)).collect();
-        // Its namesake may have been restored from it, or it may lie in a folder that `--only` leaves out.
+        // Keep a removed folder's snapshots if a folder of the same name may have been restored from them, or if it may
+        // have been moved into a folder that `--only` excludes.
         selection.removed.retain(|folder, _| {
             let mut names = snapshots.of_folder(folder).iter().map(|it| &it.path).chain(chosen.get(folder));
             !names.any(|name| unknown.contains(name) || stored_paths.contains(name))
@@ -159,19 +162,20 @@ impl BackupSelection {
     }
 }
 
-/// Returns the current versions and those in conflict with them, without their folders.
+/// Returns the current versions and the versions in conflict with them. Their folder ids are not assigned yet.
 async fn stored_versions(fs: &Fs) -> Result<Vec<SelectedVersion>, FsError> {
-    // The first waits for the other machines after a start, and the second publishes the drives' last writes.
+    // `all_names` waits for the other machines after a start, and `names` publishes the drives' pending writes.
     drop(fs.all_names().await);
     let mut currents: Vec<Publication> = fs.names().await.try_collect().await?;
-    // In an open network, any stranger could fill the disk.
+    // Skip versions that this machine may not change: in an open network, any stranger could otherwise fill the backup
+    // disk.
     currents.retain(|current| fs.may_change(current));
-    // Of several versions with one name, the one that a plain reference gives keeps that name.
+    // If several versions share a name, the one that the bare name resolves to keeps it as its snapshot path.
     let is_given = |current: &Publication| {
         current.name.as_ref().is_some_and(|name| fs.find_version(name).is_ok_and(|(given, _)| given == *current))
     };
     currents.sort_by_cached_key(|current| (current.name.clone(), !is_given(current), current.publisher));
-    // The heads of a two-way name are about to be merged.
+    // Skip the conflicting heads of a two-way name, because they are about to be merged.
     let in_conflict = currents.iter().filter(|current| !current.lineage.has_state).flat_map(|it| fs.others(it));
     let in_conflict = Vec::from_iter(in_conflict.filter(Publication::is_content));
 
@@ -191,7 +195,7 @@ async fn stored_versions(fs: &Fs) -> Result<Vec<SelectedVersion>, FsError> {
         let path = match name {
             // Several machines have added the same content.
             None if is_taken => continue,
-            // Two machines have one label.
+            // Two machines have the same label, so use the peer id instead.
             Some(name) if is_taken => format!("{name:.50} ({})", version.publisher),
             _ => path,
         };
@@ -204,7 +208,7 @@ async fn stored_versions(fs: &Fs) -> Result<Vec<SelectedVersion>, FsError> {
 }
 
 impl VersionTraits {
-    /// Returns whether a version has the files and attributes that these were made for.
+    /// Returns whether `version` has the same files and attributes as the version that these traits were computed from.
     pub(crate) fn describes(&self, version: &Publication) -> bool {
         SelectedVersion::new(String::new(), version.clone()).traits.content == self.content
     }

@@ -1,4 +1,4 @@
-//! The backups that this machine writes, and the commands on them.
+//! Manages the backups that this machine writes, and implements the commands that operate on them.
 
 mod add;
 mod schedule;
@@ -35,7 +35,7 @@ use crate::{
 #[derive(Clone)]
 pub struct BackupService {
     deps: Arc<BackupDeps>,
-    /// One whose settings cannot be read stays, so that it does not end in silence.
+    /// The backups by name. A backup with unreadable settings is kept as an error, so that it does not stop silently.
     backups: Arc<Mutex<BTreeMap<String, Result<Arc<OwnBackup>>>>>,
     /// Held while a backup is added or removed.
     changing: Arc<tokio::sync::Mutex<()>>,
@@ -53,17 +53,17 @@ struct OwnBackup {
     name: String,
     settings: Arc<BackupSettings>,
     ledger: Arc<Mutex<BackupLedger>>,
-    /// Held by the thread of a job until that has ended, also after a cancellation.
+    /// Serialises jobs. A job's thread holds it until the thread ends, even after a cancellation.
     turn: Arc<tokio::sync::Mutex<()>>,
     progress: Sender<JobProgress>,
-    /// Why the last run did not come to its end.
+    /// The error that ended the last run, if it failed.
     failure: Mutex<Option<BackupError>>,
-    /// Cancelled when it is removed, or gets other settings.
+    /// Cancelled when the backup is removed or reconfigured.
     ended: CancellationToken,
 }
 
 impl BackupService {
-    /// Takes up the backups that the data directory has. Blocks.
+    /// Loads the backups from the data directory and starts their schedules. Blocks.
     pub fn start(deps: BackupDeps) -> Self {
         let service =
             Self { deps: Arc::new(deps), backups: Arc::default(), changing: Arc::default(), restoring: Arc::default() };
@@ -79,7 +79,7 @@ impl BackupService {
             entries => entries?.collect::<io::Result<Vec<_>>>()?,
         };
         let unreadable = self.deps.store.unreadable();
-        // A file manager may leave files here.
+        // Skip plain files, which a file manager may have left here.
         for entry in entries.iter().filter(|entry| !entry.path().is_file()) {
             let Ok(name) = entry.file_name().into_string() else { continue };
             let path = entry.path().join(SETTINGS_FILE.name);
@@ -88,7 +88,8 @@ impl BackupService {
                     let ledger = STATE_FILE.load_readable(&entry.path().join(STATE_FILE.name), unreadable);
                     self.insert(name, settings, ledger.unwrap_or_default());
                 }
-                // A removal that was cut short looks the same, but a backup must not end on that guess.
+                // Report the missing settings. An interrupted removal looks the same, but a backup must not be dropped
+                // on that assumption.
                 Ok(None) if entry.path().join(STATE_FILE.name).exists() => {
                     unreadable.add_file(&path, ONE_BACKUP, "it is missing".to_owned());
                     lock(&self.backups).insert(name, Err(record_error(&path, &io::ErrorKind::NotFound.into())));
@@ -100,7 +101,8 @@ impl BackupService {
         Ok(())
     }
 
-    /// Ends the backups whose settings were set aside, and saves the states that had to wait for that. Blocks.
+    /// Handles unreadable files having been set aside: drops the backups that lost their settings, and saves the state
+    /// of the others, which could not be written before. Blocks.
     pub fn on_set_aside(&self) {
         let is_listed = |name: &str| {
             self.deps.store.unreadable().has_file(&self.deps.directory().join(name).join(SETTINGS_FILE.name))
@@ -141,7 +143,7 @@ impl BackupService {
         found.unwrap_or_else(|| Err(BackupError::Unknown(name.to_owned())))
     }
 
-    /// Brings a backup up to date, after the job that works on it now. It goes on if the future is dropped.
+    /// Brings a backup up to date, after waiting for its current job. The run continues if the future is dropped.
     #[boxed]
     pub async fn run(&self, name: &str, progress: &Sender<JobProgress>) -> Result<RunOutcome> {
         let backup = self.find(name)?;
@@ -150,7 +152,7 @@ impl BackupService {
         backup.showing(progress, task).await.ok().flatten().unwrap_or(Err(BackupError::Stopped))
     }
 
-    /// Reads all of a backup back. Fails with [`BackupError::Damaged`] unless it is whole.
+    /// Reads back a whole backup. Fails with [`BackupError::Damaged`] unless it is intact.
     #[boxed]
     pub async fn verify(&self, name: &str, progress: &Sender<JobProgress>) -> Result<CheckOutcome> {
         let backup = self.find(name)?;
@@ -163,7 +165,7 @@ impl BackupService {
         self.find(name)?.job(move |job| prune::prune(job, mode)).await
     }
 
-    /// Stops writing a backup, and leaves its target as it is. Returns its password if this program has made that.
+    /// Stops writing a backup, and leaves its target unchanged. Returns the password if p2p-node generated it.
     #[boxed]
     pub async fn remove(&self, name: &str) -> Result<Option<Zeroizing<String>>> {
         let _changing = self.changing.lock().await;
@@ -187,7 +189,8 @@ impl BackupService {
         Ok(backup.filter(|backup| backup.settings.is_password_made).map(|backup| backup.settings.password.clone()))
     }
 
-    /// Stores the names that a repository has in this network. A later call goes on where this one was ended.
+    /// Restores the names in a repository into this network. If it is interrupted, a later call resumes where it
+    /// stopped.
     #[boxed]
     pub async fn restore(
         &self,
@@ -205,7 +208,7 @@ impl BackupService {
 }
 
 impl OwnBackup {
-    /// Does `work` when the jobs before it have ended. Dropping the future cancels it.
+    /// Runs `work` as a job once all earlier jobs have ended. Dropping the future cancels the job.
     async fn job<T: Send + 'static>(&self, work: impl FnOnce(&BackupJob) -> Result<T> + Send + 'static) -> Result<T> {
         let run = async {
             let turn = self.turn.clone().lock_owned().await;
@@ -234,7 +237,7 @@ impl OwnBackup {
         self.ended.run_until_cancelled(run).await.unwrap_or(Err(BackupError::Stopped))
     }
 
-    /// Waits for `work`, and passes on the progress of whichever job has the turn.
+    /// Waits for `work`, and meanwhile forwards the progress of whichever job is running.
     async fn showing<T>(&self, progress: &Sender<JobProgress>, work: impl Future<Output = T>) -> T {
         let mut changes = self.progress.subscribe();
         let mut work = std::pin::pin!(work);
@@ -246,7 +249,7 @@ impl OwnBackup {
         }
     }
 
-    /// Ends its schedule and its jobs, and waits until no thread works on it.
+    /// Cancels the backup's schedule and jobs, and waits until no thread is working on it.
     async fn end(&self) {
         self.ended.cancel();
         drop(self.turn.lock().await);

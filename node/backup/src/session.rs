@@ -1,4 +1,4 @@
-//! An open repository, for the length of one job.
+//! Opens a repository, and provides access to it for the duration of one job.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,12 +25,13 @@ use crate::{
     storage::{RepositoryFile, RepositoryPart, RepositoryStorage},
 };
 
-/// restic's size. The library has up to six packs in memory, and would let them grow with the repository.
+/// The pack size, equal to restic's. It is fixed because `rustic_core` holds up to six packs in memory, and by default
+/// lets them grow with the repository.
 const PACK_BYTES: u32 = 16 << 20;
 
 pub(crate) type IndexedRepository = Repository<IndexedFullStatus>;
 
-/// A target that is reached, and may have no repository.
+/// A connection to a backup target, which may not contain a repository yet.
 #[derive(Clone)]
 pub(crate) struct TargetConnection {
     pub(crate) target: BackupTarget,
@@ -50,7 +51,7 @@ pub(crate) struct RepositorySession {
 }
 
 impl TargetConnection {
-    /// Returns the sealed configuration, if there is a repository.
+    /// Returns the encrypted configuration file, if there is a repository.
     pub(crate) fn config(&self) -> Result<Option<Bytes>> {
         self.storage.read(RepositoryFile::config(), None)
     }
@@ -59,7 +60,7 @@ impl TargetConnection {
         GuardedBackend::new(self.clone())
     }
 
-    /// Makes a repository where there is none, and returns its key.
+    /// Creates a repository at a target that has none, and returns its master key.
     pub(crate) fn create(&self, password: &str) -> Result<MasterKey> {
         self.storage.create()?;
         for folder in [RepositoryPart::Snapshots, RepositoryPart::Index, RepositoryPart::Data] {
@@ -67,7 +68,8 @@ impl TargetConnection {
                 return Err(BackupError::NoConfig(self.target.to_string()));
             }
         }
-        // The key of an interrupted attempt opens nothing, and restic would stop at it if it has the same password.
+        // Remove the key files of an interrupted attempt. They decrypt nothing, and restic would pick one if it has the
+        // same password.
         for (id, _) in self.storage.list(RepositoryPart::Keys)? {
             self.storage.remove(RepositoryPart::Keys.file(id))?;
         }
@@ -81,7 +83,7 @@ impl TargetConnection {
         Ok(key)
     }
 
-    /// Opens the repository that has this key. The `cache` gets what is no file content, encrypted.
+    /// Opens the repository that belongs to `key`. The `cache` directory holds encrypted metadata, but no file content.
     pub(crate) fn open(&self, key: &MasterKey, cache: Option<PathBuf>) -> Result<RepositorySession> {
         let cipher = RepositoryCipher::new(key)?;
         let config = ConfigFile {
@@ -89,7 +91,7 @@ impl TargetConnection {
             datapack_growfactor: Some(0),
             ..self.own_config(&cipher)?.unwrap_or_else(substitute_config)
         };
-        // Without a cache, each directory of a snapshot is a request.
+        // Only remote targets need a cache: without it, each directory of a snapshot costs one request.
         let cache = if self.is_disk() { None } else { cache };
         let backend = self.backend();
         let repository = open_with(&backend, cache.as_deref(), key.clone(), config)?;
@@ -105,7 +107,8 @@ fn library(backend: &Arc<GuardedBackend>, cache: Option<&Path>) -> Result<Reposi
     backend.outcome(Repository::new(&options, &RepositoryBackends::new(backend.clone(), None)))
 }
 
-/// This is the one way to give the library other settings than the stored ones. The backend discards its write.
+/// Opens the repository by initialising it again, which is the only way to make `rustic_core` use a `config` other than
+/// the stored one. The backend discards the resulting write.
 fn open_with(
     backend: &Arc<GuardedBackend>,
     cache: Option<&Path>,
@@ -134,12 +137,14 @@ impl RepositorySession {
         }
     }
 
-    /// Sets the reserve aside as far as it fits. A target that takes no writes fails the next one that matters.
+    /// Reserves as much of the space for a prune as fits. Errors are ignored, because an unwritable target also fails
+    /// the next write that matters.
     pub(crate) fn try_to_keep_reserve(&self) {
         let _tried_again_by_each_run = self.storage().keep_reserve();
     }
 
-    /// Takes a lock for reading. A target that takes no writes, for whatever reason, must be readable too.
+    /// Takes a shared lock for reading. Returns `None` if the target accepts no writes, for whatever reason, because it
+    /// must still be readable.
     pub(crate) fn lock_if_writable(&self) -> Result<Option<HeldRepositoryLock>> {
         match self.lock(LockMode::Shared) {
             Err(BackupError::Full { .. } | BackupError::Refused { .. } | BackupError::Unreachable { .. }) => Ok(None),
@@ -147,7 +152,7 @@ impl RepositorySession {
         }
     }
 
-    /// The library's handle is used up by reading the index.
+    /// Opens another repository handle, because `rustic_core` consumes a handle when it loads the index.
     fn reopened(&self) -> Result<Repository<OpenStatus>> {
         open_with(&self.backend, self.cache.as_deref(), self.repository.key(), self.repository.config().clone())
     }
@@ -157,12 +162,12 @@ impl RepositorySession {
         self.backend.outcome(self.reopened()?.to_indexed())
     }
 
-    /// Returns the files of a folder with their sizes, without those that are set aside or given up.
+    /// Returns the files of one kind with their sizes, except those that are set aside or pending deletion.
     pub(crate) fn list(&self, kind: FileType) -> Result<BTreeMap<Id, u32>> {
         Ok(self.backend.outcome(self.backend.list_with_size(kind))?.into_iter().collect())
     }
 
-    /// Returns a value that changes whenever an index file or a pack comes, goes or changes its size.
+    /// Returns a hash that changes whenever an index file or a pack is added, removed or resized.
     pub(crate) fn fingerprint(&self) -> Result<Id> {
         let mut hasher = blake3::Hasher::new();
         for part in [RepositoryPart::Index, RepositoryPart::Data] {
@@ -173,7 +178,7 @@ impl RepositorySession {
         Ok(Id::new(hasher.finalize().into()))
     }
 
-    /// Reads a tree. If the index has one that cannot be read, that is noted as a fault of its pack.
+    /// Reads a tree. If the tree is indexed but unreadable, records a fault of its pack.
     pub(crate) fn tree(&self, repository: &IndexedRepository, id: TreeId) -> Result<Option<Tree>> {
         let tree = repository.get_tree(&id).ok();
         self.backend.check()?;
@@ -193,19 +198,21 @@ impl RepositorySession {
         Ok(file.id)
     }
 
-    /// Fails unless the target deletes files. Servers refuse that before they look for the file.
+    /// Fails unless the target allows deletions. It probes by deleting a nonexistent file, since append-only servers
+    /// refuse before they look for the file.
     pub(crate) fn check_deletions(&self) -> Result<()> {
         let TargetConnection { target, storage, .. } = &self.connection;
         let refused = Err(BackupError::AppendOnly(target.to_string()));
         match storage.remove(RepositoryPart::Snapshots.file(Id::random())) {
             Err(BackupError::Refused { .. }) if !matches!(target, BackupTarget::Directory(_)) => refused,
-            // rustic has such a setting.
+            // rustic can also mark a repository as append-only in its configuration.
             Ok(()) if self.repository.config().append_only == Some(true) => refused,
             probed => probed,
         }
     }
 
-    /// Deletes the files that the library has given up. An index goes before its packs.
+    /// Deletes the files that `rustic_core` has asked to delete. Index files are deleted before the packs that they
+    /// list.
     pub(crate) fn delete_doomed(&self, lock: &HeldRepositoryLock) -> Result<()> {
         lock.confirm()?;
         let doomed = self.backend.doomed();

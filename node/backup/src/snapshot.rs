@@ -1,6 +1,6 @@
-//! What a snapshot says of the version that it holds (`docs/dev/backup.md`, "Snapshots").
+//! Encodes and decodes the metadata that a snapshot records about its version (`docs/dev/backup.md`, "Snapshots").
 //!
-//! All of it is in tags, because restic drops fields that it does not know when it copies or rewrites a snapshot.
+//! The metadata is stored in tags, because restic drops unknown fields when it copies or rewrites a snapshot.
 
 use std::collections::BTreeMap;
 
@@ -12,45 +12,45 @@ use rustic_core::{
 
 use crate::{Result, faults::FileFault, session::RepositorySession, short_hash, storage::RepositoryPart};
 
-/// The paths that a snapshot lists as lacking.
+/// Maximum number of missing paths that a snapshot lists.
 pub(crate) const MAX_LISTED: usize = 1000;
-/// The blocks of a two-way state lie there, beside the folder.
+/// The directory in a snapshot, next to the backed-up folder, that holds the blocks of the two-way sync state.
 pub(crate) const STATE_DIRECTORY: &str = ".p2p-node-state";
 
-/// restic splits tags at commas.
+/// The characters that are percent-encoded in tag values. restic splits tags at commas.
 const ESCAPED: &AsciiSet = &CONTROLS.add(b',').add(b'%');
-/// The tags by which restic marks a snapshot from which it may have taken files.
+/// The tags with which restic marks a snapshot from which it may have removed files.
 const ALTERED: [&str; 2] = ["repaired", "rewrite"];
 
-/// How a version is stored, apart from its files.
+/// The properties of a version that a snapshot records in addition to its files.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub(crate) struct VersionTraits {
     pub(crate) copies: u8,
     pub(crate) is_encrypted: bool,
-    /// The original name of a single file, if it is not the path's.
+    /// The original name of a single file, if it differs from the name in the snapshot's path.
     pub(crate) label: Option<String>,
-    /// Equal for versions with the same files and attributes.
+    /// A hash that is equal for versions with the same files and attributes.
     pub(crate) content: String,
-    /// Equal for versions with the same two-way state.
+    /// A hash that is equal for versions with the same two-way sync state.
     pub(crate) state: Option<String>,
-    /// Its name and the origin of its timeline. Release 0.3 wrote neither.
+    /// The version's name and the origin of its timeline. Release 0.3 wrote neither.
     pub(crate) origin: Option<(String, String)>,
-    /// Whether another head of its timeline is the current one.
+    /// Whether the version is a conflicting head of its timeline, rather than the current one.
     pub(crate) is_conflict: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub(crate) struct SnapshotTags {
-    /// Tells this network's snapshots from those of one that wrote the repository before.
+    /// A hash that distinguishes this network's snapshots from those of a network that used the repository earlier.
     pub(crate) network: String,
-    /// Equal for the snapshots of one folder, through all its renames.
+    /// An id shared by all snapshots of one folder, even across renames.
     pub(crate) folder: String,
-    /// Rises with each snapshot of a path and of a folder, whatever the clock does.
+    /// A sequence number that increases with each snapshot of a path and of a folder, independently of the clock.
     pub(crate) number: u64,
     pub(crate) version: u64,
     /// The peer id of the machine that made the version. Release 0.3 did not write it.
     pub(crate) publisher: Option<String>,
-    /// The number of versions that the name keeps (0: all), if its user has chosen one.
+    /// The number of versions that the name keeps (0 for all), if the user has set it.
     pub(crate) keep: Option<u64>,
     pub(crate) traits: VersionTraits,
     pub(crate) is_complete: bool,
@@ -62,25 +62,25 @@ pub(crate) struct SnapshotTags {
 #[derive(Clone, Debug)]
 pub(crate) struct VersionSnapshot {
     pub(crate) id: Id,
-    /// Without the first slash.
+    /// The snapshot's path, without the leading slash.
     pub(crate) path: String,
     pub(crate) tree: TreeId,
-    /// In Unix seconds.
+    /// The time at which the snapshot was taken, in Unix seconds.
     pub(crate) time: i64,
-    /// Its content bytes, or 0 if another program has dropped its summary.
+    /// The size of the content in bytes, or 0 if another program has dropped the snapshot's summary.
     pub(crate) size: u64,
     pub(crate) tags: SnapshotTags,
-    /// The first paths that it lacks, below the top.
+    /// The paths that are missing from the snapshot, relative to the version's root. At most `MAX_LISTED` are listed.
     pub(crate) lacking: Vec<String>,
 }
 
 #[derive(Default, Debug)]
 pub(crate) struct SnapshotList {
-    /// By path without the first slash, oldest first.
+    /// p2p-node's snapshots by path (without the leading slash), oldest first.
     pub(crate) by_path: BTreeMap<String, Vec<VersionSnapshot>>,
-    /// The same by folder.
+    /// p2p-node's snapshots by folder id, oldest first.
     pub(crate) folders: BTreeMap<String, Vec<VersionSnapshot>>,
-    /// The trees and times of all snapshots, also those of other programs.
+    /// The root tree and time of every snapshot, including those written by other programs.
     pub(crate) all: BTreeMap<Id, (TreeId, i64)>,
     pub(crate) unreadable: Vec<Id>,
 }
@@ -148,17 +148,19 @@ impl SnapshotTags {
     }
 }
 
-/// Precedes the Unix time of a snapshot whose own time was raised, to put it after one from the future.
+/// Prefix of the tag that holds a snapshot's real Unix time, if its `time` field was raised to sort it after a snapshot
+/// dated in the future.
 pub(crate) const TAKEN_TAG: &str = "taken=";
 
-/// Precedes the start of the tree's id. `restic repair snapshots --forget` cuts files short, and keeps all tags.
+/// Prefix of the tag that holds the start of the root tree's id. The tag reveals `restic repair snapshots --forget`,
+/// which truncates files but keeps all tags.
 const TREE_TAG: &str = "tree=";
 
 fn tree_tag(tree: TreeId) -> String {
     format!("{TREE_TAG}{}", &tree.to_hex()[..16])
 }
 
-/// Returns a snapshot with a `tree` for which its tags vouch.
+/// Returns the snapshot `file` with its root tree set to `tree`, and its tree tag updated to match.
 pub(crate) fn with_tree(file: SnapshotFile, tree: TreeId) -> SnapshotFile {
     let mut tags = StringList::default();
     file.tags.iter().filter(|tag| !tag.starts_with(TREE_TAG)).for_each(|tag| tags.add(tag.clone()));
@@ -166,21 +168,23 @@ pub(crate) fn with_tree(file: SnapshotFile, tree: TreeId) -> SnapshotFile {
     SnapshotFile { tree, tags, ..file }
 }
 
-/// Returns the id of the first folder that a network has had at a path. The snapshots of release 0.3 belong to it.
+/// Returns the id of the first folder that a network has had at `path`. Snapshots from release 0.3, which have no
+/// folder tag, belong to this folder.
 pub(crate) fn first_folder_at(network: &str, path: &str) -> String {
     short_hash(&format!("{network}/{path}"))
 }
 
-/// Returns the name in a snapshot's path, or else the label.
+/// Returns the last component of a snapshot's path: the name, or the label of unnamed content.
 pub(crate) fn shown(path: &str) -> &str {
     path.rsplit('/').next().unwrap_or_default()
 }
 
 impl SnapshotList {
-    /// Reads all snapshots. One that is damaged, or has just been removed, is only listed as unreadable.
+    /// Reads all snapshots. A snapshot that is damaged or has just been removed is listed as unreadable, and does not
+    /// cause an error.
     pub(crate) fn read(session: &RepositorySession) -> Result<Self> {
         let mut list = Self::default();
-        // Listing through the library clears its cache of the removed ones.
+        // List through `rustic_core`, which then evicts removed snapshots from its cache.
         let ids: Vec<SnapshotId> = session.backend.outcome(session.repository.list())?.collect();
         for id in ids {
             match session.repository.get_file::<SnapshotFile>(&id) {
@@ -224,7 +228,7 @@ impl SnapshotList {
         self.folders.values().filter(move |all| all.iter().all(|it| it.tags.network == network)).map(Vec::as_slice)
     }
 
-    /// Returns the latest time that restic sees at a path.
+    /// Returns the latest snapshot time at `path` as restic sees it, ignoring the `taken` tag.
     pub(crate) fn latest_time(&self, path: &str) -> Option<i64> {
         self.at_path(path).iter().filter_map(|snapshot| Some(self.all.get(&snapshot.id)?.1)).max()
     }

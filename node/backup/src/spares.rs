@@ -1,7 +1,8 @@
-//! Copies of a repository's small files on its writer: the configuration, the keys, and this network's snapshots.
+//! Keeps local spare copies of a repository's small files: the configuration, the keys, and this network's snapshots.
 //!
-//! The keys follow the target's listing, so one that `restic key passwd` has removed is never written again. The copy
-//! of a snapshot that has vanished stays until a prune: only a person can tell a lost file from a `restic forget`.
+//! The spare keys mirror the target's listing, so a key that `restic key passwd` has removed is never written back. The
+//! copy of a snapshot that has vanished is kept until a prune, because only the user can tell a lost file from a
+//! `restic forget`.
 
 use std::{collections::BTreeMap, fs, path::PathBuf};
 
@@ -38,7 +39,8 @@ impl SpareFiles<'_> {
         is_whole.then(|| bytes.into())
     }
 
-    /// Copies a file unless that is done. A copy that is torn, or cannot be written, is made by the next run.
+    /// Saves a spare copy of `file` unless an intact one exists. If the copy is torn or cannot be written, the next run
+    /// tries again.
     pub(crate) fn keep(&self, file: RepositoryFile) -> Result<()> {
         if self.load(file).is_none()
             && let Some(bytes) = self.session.connection.fetch_whole(file)?
@@ -63,14 +65,15 @@ impl SpareFiles<'_> {
         gone.filter(|id| fs::remove_file(self.path(part.file(*id))).is_ok()).count() > 0
     }
 
-    /// Deletes a file from the target, with its copy. The next run makes that again if the target refuses.
+    /// Deletes a file from the target, along with its spare copy. If the target refuses, the next run recreates the
+    /// copy.
     pub(crate) fn remove(&self, file: RepositoryFile) -> Result<()> {
         let _may_have_none = fs::remove_file(self.path(file));
         self.session.storage().remove(file)
     }
 
-    /// Returns the copies of the snapshots that the target lacks, although this machine has not removed them.
-    /// Notes whether there are any.
+    /// Returns the paths of the spare copies of snapshots that are missing from the target although this machine has
+    /// not removed them. Also records in the backup's state whether there are any.
     pub(crate) fn vanished(&self) -> Result<Vec<PathBuf>> {
         let part = RepositoryPart::Snapshots;
         let listed = BTreeMap::from_iter(self.session.storage().list(part)?);
@@ -90,7 +93,7 @@ impl SpareFiles<'_> {
         self.vanished().map(drop)
     }
 
-    /// Writes those of these files again that the target has spoilt.
+    /// Rewrites the configuration, key and snapshot files that are damaged on the target.
     pub(crate) fn repair(&self) -> Result<()> {
         let config = RepositoryFile::config();
         if self.job.faults.files().contains(&config) {
@@ -115,7 +118,8 @@ impl SpareFiles<'_> {
         let file = RepositoryFile::config();
         let bytes = match (self.load(file), self.session.connection.check_faults()) {
             (Some(spare), _) => spare,
-            // The real one may be back at the next run.
+            // Do not write a substitute after the first read failure: the real configuration may be readable at the
+            // next run.
             (None, Err(why @ BackupError::BadFile { .. })) if !self.job.ledger().suspects.contains(&file) => {
                 return Err(why);
             }
@@ -128,12 +132,12 @@ impl SpareFiles<'_> {
     fn repair_keys(&self) -> Result<()> {
         let part = RepositoryPart::Keys;
         let mut listed = BTreeMap::from_iter(self.session.storage().list(part)?);
-        // restic removes no last key.
+        // restic never removes the last key, so an empty listing means that the keys were lost.
         if listed.is_empty() {
             listed.extend(self.kept(part).into_iter().map(|id| (id, 0)));
         }
         if self.follow(part, &listed) {
-            // The check shows whether this machine's password was among them.
+            // Keys were removed, so schedule a check to find out whether this machine's password still works.
             self.job.note(|ledger| ledger.drilled_at = None);
         }
         for file in listed.keys().map(|id| part.file(*id)) {
@@ -155,7 +159,8 @@ impl SpareFiles<'_> {
 
     fn remove_and_write(&self, file: RepositoryFile, bytes: Bytes) -> Result<()> {
         let storage = self.session.storage();
-        // The key may be whole after all. A twin with a line break opens the repository if this ends halfway.
+        // The key may in fact be intact. Write a temporary duplicate first (a line break gives it another name), so
+        // that the repository can still be opened if this is interrupted.
         let twin_bytes = [&bytes[..], b"\n"].concat();
         let twin = (file.part == RepositoryPart::Keys).then(|| file.part.file_for(&twin_bytes));
         if let Some(twin) = twin {
@@ -166,10 +171,11 @@ impl SpareFiles<'_> {
         twin.map_or(Ok(()), |twin| storage.remove(twin))
     }
 
-    /// A target that refuses keeps the fault, and still gets new snapshots.
+    /// Overwrites a damaged file. If the target refuses, the fault stays recorded but is not an error, so new snapshots
+    /// are still written.
     fn replace(&self, file: RepositoryFile, bytes: Bytes) -> Result<()> {
         let written = match self.session.storage().write(file, vec![bytes.clone()]) {
-            // restic's server overwrites nothing.
+            // restic's REST server never overwrites a file, so delete it first.
             Err(BackupError::Refused { .. }) => self.remove_and_write(file, bytes),
             written => written,
         };

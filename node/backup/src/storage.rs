@@ -1,6 +1,8 @@
-//! The files of a repository, wherever they are (restic's references, "Repository Layout").
+//! Provides access to a repository's files in a local directory, on a REST server or through rclone (restic's
+//! references, "Repository Layout").
 //!
-//! `rustic_backend` cannot reach `locks`, makes the directories of an unplugged disk again, and has no rate limit.
+//! `rustic_backend` is not used because it cannot access `locks`, recreates the directories of an unplugged disk, and
+//! has no rate limit.
 
 mod directory;
 mod http;
@@ -41,7 +43,8 @@ impl RepositoryPart {
         RepositoryFile { part: self, id }
     }
 
-    /// Returns the file that has these bytes. All but the configuration are named after their SHA-256.
+    /// Returns the repository file whose content is `bytes`. Every file except the configuration is named after its
+    /// SHA-256.
     pub(crate) fn file_for(self, bytes: &[u8]) -> RepositoryFile {
         self.file(Id::new(digest(&SHA256, bytes).as_ref().try_into().unwrap_or_default()))
     }
@@ -70,13 +73,13 @@ impl RepositoryFile {
         RepositoryPart::Config.file(Id::default())
     }
 
-    /// Returns whether it is a key or a snapshot, which only a spare copy can mend.
+    /// Returns whether this is a key or snapshot file, which can only be repaired from a spare copy.
     pub(crate) fn needs_spare(&self) -> bool {
         matches!(self.part, RepositoryPart::Keys | RepositoryPart::Snapshots)
     }
 }
 
-/// Its path in the REST protocol. On a disk, a pack is one directory deeper.
+/// Formats the file's path in the REST protocol. On a disk, packs are one directory level deeper.
 impl fmt::Display for RepositoryFile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.part {
@@ -86,27 +89,27 @@ impl fmt::Display for RepositoryFile {
     }
 }
 
-/// Every method blocks.
+/// A storage backend for a repository's files. Every method blocks.
 pub(crate) trait RepositoryStorage: Send + Sync {
-    /// Makes the folders of a new repository. No other method makes its top.
+    /// Creates the directories of a new repository. No other method creates the top-level directory.
     fn create(&self) -> Result<()>;
-    /// Returns the files of a folder with their sizes. It never takes a failure for an empty folder.
+    /// Returns the files in `folder` with their sizes. A failure is never reported as an empty folder.
     fn list(&self, folder: RepositoryPart) -> Result<Vec<(Id, u32)>>;
-    /// Returns a file, or as much of a range as it has. `None` means that it does not exist. A failure is a
-    /// [`BadFile`](crate::BackupError::BadFile) if the target passes a [`probe`] afterwards.
+    /// Reads a file, or the part of `range` that lies within it. Returns `None` if the file does not exist. A failed
+    /// read is reported as [`BadFile`](crate::BackupError::BadFile) if the target passes a [`probe`] afterwards.
     fn read(&self, file: RepositoryFile, range: Option<Range<u32>>) -> Result<Option<Bytes>>;
-    /// Writes a file, which is whole and durable on return, and absent or whole after a crash.
+    /// Writes a file atomically: it is complete and durable on return, and either absent or complete after a crash.
     fn write(&self, file: RepositoryFile, pieces: Vec<Bytes>) -> Result<()>;
-    /// Removes a file. One that does not exist is no error.
+    /// Removes a file. It is not an error if the file does not exist.
     fn remove(&self, file: RepositoryFile) -> Result<()>;
-    /// Removes what an interrupted write of this writer has left.
+    /// Removes the temporary files that this backup's interrupted writes have left behind.
     fn tidy(&self) {}
-    /// Sets aside the room that a prune needs before it can delete: for its lock and a new index. On a full target it
-    /// takes what is left, and fails. The REST protocol has no place for such a file.
+    /// Reserves, with a filler file, the space that a prune needs for its lock and a new index before it can delete
+    /// anything. On a full target, reserves what is left and fails. The REST protocol has no place for such a file.
     fn keep_reserve(&self) -> Result<()> {
         Ok(())
     }
-    /// Frees that room.
+    /// Frees the space that `keep_reserve` has reserved.
     fn release_reserve(&self) -> Result<()> {
         Ok(())
     }
@@ -115,14 +118,14 @@ pub(crate) trait RepositoryStorage: Send + Sync {
 /// Returns whether the target delivers the configuration or a key, other than the file that has `failed`.
 fn probe(storage: &dyn RepositoryStorage, failed: RepositoryFile, delivers: impl Fn(RepositoryFile) -> bool) -> bool {
     let is_other_delivered = |file| file != failed && delivers(file);
-    // A pulled disk may still give the configuration from the system's cache.
+    // List the keys first, because the page cache may still serve the configuration of an unplugged disk.
     storage.list(RepositoryPart::Keys).is_ok_and(|keys| {
         is_other_delivered(RepositoryFile::config())
             || keys.iter().any(|(id, _)| is_other_delivered(RepositoryPart::Keys.file(*id)))
     })
 }
 
-/// `writer` tells this backup's temporary files from those of other machines.
+/// Connects to `target`. `writer` distinguishes this backup's temporary files from those of other machines.
 pub(crate) fn connect(
     target: &BackupTarget,
     certificates: Option<&str>,

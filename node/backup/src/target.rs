@@ -1,4 +1,4 @@
-//! Where a repository is, as restic writes it: a directory, `rest:URL` or `rclone:REMOTE`.
+//! Parses and displays the location of a repository in restic's syntax: a directory, `rest:URL` or `rclone:REMOTE`.
 
 use std::{
     fmt,
@@ -11,28 +11,28 @@ use url::Url;
 
 use crate::{BackupError, Result};
 
-/// restic's other kinds of location, all of which rclone reaches.
+/// restic's other location schemes. They are not supported directly, but rclone can reach all of them.
 const OTHER_SCHEMES: [&str; 6] = ["s3", "b2", "sftp", "azure", "gs", "swift"];
-/// Shorter parts of a login would match inside any word of a message.
+/// Shorter user names and passwords are not redacted, because they would match inside ordinary words of a message.
 const MIN_SECRET_BYTES: usize = 4;
 
-/// The place of a repository. It may hold a login, which neither `Display` nor `Debug` shows.
+/// The location of a repository. It may contain credentials, which neither `Display` nor `Debug` shows.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum BackupTarget {
     /// An absolute path on this machine.
     Directory(PathBuf),
-    /// The address of a server of restic's REST protocol, which ends in a slash.
+    /// The URL of a restic REST server, ending in a slash.
     Rest(String),
-    /// What rclone takes for a remote with a path.
+    /// An rclone remote with a path, in rclone's syntax.
     Rclone(String),
 }
 
 impl BackupTarget {
-    /// Reads a target as it is typed. A relative path refers to `directory`.
+    /// Parses a target as the user typed it. A relative path is resolved against `directory`.
     ///
     /// # Errors
-    /// Fails for an invalid address, and for a kind of location that needs rclone. The text is not repeated.
+    /// Fails for an invalid URL, and for a location scheme that needs rclone. The error does not repeat the input.
     pub fn parse(typed: &str, directory: &Path) -> Result<Self> {
         let invalid = |why: &str| Err(BackupError::BadTarget(why.to_owned()));
         let typed = typed.trim();
@@ -45,7 +45,7 @@ impl BackupTarget {
             "rclone" => Ok(Self::Rclone(rest.to_owned())),
             "local" => Ok(Self::Directory(directory.join(rest).components().collect())),
             other if OTHER_SCHEMES.contains(&other) => invalid("use rclone:REMOTE:PATH for this kind of storage"),
-            // One letter is a drive of Windows.
+            // A single letter before the colon is a Windows drive, not a scheme.
             other if other.len() > 1 && !other.contains(['/', '\\']) => {
                 invalid("use rest:URL or rclone:REMOTE:PATH, or put ./ before a directory that contains a colon")
             }
@@ -53,13 +53,13 @@ impl BackupTarget {
         }
     }
 
-    /// Gives a server's address this login, unless it has one.
+    /// Adds these credentials to a REST server's URL, unless it already has some.
     #[must_use]
     pub fn with_login(self, user: &str, password: &str) -> Self {
         let Some(mut url) = self.url().filter(|url| url.username().is_empty() && url.password().is_none()) else {
             return self;
         };
-        // The setters take a percent sign for the start of an escape.
+        // Escape percent signs, which the URL setters would treat as the start of an escape sequence.
         let is_set = url.set_username(&user.replace('%', "%25")).is_ok()
             && url.set_password(Some(&password.replace('%', "%25"))).is_ok();
         if is_set { Self::Rest(url.into()) } else { self }
@@ -69,7 +69,7 @@ impl BackupTarget {
         if let Self::Rest(address) = self { address.parse().ok() } else { None }
     }
 
-    /// Returns its directory on this machine, if it is known to have one.
+    /// Returns the target's directory on this machine, if it is known to be local.
     pub(crate) fn local_path(&self) -> Option<&Path> {
         match self {
             Self::Directory(path) => Some(path),
@@ -78,12 +78,12 @@ impl BackupTarget {
         }
     }
 
-    /// Returns whether rclone would take it for a folder below the daemon's working directory.
+    /// Returns whether rclone would interpret this target as a path relative to the daemon's working directory.
     pub(crate) fn lacks_remote(&self) -> bool {
         matches!(self, Self::Rclone(remote) if path_without_remote(remote).is_some_and(Path::is_relative))
     }
 
-    /// Makes one line of a server's or a program's `text`, without any part of the login.
+    /// Turns a message from a server or from rclone into a single line, with the target's credentials removed.
     pub(crate) fn redact(&self, text: &str) -> String {
         let mut secrets = Vec::new();
         if let Some(url) = self.url() {
@@ -109,7 +109,8 @@ fn parse_address(text: &str) -> Result<BackupTarget> {
     if !matches!(url.scheme(), "http" | "https") {
         return Err(invalid("it must begin with http:// or https://".to_owned()));
     }
-    // Such a character in a password ends the host early, and the rest of the password would be shown as a path.
+    // An unescaped `/`, `?` or `#` in a password ends the host early, and the rest of the password would be displayed
+    // as a path.
     if url.query().is_some() || url.fragment().is_some() || url.path().contains('@') {
         return Err(invalid("in a password, write / as %2F, ? as %3F and # as %23".to_owned()));
     }
@@ -117,7 +118,7 @@ fn parse_address(text: &str) -> Result<BackupTarget> {
     Ok(BackupTarget::Rest(url.into()))
 }
 
-/// Returns the path on this machine for which rclone takes a text that names no remote.
+/// Returns the local path that rclone would use for `remote`, or `None` if it names a real remote.
 fn path_without_remote(remote: &str) -> Option<&Path> {
     let RemoteParts { name, path, .. } = split_remote(remote);
     let is_drive = cfg!(windows) && name.len() == 1;
@@ -170,7 +171,8 @@ impl fmt::Display for BackupTarget {
                 None => f.write_str("rest:"),
             },
             Self::Rclone(remote) => match split_remote(remote) {
-                // An unquoted value with a colon, such as an endpoint, makes the later options a part of the path.
+                // Hide a path that contains `=`. An unquoted value with a colon, such as an endpoint, turns the later
+                // options, which may be secret, into part of the path.
                 RemoteParts { name, path: Some(path), .. } if !path.contains('=') => write!(f, "rclone:{name}:{path}"),
                 RemoteParts { name, .. } => write!(f, "rclone:{name}"),
             },

@@ -1,4 +1,4 @@
-//! All that `backup run` does, in its order: repairs, writes and thins.
+//! Implements `backup run`: repairs known damage, writes new snapshots, and prunes expired ones, in that order.
 
 use crate::{
     BackupError, Result, RunOutcome,
@@ -12,10 +12,11 @@ use crate::{
     storage::RepositoryPart,
 };
 
-/// Mending one file can reveal the next: a snapshot, then its index, then its trees.
+/// Maximum number of attempts in one run. Repairing one file can reveal the next damaged one: a snapshot, then its
+/// index, then its trees.
 const MAX_ATTEMPTS: usize = 5;
 
-/// Damage that it comes across is repaired at once.
+/// Brings the backup up to date. Damage found along the way is repaired immediately.
 pub(crate) fn update(job: &BackupJob) -> Result<RunOutcome> {
     take_left_suspects(job);
     let mut attempts = 1;
@@ -49,7 +50,8 @@ fn attempt(job: &BackupJob) -> Result<RunOutcome> {
     let read_snapshots = || {
         let snapshots = SnapshotList::read(session)?;
         job.forget_known_faults();
-        // Their spare copies have been tried.
+        // Ignore key and snapshot files that were already suspects, because repairing them from their spare copies has
+        // been tried.
         let tried = job.ledger().all_suspects();
         job.faults.retain(|file| !file.needs_spare() || !tried.contains(file));
         session.connection.check_faults().map(|()| snapshots)

@@ -1,4 +1,4 @@
-//! Pending index changes of one batch. Used by the writer and by log replay.
+//! Collects the pending index changes of one batch, for the writer and for log replay.
 
 use std::collections::HashMap;
 
@@ -60,7 +60,7 @@ pub(super) struct ChunkCounters {
     pub(super) chunks: u64,
     /// Total payload bytes.
     pub(super) payload_bytes: u64,
-    /// The bytes by which the payloads are shorter than their chunks.
+    /// Total bytes saved by compression.
     pub(super) saved_bytes: u64,
 }
 
@@ -95,7 +95,8 @@ pub(super) struct IndexChangeSet<'a> {
     table: &'a IndexTable,
     chunks: HashMap<Key, ChunkChange>,
     values: HashMap<Bytes, ValueChange>,
-    /// The last lookup, which a change of that chunk reuses. Only the owner of this set changes indexed chunks.
+    /// The result of the last chunk lookup, which a following change of that chunk reuses. It cannot become stale,
+    /// because only the owner of this set changes indexed chunks.
     last_lookup: Option<(Key, Option<IndexedChunk>)>,
     /// Counters after the changes. `None` during replay, which is followed by a recount.
     counters: Option<ChunkCounters>,
@@ -280,7 +281,8 @@ impl<'a> IndexChangeSet<'a> {
     }
 }
 
-/// Appends `writes`, which bring the index checksum to `sum`. Each batch's first write holds its final checksum.
+/// Appends `writes` to the last batch, or to a new one if they do not fit. `sum` is the index checksum after these
+/// writes; the first write of each batch stores the batch's final checksum.
 fn push(batches: &mut Vec<Vec<IndexWrite>>, writes: Vec<IndexWrite>, sum: u64) {
     match batches.last_mut() {
         Some(last) if last.len() + writes.len() <= MAX_BATCH => {

@@ -31,7 +31,7 @@ const MAX_PAUSE: Duration = Duration::from_millis(200);
 /// Index entries per page when searching for the live records of a damaged segment.
 const PAGE: usize = 1024;
 
-/// Steps per sweep or trim job, so that other jobs wait only a few seconds.
+/// Maximum steps per sweep or trim job, so that other jobs wait only a few seconds.
 const INDEX_STEPS: usize = 512;
 /// Key table entries deleted per sweep step. They fit in one index batch.
 const SWEEP_ENTRIES: usize = 64;
@@ -43,7 +43,7 @@ pub(super) enum CompactionJob {
     Segment(u32, SealedSegment),
     /// Delete some entries of stale key table generations.
     Sweep,
-    /// Merge some of the index's log into its blocks, or vacuum its file.
+    /// Merge part of the index's write-ahead log into its blocks, or vacuum the index file.
     Trim,
 }
 
@@ -69,7 +69,8 @@ impl CompactionStop {
     }
 }
 
-/// Runs `job` on a thread that ends with it. mimalloc keeps a sleeping thread's free pages, 8 MiB after a trim.
+/// Runs `job` on a short-lived thread, because mimalloc does not release a sleeping thread's free pages (8 MiB after an
+/// index trim).
 fn on_own_thread<T: Send>(job: &(impl Fn() -> T + Sync)) -> T {
     thread::scope(|scope| match thread::Builder::new().spawn_scoped(scope, job) {
         Ok(running) => running.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)),

@@ -22,12 +22,12 @@ use super::{
 /// Maximum size of one write. Larger writes make the speed of `add` erratic (docs/dev/store.md).
 pub(super) const WRITE_BYTES: usize = 256 * 1024;
 
-/// Bytes after which write-back starts, so that the disk is not idle until the sync. Measured: storing 1 GiB takes 1.9
-/// s instead of 2.3 s, also with 256 KiB or 4 MiB.
+/// Write-back is started each time this many bytes have been written, so that the disk is not idle until the sync.
+/// Measured: storing 1 GiB takes 1.9 s instead of 2.3 s, and the same with 256 KiB or 4 MiB.
 const WRITEBACK_BYTES: u64 = 1024 * 1024;
 
-/// Read-ahead size per call and in total. The total covers the index of four million chunks; more might evict unscanned
-/// pages from a small machine's cache (not measured).
+/// Size of each read that warms the page cache with the index files. The total, `READ_AHEAD_BYTES`, covers the index of
+/// four million chunks; more might evict unscanned pages from a small machine's cache (not measured).
 const READ_BYTES: usize = 1024 * 1024;
 const READ_AHEAD_BYTES: u64 = 1024 * 1024 * 1024;
 
@@ -138,7 +138,7 @@ impl Disk for SystemDisk {
             if path.is_file() {
                 let file = OpenOptions::new().read(true).write(true).open(path)?;
                 file.sync_data()?;
-                // Where the system cannot, the checksum is verified against the cached index.
+                // On systems that cannot evict a file, the index checksum is verified against the cached pages instead.
                 platform::evict_from_cache(&file)?;
             }
         }

@@ -60,7 +60,7 @@ fn no_space(needed: u64, reason: &str) -> String {
     if needed == 0 { reason.to_owned() } else { format!("no space for {needed} bytes: {reason}") }
 }
 
-/// An aborted store operation counts as a closed store, because its outcome is unknown.
+/// An aborted store operation is reported as `Closed`, because its outcome is unknown.
 impl From<BlockingError> for StoreError {
     fn from(_: BlockingError) -> Self {
         Self::Closed

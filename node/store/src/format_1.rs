@@ -32,7 +32,7 @@ use super::{
 pub const PUBLICATIONS: &[u8] = RecordKind::OldPublication.prefix().as_bytes();
 /// Key prefix of the peers that the old index remembered; the peer id follows.
 pub const PEERS: &[u8] = b"format-1/peer/";
-/// An empty record that stays until the node has started once.
+/// Key of an empty marker record that exists until the node's first start after the conversion.
 pub const UNSTARTED: &[u8] = b"format-1/unstarted";
 /// Key of the conversion time, in Unix milliseconds (8 bytes). No chunk is freed while this record exists.
 pub const CONVERTED: &[u8] = RecordKind::Converted.prefix().as_bytes();
@@ -146,7 +146,8 @@ fn convert_segment(disk: &dyn Disk, directory: &Path, number: u32) -> Result<(),
 
 /// Copies what only the index of format 1 holds: remembered peers, and their publications.
 fn copy_from_index(directory: &Path, into: &mut NewSegment<'_>) -> Result<(), StoreError> {
-    // Key space 6, then the length and the name of a tree. Each range ends at the name with its last letter increased.
+    // A tree's keys start with key space 6, the length of the tree's name, and the name. The end bound of each range is
+    // the name with its last letter incremented.
     const PEER_TREE: &[u8] = b"\x06\x05peers";
     let index = SledIndex::open(directory)?;
     index.walk(PEER_TREE, b"\x06\x05peert", &mut |key, value| {
@@ -175,7 +176,8 @@ struct NewSegment<'a> {
 impl<'a> NewSegment<'a> {
     fn create(disk: &'a dyn Disk, directory: &'a Path, number: u32) -> Result<Self, StoreError> {
         let (partial, salt) = (directory.join(PARTIAL), SegmentSalt(rand::random()));
-        // An interrupted run may have left its last rename unsynced, and the name is used again now.
+        // Sync the directory before reusing the temporary name, because an interrupted run may have left its last
+        // rename unsynced.
         let file = disk.sync_directory(directory).and_then(|()| disk.create(&partial));
         let file = file.map_err(|e| write_error(0, "creating", &partial, e))?;
         let buffer = SegmentHeader { salt, end: 0 }.encode(number);
@@ -191,7 +193,8 @@ impl<'a> NewSegment<'a> {
         Ok(())
     }
 
-    /// Appends a publication under a per-version key. Format 1 used one key, but its log still has older versions.
+    /// Appends a publication under a key that includes its version. Format 1 stored all versions under one key, but its
+    /// log still contains the older ones.
     fn append_publication(&mut self, signed_bytes: &[u8]) -> Result<(), StoreError> {
         let Some(publication) = format_1::decode(signed_bytes) else {
             tracing::warn!("skipping an unreadable catalogue entry of format 1");

@@ -1,5 +1,6 @@
-//! Tracks disk health from the results of reads, writes and file system checks. It is the single source for `status`,
-//! `/health/ready`, the metrics and the greeting to peers.
+//! Tracks disk health from the results of reads, writes and file system checks.
+//!
+//! This is the single source of the disk state in `status`, `/health/ready`, the metrics and the handshake with peers.
 
 use std::{
     io,
@@ -14,7 +15,8 @@ use super::StoreError;
 
 /// How long after an I/O error the disk still counts as failing.
 const ERROR_WINDOW: Duration = Duration::from_secs(60 * 60);
-/// A slower write counts as a failure. Dying disks retry for minutes; busy ones should need only seconds.
+/// A write that takes longer than this counts as a failure. Dying disks retry for minutes; busy ones should need only
+/// seconds.
 pub(super) const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Free space that the index needs. It writes 512 KiB at a time, and a few MiB when opened.
 const INDEX_BYTES: u64 = 16 * 1024 * 1024;
@@ -108,7 +110,7 @@ impl WriteFault {
         Some(Self::Failing(error.to_string()))
     }
 
-    /// Classifies a store error. `NoSpace` is no fault, because a smaller chunk may still fit.
+    /// Classifies a store error. `NoSpace` is not a disk fault, because a smaller chunk may still fit.
     pub(super) fn from_store_error(error: &StoreError) -> Option<Self> {
         match error {
             StoreError::Io { source, .. } => Self::from_io(source),
@@ -190,7 +192,7 @@ impl DiskHealth {
     }
 
     /// Returns whether a probe write is due: a faulty disk may have recovered, and an idle one may have failed.
-    /// `suspect` means that an operation failed for an unknown reason, or that a person is asking.
+    /// `suspect` means that an operation failed for an unknown reason, or that the user has requested a probe.
     pub(super) fn needs_probe(&self, now: Instant, suspect: bool) -> bool {
         let unwritable = self.space.read_only || self.space.free_bytes < INDEX_BYTES.min(self.reserve_bytes);
         !unwritable
@@ -212,10 +214,10 @@ impl DiskHealth {
         self.fault.as_ref()
     }
 
-    /// Returns the fault that a write would meet now, which may be an earlier write that hangs.
+    /// Returns the fault that would block a write now. An earlier write that is still hanging counts as a fault.
     pub(super) fn obstacle(&self, now: Instant) -> Option<WriteFault> {
         let stuck = |time: Duration| WriteFault::Failing(format!("a write has been stuck for {} s", time.as_secs()));
-        // A full disk can hang too, and deleting files would not help it.
+        // A hanging write takes precedence: a full disk can also hang, and deleting files would not fix that.
         self.stalled_for(now).map(stuck).or_else(|| self.fault.clone())
     }
 

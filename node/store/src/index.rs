@@ -43,15 +43,18 @@ pub(super) trait Index: Send + Sync {
     fn walk(&self, start: &[u8], end: &[u8], visit: &mut IndexVisitor<'_>) -> Result<(), StoreError> {
         walk_pages(self, start, end, visit)
     }
-    /// Applies up to [`MAX_BATCH`] writes plus one head write atomically. Readers see them on return.
+    /// Applies up to [`MAX_BATCH`] writes, plus one write of the key table's head record, atomically. Readers see them
+    /// on return.
     fn apply(&self, writes: Vec<IndexWrite>) -> Result<(), StoreError>;
     /// Makes all applied writes durable.
     fn sync(&self) -> Result<(), StoreError>;
-    /// Returns whether the index has space to give back, and had few changes since the last call.
+    /// Returns whether a *trim* (background maintenance) is due: the index has memory or disk space to release, and has
+    /// had few changes since the last call.
     fn poll_trim(&self) -> bool {
         false
     }
-    /// Takes a short step of the trim that `poll_trim` asked for. Returns `false` when done, or when the index is busy.
+    /// Performs one short step of the trim that `poll_trim` requested. Returns `false` when done, or when the index is
+    /// busy.
     fn trim(&self) -> Result<bool, StoreError> {
         Ok(false)
     }

@@ -1,4 +1,4 @@
-//! Parallel scan of the whole index, which a start after an unclean shutdown waits for.
+//! Scans the whole index in parallel. A start after an unclean shutdown waits for this scan.
 //!
 //! The scan recounts the contents and recomputes the checksum to detect lost writes. Each thread claims the next
 //! unscanned key range, so slow threads do less of the work.
@@ -26,9 +26,10 @@ use super::{
 /// Number of first-byte values per key range. Keys are hashes, so the 32 ranges are about equal: enough to keep the
 /// last one short, and few enough to be cheap on an empty store.
 const RANGE_WIDTH: u16 = 8;
-/// More threads would probably contend in the index (not measured).
+/// Maximum number of scan threads. More would probably contend in the index (not measured).
 const MAX_THREADS: usize = 8;
-/// A smaller log has about a thousand records at most, which are scanned before another thread has started.
+/// A log smaller than this is scanned on one thread. It has at most about a thousand records, which take less time to
+/// scan than a thread takes to start.
 const MIN_PARALLEL_BYTES: u64 = 64 * 1024;
 
 /// Totals of an index scan.

@@ -15,7 +15,7 @@ use super::{
 
 /// The newest format. Each format has a fixture in `tests/fixtures`.
 pub const FORMAT: u32 = 4;
-/// The format of a new or converted directory, until it gets a record that older programs would misread.
+/// The format of a new or converted data directory, until a record is written that older releases would misread.
 pub(super) const BASE_FORMAT: u32 = 2;
 /// Content of the `format` file during conversion. It is not a number, so versions that cannot finish the conversion
 /// refuse the directory.
@@ -78,7 +78,7 @@ impl StoreLayout {
         replace(&self.root, "format", &format!("{BASE_FORMAT}\n"))
     }
 
-    /// As [`Store::raise_format`], for the writer's thread.
+    /// Like [`Store::raise_format`], but blocking, for use on the writer thread.
     pub(super) fn raise_format(&mut self) -> Result<(), StoreError> {
         if !self.is_raised {
             write_newest_format(&self.root)?;
@@ -101,11 +101,11 @@ impl StoreLayout {
 }
 
 impl Store {
-    /// Durably marks the directory with [`FORMAT`], so that older programs refuse it. Must precede the first record
-    /// that they would misread. Free after its first success.
+    /// Durably marks the directory with [`FORMAT`], so that older releases refuse to open it. Must be called before
+    /// writing the first record that they would misread. Does nothing once it has succeeded.
     ///
     /// # Errors
-    /// Fails like the write of a record if the disk is not writable.
+    /// If the disk is not writable, fails with the same error as writing a record would.
     pub async fn raise_format(&self) -> Result<(), StoreError> {
         let WriterAccess::Thread { root, raised, .. } = &self.inner.writer else { return Ok(()) };
         let raise = || async {
@@ -117,7 +117,8 @@ impl Store {
     }
 }
 
-/// Overwrites the number in place if possible: one changed byte is atomic, and needs no free block or inode.
+/// Writes the newest format number to the `format` file, in place if possible: changing one byte is atomic, and needs
+/// no free block or inode.
 fn write_newest_format(root: &Path) -> Result<(), StoreError> {
     let text = format!("{FORMAT}\n");
     let overwrite = || {

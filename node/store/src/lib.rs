@@ -98,7 +98,8 @@ pub use self::{
 
 /// Segment size: small enough to compact in seconds, large enough to keep the file count low.
 const SEGMENT_BYTES: u64 = 256 * 1024 * 1024;
-/// Dead bytes that even a small log may keep, in the active segment and in the sealed ones.
+/// Dead bytes that are tolerated however small the log is. The allowance applies to the active segment and to the
+/// sealed segments.
 const MIN_DEAD_BYTES: u64 = 1024 * 1024;
 /// Disk space that puts leave free for deletions, the index and compaction.
 const RESERVE_BYTES: u64 = 64 * 1024 * 1024;
@@ -106,7 +107,8 @@ const RESERVE_BYTES: u64 = 64 * 1024 * 1024;
 const QUEUE_BYTES: u32 = 32 * 1024 * 1024;
 /// Queue cost of an operation on top of its payload. Limits operations in flight to 32,768.
 const OPERATION_BYTES: u32 = 1024;
-/// Each verification takes a thread and up to 2 MiB. Four should keep a disk busy (not measured).
+/// Maximum concurrent chunk verifications. Each takes a thread and up to 2 MiB. Four should keep a disk busy (not
+/// measured).
 const MAX_VERIFICATIONS: usize = 4;
 /// Maximum hashes or records per operation, which leaves space in a batch for other callers.
 const OPERATION_ITEMS: usize = 64;
@@ -162,7 +164,7 @@ enum WriterAccess {
         /// Set once this run has written the newest format's number.
         raised: OnceCell<()>,
     },
-    /// The writer runs on the caller's thread. Its writes hang while a simulation sets the flag.
+    /// The writer runs on the caller's thread. A simulation can set the flag to make writes hang.
     Inline(Box<Mutex<Option<StoreWriter>>>, tokio::sync::watch::Sender<bool>),
 }
 
@@ -246,8 +248,9 @@ impl Store {
         self.read(*hash, StoreState::read).await
     }
 
-    /// Like [`get`](Self::get), but returns only the length of a chunk over `max_bytes`. Saves a second lookup of small
-    /// chunks for callers that reserve memory before reading. One that `takes_frames` gets a compressed chunk as it is.
+    /// Like [`get`](Self::get), but returns only the length of a chunk over `max_bytes`. This saves callers that
+    /// reserve memory before reading a second lookup for small chunks. If `takes_frames` is set, a compressed chunk is
+    /// returned as its zstd frame.
     pub async fn get_bounded(
         &self,
         hash: &Multihash,
@@ -273,7 +276,8 @@ impl Store {
         read: impl Fn(&StoreState, &Multihash, BlockingMode) -> Result<ChunkRead<T>, StoreError> + Send + 'static,
     ) -> Result<Option<T>, StoreError> {
         if let WriterAccess::Thread { .. } = &self.inner.writer {
-            // A run of cached reads never waits, so it has to yield to other tasks.
+            // Reads from the page cache never suspend, so yield now and then to keep a long series of them from
+            // starving other tasks.
             task::coop::consume_budget().await;
         }
         match read(&self.inner.shared, &hash, BlockingMode::NonBlocking) {
@@ -315,7 +319,8 @@ impl Store {
             WriterAccess::Inline(..) => self.get(hash).await?,
             WriterAccess::Thread { verifying, .. } => {
                 let (store, verifying, hash) = (self.clone(), Arc::clone(verifying), *hash);
-                // A task keeps the semaphore's queue moving even if the caller stops polling.
+                // Read in a spawned task: a queued waiter that its caller stops polling would block everyone behind it
+                // on the semaphore.
                 let read = task::spawn(async move {
                     let _permit = verifying.acquire_owned().await;
                     store.get(&hash).await
@@ -332,7 +337,8 @@ impl Store {
         self.submit_split(&hashes, REMOVALS_IN_FLIGHT, |part| (WriteRequest::Remove(part), 0)).await
     }
 
-    /// Returns which of the ascending `keys` have a stored chunk. Beats single lookups if most do.
+    /// Returns which of the ascending `keys` have a stored chunk. Faster than individual lookups if most of the keys
+    /// are present.
     pub fn present(&self, keys: &[Key]) -> Result<Vec<bool>, StoreError> {
         self.with_index(|table| table.present(keys))
     }
@@ -374,7 +380,7 @@ impl Store {
         self.inner.shared.disk()
     }
 
-    /// Like [`disk`](Self::disk), without asking the file system for its space, which can hang with the disk.
+    /// Like [`disk`](Self::disk), but does not query the file system's free space, which can hang if the disk does.
     pub fn last_disk_status(&self) -> DiskStatus {
         self.inner.shared.last_disk_status()
     }
@@ -407,8 +413,8 @@ impl Store {
         self.change_records(vec![(key, Some(value))]).await
     }
 
-    /// Like [`put_record`](Self::put_record) in half the time, but earlier changes of the key table do not become
-    /// durable with it.
+    /// Like [`put_record`](Self::put_record), but about twice as fast because it does not sync the index. Earlier
+    /// changes of the key table therefore do not become durable with it.
     pub async fn log_record(&self, key: Bytes, value: Bytes) -> Result<(), StoreError> {
         self.submit_records(vec![(key, Some(value))], WriteRequest::LoggedValues).await
     }
@@ -453,7 +459,8 @@ impl Store {
         self.submit_split(&changes, RECORD_OPS_IN_FLIGHT, request).await.map(drop)
     }
 
-    /// Like `change_records`, but does nothing on an unwritable disk. For changes that the next start repeats.
+    /// Like `change_records`, but succeeds without effect if the disk is not writable. Intended for clean-ups that the
+    /// next start would repeat.
     pub async fn tidy_records(&self, changes: Vec<(Bytes, Option<Bytes>)>) -> Result<(), StoreError> {
         match self.change_records(changes).await {
             Err(_) if self.check_writable().is_err() => Ok(()),
@@ -461,7 +468,8 @@ impl Store {
         }
     }
 
-    /// Reads a record's value from the log. A damaged record is `None` from then on. Blocks on disk I/O.
+    /// Reads a record's value from the log. A damaged record is discarded, and reads as `None` from then on. Blocks on
+    /// disk I/O.
     pub fn record(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         match self.with_index(|table| table.value(key))? {
             Some(indexed) => self.read_value(key, indexed),
@@ -480,7 +488,8 @@ impl Store {
                     offset = location.offset,
                     "discarding a damaged record in the data directory"
                 );
-                // The caller must know before it acts on the absence, and the disk may take no write.
+                // Report the loss here rather than through the writer: the caller must know of it before acting on the
+                // `None`, and the disk may not accept writes.
                 if let Some(lost) = UnreadableValue::lost(key) {
                     self.unreadable().add_value(lost);
                 }
@@ -564,7 +573,7 @@ impl Store {
         answer.await.map_err(|_| StoreError::Closed)?
     }
 
-    /// Hands `operations` to the writer as soon as its queue has room for all of them.
+    /// Passes `operations` to the writer as soon as its queue has space for all of them.
     async fn enqueue(&self, mut operations: Vec<WriteOp>, payload_bytes: u64) -> Result<(), StoreError> {
         match &self.inner.writer {
             WriterAccess::Inline(writer, hangs) => {

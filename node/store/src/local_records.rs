@@ -1,8 +1,9 @@
-//! Law 22: what a node notes for itself, and what happens if it cannot read that (`docs/dev/records.md`).
+//! Provides typed access to a node's own records and state files, and tracks those that cannot be read
+//! (`docs/dev/records.md`).
 //!
-//! A [`RecordTable`] reads and writes the values of one [`RecordKind`] in the log, and a [`LocalStateFile`] one small file.
-//! Both report what they cannot read to the store's [`UnreadableRecords`], where it stays until a person has it
-//! [set aside](crate::Store::set_aside_unreadable).
+//! A [`RecordTable`] reads and writes the values of one [`RecordKind`] in the log, and a [`LocalStateFile`] reads and
+//! writes one small file. Both report unreadable data to the store's [`UnreadableRecords`], where it stays listed until
+//! the user has it [set aside](crate::Store::set_aside_unreadable).
 
 mod kind;
 mod set_aside;
@@ -18,7 +19,7 @@ pub use self::{
     unreadable::{UnreadableGroup, UnreadableRecords},
 };
 
-/// A table or state file without its type, so that one test can check them all against their golden samples.
+/// A type-erased table or state file, so that one test can check all of them against their golden samples.
 pub trait StoredFormat: Sync {
     /// Returns the table's key prefix, or the file's name.
     fn name(&self) -> &'static str;

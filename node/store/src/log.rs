@@ -21,7 +21,8 @@ use super::{
 /// Smaller payloads are copied next to their header, because an extra I/O slice costs more than the copy.
 const COPY_BELOW_BYTES: usize = 16 * 1024;
 
-/// Sealed segments that one disk check looks for, so that an idle node costs the same whatever it stores.
+/// Number of sealed segments whose existence is verified per disk check, so that an idle node's load does not grow with
+/// the amount stored.
 const SEGMENTS_PER_CHECK: usize = 256;
 
 /// An append-only log of records.
@@ -134,14 +135,17 @@ impl SegmentLog {
         sealed.chain([(self.active.number, Some(self.active.salt), self.active.end)]).collect()
     }
 
-    /// Returns the path of a segment that another program has deleted; open files go on working until a restart. It
-    /// looks at the active one, and at some sealed ones from `cursor` on. The cursor stays at a deleted one.
+    /// Returns the path of a segment that another program has deleted. Such a deletion otherwise goes unnoticed until a
+    /// restart, because open files keep working.
+    ///
+    /// Checks the active segment, and a limited number of sealed segments starting at `cursor`. The cursor advances
+    /// only if no deleted segment is found.
     pub(super) fn find_deleted(&self, cursor: &mut u32) -> Option<PathBuf> {
         let SegmentDirectory { disk, directory } = &self.files;
         let mut sealed = self.sealed.range(*cursor..).map(|(number, _)| *number);
         for number in sealed.by_ref().take(SEGMENTS_PER_CHECK).chain([self.active.number]) {
             let path = segment::path(directory, number);
-            // Only an open tells a missing file from a failing disk.
+            // `exists` is also false on a failing disk, so confirm by opening the file.
             if !disk.exists(&path) && disk.open(&path, false).is_err_and(|why| why.kind() == io::ErrorKind::NotFound) {
                 return Some(path);
             }

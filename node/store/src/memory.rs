@@ -1,4 +1,4 @@
-//! The store in memory, for simulations, and what can happen to its imaginary disk.
+//! Provides an in-memory store for simulations, with simulated disk faults.
 
 use std::{
     collections::BTreeMap,
@@ -24,7 +24,7 @@ use super::{
     writer::StoreWriter,
 };
 
-/// What an in-memory store held at one moment. The default is an empty disk.
+/// A snapshot of the contents of an in-memory store. The default is an empty store.
 #[derive(Clone, PartialEq, Default, Debug)]
 pub struct StoreImage {
     index: Vec<(Vec<u8>, Option<Vec<u8>>)>,
@@ -34,12 +34,13 @@ pub struct StoreImage {
 }
 
 impl Store {
-    /// Creates an in-memory store for simulations. It behaves the same, without threads or blocking.
+    /// Creates an in-memory store for simulations. It behaves like an on-disk store, but uses no threads and never
+    /// blocks.
     pub fn in_memory(capacity_bytes: u64) -> Self {
         Self::from_image(StoreImage::default(), capacity_bytes)
     }
 
-    /// Opens an in-memory store that holds what `image` does.
+    /// Opens an in-memory store with the contents of `image`.
     pub fn from_image(image: StoreImage, capacity_bytes: u64) -> Self {
         let (index, payloads) = (MemoryIndex::default(), MemoryPayloads::new(image.payloads.into()));
         let table = index.apply(image.index).and_then(|()| IndexTable::new(Arc::new(index)));
@@ -71,14 +72,15 @@ impl Store {
         Self { inner: Arc::new(StoreInner { shared, writer }) }
     }
 
-    /// Returns what killing the process now would leave of an in-memory store. Fails for any other, and once closed.
+    /// Returns the contents that an in-memory store would keep if the process were killed now. Fails for an on-disk
+    /// store, and for a closed one.
     pub fn image(&self) -> Result<StoreImage, StoreError> {
         let shared = &self.inner.shared;
         let (WriterAccess::Inline(writer, _), PayloadSource::Memory(payloads)) = (&self.inner.writer, &shared.source)
         else {
             return Err(StoreError::Closed);
         };
-        // The lock keeps commits out, so that the index and the log agree.
+        // Holding the writer's lock blocks commits, so the index and the log are consistent with each other.
         let writer = lock(writer);
         let log_end = writer.as_ref().ok_or(StoreError::Closed)?.log.position().offset;
         let pairs = self.with_index(|table| table.backend().range(&[], &[u8::MAX; 64], usize::MAX))?;
@@ -86,7 +88,8 @@ impl Store {
         Ok(StoreImage { index, payloads: lock(payloads).clone(), log_end, counters: *shared.counters() })
     }
 
-    /// Lets the writes of an in-memory store fail with this error, until it is [not full](Self::set_disk_full).
+    /// Makes the writes of an in-memory store fail with `error`, until [`set_disk_full(false)`](Self::set_disk_full) is
+    /// called.
     pub fn set_disk_error(&self, error: std::io::ErrorKind) {
         self.inner.shared.health().on_write_end(Instant::now(), WriteFault::from_io(&error.into()));
     }
@@ -102,7 +105,8 @@ impl Store {
         switch.send_replace(hangs);
     }
 
-    /// Overwrites with zeros what an in-memory store holds and has `text` in it. The store notices when it reads that.
+    /// Simulates corruption in an in-memory store by zeroing every payload that contains `text`. The store detects the
+    /// damage when it reads the payload.
     pub fn damage(&self, text: &[u8]) {
         let PayloadSource::Memory(payloads) = &self.inner.shared.source else { return };
         for payload in lock(payloads).values_mut() {
@@ -112,7 +116,8 @@ impl Store {
         }
     }
 
-    /// Fills the disk of an in-memory store to its last byte, so that every write fails, or makes space again.
+    /// Simulates a completely full disk for an in-memory store, so that every write fails. Passing `false` makes the
+    /// disk writable again.
     pub fn set_disk_full(&self, is_full: bool) {
         let mut health = self.inner.shared.health();
         match is_full {

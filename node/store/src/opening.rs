@@ -39,7 +39,7 @@ pub(super) struct DiskBackend {
     pub(super) capacity_bytes: Option<u64>,
     /// The most recently logged disk state.
     pub(super) logged_state: DiskState,
-    /// Where [`SegmentLog::find_deleted`] goes on.
+    /// The segment number at which [`SegmentLog::find_deleted`] resumes.
     pub(super) segment_cursor: u32,
 }
 
@@ -75,7 +75,8 @@ impl StoreDisk {
         };
         let fault = match &error {
             StoreError::NoSpace { .. } => Some(WriteFault::Full),
-            // A probe decides: index errors hide their cause, and a read error may be a single bad sector.
+            // Use a probe write to tell whether the disk is unwritable: index errors hide their cause, and a read error
+            // may be a single bad sector.
             StoreError::ReadOnly | StoreError::Index(_) | StoreError::Io { .. } => self.check_health(health, true),
             _ => None,
         };
@@ -210,7 +211,7 @@ impl StoreWriter {
             let reason = format!("{} was deleted: restore it, or restart the daemon", path.display());
             self.shared.health().on_write_end(Instant::now(), Some(WriteFault::Failing(reason)));
             backend.had_fault = true;
-            // A probe would succeed, and clear the fault.
+            // Skip the probe write, which would succeed and so clear the fault.
             return self.log_health();
         }
         let fault = backend.storage.check_health(&self.shared.health, suspect);

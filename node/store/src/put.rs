@@ -14,12 +14,12 @@ use super::{
 /// One chunk of [`Store::put_all`].
 #[derive(Debug)]
 pub struct ChunkPut {
-    /// It is stored as it is.
+    /// The chunk, which is stored without further compression.
     pub chunk: PackedChunk,
-    /// Applied in the same commit if the put succeeds.
+    /// A key table change that is applied in the same commit if the put succeeds.
     pub change: TableChange,
-    /// Whether the caller's own lookup found no copy, which saves one here. A copy that exists nevertheless is verified
-    /// after the commit.
+    /// Whether the caller has already looked the chunk up and found no copy, which saves a lookup here. If a copy
+    /// exists nevertheless, it is verified after the commit.
     pub missing: bool,
 }
 
@@ -34,7 +34,7 @@ impl WriteReply {
 }
 
 impl Store {
-    /// Compresses a chunk if that pays, on a blocking thread if it takes long.
+    /// Compresses a chunk if that saves enough space. Large chunks are compressed on a blocking thread.
     pub async fn compress(&self, chunk: Chunk) -> Chunk {
         if chunk.len() <= QUICK_BYTES || matches!(self.inner.writer, WriterAccess::Inline(..)) {
             task::coop::consume_budget().await;
@@ -48,9 +48,11 @@ impl Store {
         task::spawn_blocking(move || chunk.compressed()).await.unwrap_or(plain)
     }
 
-    /// Stores a chunk durably, compressed if that pays. An existing copy is verified, and rewritten as
-    /// [`PutOutcome::New`] if damaged. Concurrent puts complete in any order. Waits while the queue is full. A cancelled
-    /// put may still store the chunk. [`StoreError::NoSpace`] does not affect other puts.
+    /// Stores a chunk durably, compressed if that saves enough space. An existing copy is verified; if it is damaged,
+    /// it is rewritten and reported as [`PutOutcome::New`].
+    ///
+    /// Concurrent puts complete in any order. Waits while the queue is full. A cancelled put may still store the chunk.
+    /// [`StoreError::NoSpace`] does not affect other puts.
     pub async fn put(&self, chunk: Chunk) -> Result<PutOutcome, StoreError> {
         let chunk = self.compress(chunk).await;
         self.verify_before_put(&chunk.cid().hash).await?;
@@ -58,8 +60,8 @@ impl Store {
         Ok(self.submit(WriteRequest::Put(chunk), bytes).await?.into_put().0)
     }
 
-    /// Like [`put`](Self::put) for each of `puts`. The flag of an outcome is as for [`crate::KeyTable::commit`]; the
-    /// chunk is stored either way.
+    /// Like [`put`](Self::put) for each of `puts`. The `bool` in each result says whether the key table change was
+    /// applied, as for [`crate::KeyTable::commit`]; the chunk is stored either way.
     ///
     /// # Errors
     /// Fails as a whole, and stores nothing, if a change is invalid or an existing copy cannot be read.
@@ -103,8 +105,8 @@ impl Store {
         Ok(self.submit(request, entry.length).await?.into_put().0)
     }
 
-    /// Quarantines a damaged copy, which the writer would otherwise acknowledge as existing. Returns whether an
-    /// intact one exists.
+    /// Returns whether an intact copy of the chunk exists. Quarantines a damaged copy, which the writer would otherwise
+    /// acknowledge as existing.
     async fn verify_before_put(&self, hash: &Multihash) -> Result<bool, StoreError> {
         match self.verify(hash).await {
             // The writer rebuilds the index first, if the disk has space for it.

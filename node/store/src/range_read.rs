@@ -17,7 +17,7 @@ use super::{
     shared::{ChunkRead, StoreState},
 };
 
-/// Cached outboards. They cover 4 GiB of data in 8 MiB.
+/// Maximum number of cached outboards (a chunk's subtree hashes). They cover 4 GiB of data with 8 MiB of memory.
 const CACHED_OUTBOARDS: usize = 4096;
 
 /// Outboards of the chunks of recent range reads.
@@ -55,8 +55,8 @@ impl Store {
         Ok(found.flatten())
     }
 
-    /// Reads up to `max_bytes` from the start of a chunk **without verifying them**. They may serve as a hint, and are
-    /// never to be stored or sent as content.
+    /// Reads up to `max_bytes` from the start of a chunk **without verifying them**. The bytes may be used as a hint,
+    /// but must never be stored or sent as content.
     pub async fn peek(&self, hash: &Multihash, max_bytes: usize) -> Result<Option<Bytes>, StoreError> {
         let start = move |shared: &StoreState, hash: &Multihash, mode| {
             shared.read_with(hash, |indexed| {

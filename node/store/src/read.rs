@@ -19,7 +19,7 @@ use super::{
     segment::{self, LogLocation},
 };
 
-/// Segment files kept open. They cover 8 GiB with few file descriptors.
+/// Maximum number of segment files kept open. They cover 8 GiB with few file descriptors.
 const OPEN_SEGMENTS: usize = 32;
 /// Maximum damaged records kept for inspection: up to 128 MiB.
 const MAX_QUARANTINED: usize = 64;
@@ -37,7 +37,7 @@ pub(super) enum BlockingMode {
 }
 
 impl BlockingMode {
-    /// Fails with `WouldBlock` if so many `bytes` take too long for this mode.
+    /// Fails with `WouldBlock` if this mode is non-blocking and `bytes` exceeds `MAX_INLINE_READ_BYTES`.
     pub(super) fn allow(self, bytes: usize) -> io::Result<()> {
         match self {
             Self::NonBlocking if bytes > MAX_INLINE_READ_BYTES => Err(io::ErrorKind::WouldBlock.into()),
@@ -85,7 +85,7 @@ impl PayloadSource {
                 Ok(payloads.get(&location.offset).cloned())
             }
             Self::Disk(segments) => {
-                // The value is copied out without its key, because callers may keep it for long.
+                // The value is copied out without its key, because callers may keep it for a long time.
                 let mut body = vec![0; key.len() + content.length as usize];
                 segments
                     .file(location.segment, BlockingMode::Blocking)?

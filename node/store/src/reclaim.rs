@@ -1,4 +1,5 @@
-//! The writer's part in reclaiming disk space: it seals, selects and deletes the segments that `compact.rs` empties.
+//! Implements the writer's side of reclaiming disk space: sealing, selecting and deleting the segments that
+//! `compact.rs` empties.
 
 use std::collections::BTreeSet;
 
@@ -10,13 +11,14 @@ use super::{
     writer::{StoreWriter, WriteReply, WriteResult},
 };
 
-/// The active segment may hold dead bytes up to this fraction of the log. A segment that is sealed early and stays is
-/// four times as large, so there are fewer than a hundred of them, and none after the log has reached 4 GiB.
+/// The active segment is sealed early once its dead bytes reach 1/`DEAD_FRACTION` of the log. If such a segment is not
+/// then compacted, it is at least four times that size. There are therefore fewer than a hundred of them, and no new
+/// ones once the log has reached 4 GiB.
 const DEAD_FRACTION: u64 = 64;
-/// A segment is compacted at once when its share of needed bytes drops below this.
+/// A segment is compacted immediately when less than this percentage of it is still needed.
 const LIVE_PERCENT: u64 = 75;
-/// Sealed segments may hold dead records, and deletion records, up to this fraction of their size each. Freeing a byte
-/// thus copies twenty at most.
+/// Dead records and deletion records may each take up to 1/`WASTE_FRACTION` of the sealed segments. Compaction thus
+/// copies at most twenty bytes for each byte that it frees.
 const WASTE_FRACTION: u64 = 20;
 
 /// A sealed segment, and how much of it a compaction would copy.
@@ -48,7 +50,8 @@ impl StoreWriter {
         }
         self.shared.with_index(|table| {
             segments.roll_over()?;
-            // The index would have to be rebuilt if the segment of its position were deleted.
+            // Move the index's log position to the new segment. If the segment that it points into were deleted, the
+            // index would have to be rebuilt.
             table.index().apply(vec![position_write(&segments.position())])?;
             table.index().sync()
         })
@@ -59,7 +62,8 @@ impl StoreWriter {
         self.can_reclaim() && self.shared.with_index(|table| Ok(table.poll_trim())).unwrap_or(false)
     }
 
-    /// Returns whether the disk takes writes that are not strictly needed. A failed one would delay removals.
+    /// Returns whether the disk is writable and has space for optional maintenance writes. A failed write would delay
+    /// removals.
     fn can_reclaim(&self) -> bool {
         self.backend.as_ref().is_some_and(|backend| backend.read_only.is_none()) && self.log.free_bytes() > 0
     }
@@ -73,7 +77,7 @@ impl StoreWriter {
         if self.live.get(&number).is_some_and(|live| *live > 0) {
             return Err(StoreError::Index(format!("segment {number} still has live records")));
         }
-        // After logged values, the index on the disk may still point into the segment.
+        // `LoggedValues` requests do not sync the index, so the index on disk may still point into this segment.
         self.shared.with_index(|table| table.index().sync())?;
         segments.remove(number)?;
         self.live.remove(&number);
@@ -99,8 +103,8 @@ impl StoreWriter {
         let chosen = if movable.iter().map(SegmentUse::dead).sum::<u64>() > allowed {
             movable.iter().max_by_key(|at| (at.dead() << 20) / at.sealed.length.max(1))
         } else {
-            // A deletion record is needed until all older segments are gone. Damage marks count as deletions but are
-            // always copied, so with them the copying might never end.
+            // A deletion record is needed until all older segments are gone, so compact the oldest. Damage marks count
+            // as deletions but are always copied, so skip this while any exist, or the copying might never end.
             let deletions: u64 = movable.iter().filter_map(|at| self.deletions.get(&at.number)).sum();
             let is_undamaged =
                 || self.shared.with_index(|table| table.all_damaged(None, 1)).is_ok_and(|of| of.is_empty());

@@ -163,7 +163,8 @@ impl RecordHeader {
 }
 
 impl LogRecord {
-    /// Returns the record of a chunk that is being copied, which compresses one of an earlier format. Blocks.
+    /// Returns the record for a chunk that is being relocated, compressing the chunk if an earlier format stored it
+    /// uncompressed. Blocks.
     pub(super) fn compressing(chunk: Chunk) -> Self {
         Self::Chunk(chunk.to_ref(), chunk.compressed().payload().clone())
     }
@@ -247,7 +248,8 @@ fn frame_checksum(entry: &ChunkRef, frame: &[u8]) -> [u8; 8] {
     body_checksum(frame, &entry.cid.hash.digest)
 }
 
-/// Returns the frame of a compressed chunk's whole `record`, if that is the one which was written for `entry`.
+/// Extracts the zstd frame from a compressed chunk's complete `record`. Returns `None` unless the record's checksum
+/// shows that the frame was written for `entry`.
 pub(super) fn intact_frame(entry: &ChunkRef, record: &Bytes) -> Option<Bytes> {
     let frame = record.get(HEADER_BYTES..)?;
     (array(record, FRAME_SUM_AT)? == frame_checksum(entry, frame)).then(|| record.slice_ref(frame))

@@ -369,7 +369,8 @@ impl<'a> RescueWriter<'a> {
         if self.records.len() >= RESCUE_RECORDS || self.bytes >= RESCUE_BYTES { self.flush() } else { Ok(()) }
     }
 
-    /// Notes the loss of a value that does not come back by itself, so that it is reported.
+    /// Writes a marker for a lost value, so that the loss is reported. Does nothing if the node recovers this kind of
+    /// value automatically.
     fn mark_lost_value(&mut self, key: &[u8]) -> Result<(), RecoveryError> {
         match UnreadableValue::lost(key) {
             Some(lost) => self.add(LogRecord::Value(lost.copy_key(), Bytes::new())),
@@ -397,7 +398,7 @@ impl<'a> RescueWriter<'a> {
         }
         let locations = match self.log.append(&records) {
             Ok(locations) => locations,
-            // The store must still open. The next start tries again.
+            // A full disk must not prevent the store from opening. The next start tries again.
             Err(error @ StoreError::NoSpace { .. }) => {
                 tracing::warn!(%error, "cannot record which data was lost; retrying at the next start");
                 return Ok(());

@@ -17,7 +17,7 @@ use super::{
     segment::{self, LogLocation, SEGMENT_HEADER_BYTES, SegmentItem, SegmentReader},
 };
 
-/// Records whose changes are applied to the index together.
+/// Number of records whose changes are applied to the index in one batch.
 const REPLAY_BATCH: usize = 64;
 
 /// Replays the log from `from`, or from the start, and truncates a torn tail of the active segment.
@@ -28,7 +28,7 @@ pub(super) fn replay(table: &IndexTable, log: &mut SegmentLog, from: Option<LogP
         // Indexed records must be durable, because a repeated put is acknowledged without another sync.
         log.rewrite_tail(from.filter(|from| from.segment == *number).map_or(SEGMENT_HEADER_BYTES, |from| from.offset))?;
     }
-    // A position in a sealed segment moves on, because compaction may delete that segment.
+    // If the index's position is in a sealed segment, it must be advanced, because compaction may delete that segment.
     let mut changed = from.is_none_or(|from| from.segment != log.position().segment);
     for (index, (number, salt, length)) in segments.iter().copied().enumerate() {
         let head = index + 1 == segments.len();

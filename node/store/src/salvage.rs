@@ -1,7 +1,7 @@
-//! Reads a segment past its bad sectors, so that one of them does not keep a node from starting.
+//! Reads a segment despite bad sectors, so that a single bad sector does not prevent a node from starting.
 //!
-//! An unreadable page reads as zeros. The records in it then fail their checksums, and are fetched again like any
-//! damage.
+//! An unreadable page reads as zeros. The records in it then fail their checksums, and are fetched again like any other
+//! damaged data.
 
 use std::{
     collections::BTreeSet,

@@ -1,10 +1,11 @@
-//! Scrub: verifies every chunk sequentially in log order, in resumable steps.
+//! Implements the scrub, which verifies every chunk sequentially in log order, in resumable steps.
 //!
 //! A pass runs from the first segment to where the log ended when the pass began; newer chunks wait for the next pass.
 //! A chunk that compaction moves before the pass reaches it is verified by the compaction, and may be read twice.
 //! Locations only increase, so no chunk can move behind the cursor.
 //!
-//! The pass also overwrites removed chunks (`erase.rs`), and compresses those that an earlier format has stored plain.
+//! The pass also overwrites removed chunks (`erase.rs`), and compresses the chunks that an earlier format stored
+//! uncompressed.
 
 use std::{io, ops::Range, path::Path, sync::Arc};
 
@@ -24,7 +25,7 @@ use super::{
 
 /// Maximum records per step: about 0.1 s of small records.
 const STEP_RECORDS: usize = 16 * 1024;
-/// Compressed records per commit.
+/// Maximum number of newly compressed records that are written in one commit.
 const MOVED_RECORDS: usize = 256;
 /// Index entries per page when searching for the chunks of an unreadable range.
 const PAGE: usize = 1024;
@@ -47,7 +48,8 @@ impl ScrubCursor {
         out
     }
 
-    /// Returns `None` for a wrong length. A cursor from another store merely causes a partial pass.
+    /// Deserialises a cursor, or returns `None` if `bytes` has the wrong length. A cursor from another store merely
+    /// causes a partial pass.
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         let location = |at| {
             let (segment, offset) = (array(bytes, at)?, array(bytes, at + 4)?);
@@ -64,7 +66,7 @@ pub struct ScrubStep {
     pub next: Option<ScrubCursor>,
     /// Number of chunks verified.
     pub chunks: u64,
-    /// Their plain bytes.
+    /// Total uncompressed size of the verified chunks, in bytes.
     pub bytes: u64,
     /// Damaged chunks, which have been quarantined, logged and removed.
     pub damaged: Vec<ChunkRef>,
@@ -72,13 +74,13 @@ pub struct ScrubStep {
     pub erased: u64,
 }
 
-/// Findings of a step, before its suspects are rechecked.
+/// The findings of a scrub step, before the chunks that failed verification are rechecked.
 #[derive(Default)]
 struct ScrubFindings {
     pass: ScrubStep,
     /// Chunks that failed verification. They may only have moved.
     suspects: Vec<ChunkRef>,
-    /// The compressed records that can replace plain ones.
+    /// Newly compressed records, each with the location of the uncompressed record that it can replace.
     compressed: Vec<(LogLocation, LogRecord)>,
 }
 
@@ -108,7 +110,8 @@ impl Store {
         };
         let ScrubFindings { mut pass, suspects, compressed } = self.handle_error(found)?;
         for records in compressed.chunks(MOVED_RECORDS) {
-            // The plain records take their room until compaction frees it.
+            // The compressed copies need extra space, because the uncompressed records stay on disk until compaction
+            // frees them.
             let needed: u64 = records.iter().map(|(_, record)| record.total_bytes()).sum();
             if needed < self.inner.shared.free_on_disk()
                 && let Err(error) = self.submit(WriteRequest::Relocate(records.to_vec()), 0).await

@@ -67,7 +67,7 @@ pub(super) struct StoreState {
     pub(super) timings: StoreTimings,
     /// Maximum space for chunks.
     pub(super) capacity_bytes: AtomicU64,
-    /// Whether that space is only for this machine's own use.
+    /// Whether this is a light machine, whose capacity is used only for its own data and not for replicas.
     pub(super) is_light: AtomicBool,
     pub(super) is_ephemeral: AtomicBool,
     pub(super) health: Mutex<DiskHealth>,
@@ -150,9 +150,9 @@ impl StoreState {
         outcome
     }
 
-    /// Lists the unreadable records of which a newly opened index knows.
+    /// Adds the unreadable records that a newly opened index knows about to `unreadable`.
     pub(super) fn report_unreadable(&self) {
-        // An index that fails here frees nothing. It is rebuilt, and then asked again.
+        // On failure, mark the index as failed so that no chunk can be freed. It is then rebuilt, and this runs again.
         if let Err(error) = self.with_index(|table| table.report_unreadable(&self.unreadable)) {
             self.fail_index(&error.to_string());
         }
@@ -223,7 +223,8 @@ impl StoreState {
         Ok(Chunk::unpack(indexed.entry, payload).ok())
     }
 
-    /// Reads the frame of a compressed chunk. Its checksum spares unpacking it.
+    /// Reads the zstd frame of a compressed chunk. The frame is verified by its checksum, which avoids decompressing
+    /// it.
     pub(super) fn read_frame(&self, indexed: &IndexedChunk, mode: BlockingMode) -> io::Result<Option<Bytes>> {
         if let PayloadSource::Disk(segments) = &self.source {
             let record = segments.read(indexed.location, 0..HEADER_BYTES + indexed.payload_bytes as usize, mode);
@@ -231,7 +232,7 @@ impl StoreState {
                 return Ok(Some(frame));
             }
         }
-        // Only the header may be damaged.
+        // The checksum did not match, but the damage may be in the header alone, so verify the chunk by its hash.
         Ok(self.read_verified(indexed, mode)?.map(|chunk| chunk.payload().clone()))
     }
 

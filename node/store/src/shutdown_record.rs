@@ -1,4 +1,5 @@
-//! The clean-shutdown record (file `replica_count`): index totals that let the next start skip its index scan.
+//! Reads and writes the clean-shutdown record (the file `census`), whose index totals let the next start skip its index
+//! scan.
 //!
 //! A start trusts the record only if the index and segments match it exactly, and deletes it before any change. Without
 //! the record, the whole index is scanned from disk, bypassing the page cache: a killed process may have left cached

@@ -7,20 +7,21 @@ use p2p_protocol::Chunk;
 
 use super::Store;
 
-/// Size of the outbox, in which a store without capacity holds this machine's own writes until they are published. It
-/// takes a day's documents, or a dozen of restic's packs.
+/// Size of the outbox, in which a store with zero capacity holds this machine's own writes until they are published. It
+/// is enough for a day's documents, or a dozen restic packs.
 pub const OUTBOX_BYTES: u64 = 256 * 1024 * 1024;
 
 /// The space that a put may use.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PutTarget {
-    /// The capacity.
+    /// The put may use only the store's capacity.
     Copies,
-    /// The capacity, or [`OUTBOX_BYTES`] if the store has none. A power cut within the next seconds may take the
-    /// entries that the put has added to the key table.
+    /// The put may use the store's capacity, or [`OUTBOX_BYTES`] if the capacity is zero. A power cut within the next
+    /// few seconds may lose the entries that the put added to the key table.
     Outbox,
-    /// Also the space beyond the capacity, down to half of what is left free on the disk. It is for the directories and
-    /// manifests of removals, without which a full store could not be emptied. A store without capacity has none.
+    /// The put may exceed the capacity, and use up to half of the reserved disk space. This is for the directories and
+    /// manifests that a removal writes, without which a full store could not be emptied. A store with zero capacity has
+    /// no such reserve.
     Reserve,
 }
 
@@ -49,7 +50,7 @@ pub enum PutOutcome {
 pub struct RemovedChunks {
     /// Number of chunks removed.
     pub chunks: u64,
-    /// Bytes of their payloads and record headers. Compaction returns this space to the disk.
+    /// Total bytes of the removed payloads and their record headers. Compaction returns this space to the disk.
     pub bytes: u64,
 }
 
@@ -58,9 +59,9 @@ pub struct RemovedChunks {
 pub struct StoreUsage {
     /// Number of chunks.
     pub chunks: u64,
-    /// Their plain bytes.
+    /// Total uncompressed size of the chunks, in bytes.
     pub bytes: u64,
-    /// Their bytes after compression, which the capacity bounds.
+    /// Total size of the chunks after compression, in bytes. The capacity limits this value.
     pub disk_bytes: u64,
     /// Maximum space for chunks.
     pub capacity_bytes: u64,
@@ -77,30 +78,32 @@ impl Store {
         self.inner.shared.is_light.store(true, Ordering::Relaxed);
     }
 
-    /// Makes it light, and says that it may vanish at any moment. Call it before the services start.
+    /// Makes the store light, and marks it as ephemeral: it may disappear at any moment. Call this before the services
+    /// start.
     pub fn make_ephemeral(&self) {
         self.make_light();
         self.inner.shared.is_ephemeral.store(true, Ordering::Relaxed);
     }
 
-    /// Returns whether no write may be acknowledged because it is in this store.
+    /// Returns whether the store is ephemeral, in which case storing a write here is not enough to acknowledge it.
     pub fn is_ephemeral(&self) -> bool {
         self.inner.shared.is_ephemeral.load(Ordering::Relaxed)
     }
 
-    /// Returns whether this machine holds copies for the network. One without capacity is light too.
+    /// Returns whether this machine holds replicas for the network. A light machine does not, and neither does one with
+    /// zero capacity.
     pub fn takes_copies(&self) -> bool {
         let shared = &self.inner.shared;
         shared.capacity_bytes.load(Ordering::Relaxed) > 0 && !shared.is_light.load(Ordering::Relaxed)
     }
 
-    /// Returns whether a file that the node could do without may take so many `bytes` of the store's disk. It must
-    /// leave as many above the reserve.
+    /// Returns whether a non-essential file of `bytes` may be placed on the store's disk. At least the same amount must
+    /// remain free above the reserve.
     pub fn can_spare(&self, bytes: u64) -> bool {
         self.inner.shared.volume.as_ref().is_none_or(|volume| volume.cached_free_bytes() / 2 >= bytes)
     }
 
-    /// Returns whether the store is light, and has no more chunks than fit the smallest outbox.
+    /// Returns whether the store holds no replicas for the network, and its chunks take at most `OUTBOX_BYTES`.
     pub fn is_outbox(&self) -> bool {
         !self.takes_copies() && self.usage().disk_bytes <= OUTBOX_BYTES
     }
@@ -111,7 +114,7 @@ pub fn space_needed(length: u32) -> u64 {
     u64::from(length) + 256
 }
 
-/// Usage at which the store becomes full, and below which it stops being full.
+/// The usage, in percent, at which the store becomes full. It stops being full below `FREE_PERCENT`.
 const FULL_PERCENT: u128 = 95;
 const FREE_PERCENT: u128 = 85;
 

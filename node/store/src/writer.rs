@@ -67,7 +67,7 @@ pub(super) enum WriteRequest {
     Remove(Vec<Multihash>),
     /// Set (`Some`) or remove (`None`) values.
     Values(Vec<(Bytes, Option<Bytes>)>),
-    /// The same, without waiting for the index's sync. After a power cut they are replayed from the log's tail.
+    /// Like `Values`, but without syncing the index. After a power cut, the values are replayed from the log's tail.
     LoggedValues(Vec<(Bytes, Option<Bytes>)>),
     /// Mark a chunk as damaged, if it is still at this location.
     Damaged(Multihash, LogLocation),
@@ -104,7 +104,7 @@ impl WriteRequest {
         }
     }
 
-    /// Returns whether it may write a compressed record.
+    /// Returns whether this request may write a compressed record.
     pub(super) fn is_compressed(&self) -> bool {
         match self {
             Self::Put(chunk) => chunk.is_compressed(),
@@ -122,8 +122,8 @@ impl WriteRequest {
         }
     }
 
-    /// Returns whether it is a part of a drive's write, for which the log's sync is enough. A power cut may then leave a
-    /// chunk without its new entry in the key table, but never with an outdated one.
+    /// Returns whether this request is part of a journalled write through a drive, for which syncing the log is enough.
+    /// A power cut may then leave a chunk without its new key table entry, but never with an outdated one.
     fn is_of_journal(&self) -> bool {
         matches!(self, Self::LoggedValues(_) | Self::PutWith(_, _, PutTarget::Outbox))
     }
@@ -204,7 +204,7 @@ struct BatchPlan<'a> {
     records: Vec<LogRecord>,
     /// Disk space available to this batch's ordinary puts.
     disk_bytes: u64,
-    /// Disk space that its puts take so far.
+    /// Disk space that the puts planned so far will take.
     planned_bytes: u64,
     capacity_bytes: u64,
 }
@@ -576,7 +576,8 @@ fn plan_put(
     let no_space = |reason: &str| Err(StoreError::NoSpace { needed, reason: reason.into() });
     let limit = match (target, plan.capacity_bytes) {
         (PutTarget::Outbox, 0) => OUTBOX_BYTES,
-        // A fixed margin would be of no use to a store whose capacity was lowered.
+        // Removals get no capacity limit, because a fixed margin would not help a store whose capacity was lowered
+        // below its usage.
         (PutTarget::Reserve, 1..) => u64::MAX,
         (_, capacity_bytes) => capacity_bytes,
     };

@@ -17,23 +17,25 @@ use super::{
     writer::{StoreWriter, WriteOp, WriteReply, WriteRequest},
 };
 
-/// Maximum operations per batch. A peer has no more small chunks in flight.
+/// Maximum operations per batch. A peer never has more small chunks than this in flight.
 const BATCH_OPERATIONS: usize = 1024;
 /// Payload bytes per batch: half of the queue, so that the other half fills during the sync.
 pub(super) const BATCH_BYTES: u64 = 16 * 1024 * 1024;
-/// How long a batch waits for the callers of the previous batch. Shorter than a sync.
+/// How long a batch waits for further requests from the callers of the previous batch. This is shorter than a sync.
 const LINGER: Duration = Duration::from_millis(2);
 
-/// A batch of this size may be from one caller: the leaf and the root of a small file. Its next write must not linger.
+/// A batch of up to this size may come from a single caller (the leaf and the root of a small file), so the next batch
+/// does not wait for more requests.
 const LONE_WRITER_OPERATIONS: usize = 2;
 
-/// How long one of these two waits for the other, which would otherwise take a sync of its own.
+/// How long a single outbox put waits for a second one (a small file has a leaf and a root), which would otherwise need
+/// a sync of its own.
 const PAIR_LINGER: Duration = Duration::from_micros(250);
 
 static ON_IDLE: OnceLock<fn()> = OnceLock::new();
 
-/// Has each writer thread of this process call `on_idle` now and then while it has no work, so that an allocator can
-/// free what it keeps for that thread. The first call counts.
+/// Registers `on_idle` to be called periodically on each idle writer thread of this process, so that the allocator can
+/// release its per-thread caches. Only the first registration takes effect.
 pub fn on_writer_idle(on_idle: fn()) {
     ON_IDLE.get_or_init(|| on_idle);
 }
@@ -120,8 +122,8 @@ impl WriterThread {
         }
     }
 
-    /// Keeps older programs out before the first compressed record, which they would take for a lost chunk. If that
-    /// fails, so do the requests that have one.
+    /// Raises the data directory's format before the first compressed record is written, because older releases would
+    /// mistake such a record for a lost chunk. If that fails, the requests with compressed records fail too.
     fn raise_format_for(&mut self, batch: &mut Vec<WriteOp>) {
         if batch.iter().any(|operation| operation.request.is_compressed())
             && let Err(error) = self.layout.raise_format()
@@ -147,7 +149,8 @@ impl WriterThread {
                     | WriteRequest::Close => {
                         return (batch, Some(operation));
                     }
-                    // A relocation is large and paced. It ends the batch, so that no request waits behind two.
+                    // A relocation is large and rate-limited. It ends the batch, so that no request waits behind two
+                    // relocations.
                     WriteRequest::Relocate(_) => BATCH_BYTES,
                     WriteRequest::Put(_) | WriteRequest::PutWith(..) => operation.request.bytes(),
                     _ => 0,

@@ -1,7 +1,7 @@
-//! Keeps a test's paused clock from running ahead while a job's threads are working.
+//! Stops tokio's paused test clock from auto-advancing while a job's threads are working.
 //!
-//! tokio advances a paused clock whenever its tasks are idle, unless a blocking task is running. So one is kept running
-//! from the job's start to its end, except while the job waits for a task, which may need time to pass.
+//! tokio advances a paused clock whenever its tasks are idle, unless a blocking task is running. A blocking task is
+//! therefore kept running for the whole job, except while the job waits for an async task, which may need time to pass.
 
 use std::sync::{Arc, Condvar, Mutex};
 
@@ -14,7 +14,7 @@ struct ClockUsers {
     has_ended: bool,
 }
 
-/// The hold of one job on the clock.
+/// Stops the paused clock from advancing while one job is working.
 #[derive(Debug)]
 pub(super) struct ClockHold {
     runtime: Handle,
@@ -23,7 +23,7 @@ pub(super) struct ClockHold {
 }
 
 impl ClockHold {
-    /// Holds the current runtime's clock.
+    /// Stops the current runtime's paused clock from advancing.
     pub(super) fn begin() -> Arc<Self> {
         let hold = Arc::new(Self { runtime: Handle::current(), users: Mutex::default(), changed: Condvar::new() });
         hold.clone().stop_clock();
@@ -65,7 +65,7 @@ enum TaskStage {
     Ended,
 }
 
-/// The job's side of a task.
+/// The handle through which a job announces that it is waiting for a task.
 #[derive(Clone, Debug)]
 pub(super) struct TaskWait {
     hold: Arc<ClockHold>,
@@ -84,7 +84,8 @@ impl TaskWait {
     }
 }
 
-/// Stops the clock again on the runtime's thread, because the job's thread may wake up much later.
+/// A guard that stops the clock again when its task ends. It does so on the runtime's thread, because the job's thread
+/// may wake up much later.
 struct TaskEnding(TaskWait);
 
 impl Drop for TaskEnding {

@@ -16,21 +16,22 @@ use crate::{
 
 pub(super) struct ChosenSnapshot<'a> {
     pub(super) snapshot: &'a VersionSnapshot,
-    /// All snapshots of its folder, oldest first.
+    /// All snapshots of the same folder, oldest first.
     pub(super) folder: &'a [VersionSnapshot],
-    /// The version that continues that folder in this network.
+    /// The current version of the same folder in this network, if any.
     pub(super) heir: Option<Publication>,
-    /// The times of the last snapshots of other folders that have had the path.
+    /// The times of the last snapshots of other folders that once had the same path.
     pub(super) namesakes: Vec<i64>,
 }
 
 impl ChosenSnapshot<'_> {
-    /// Returns the snapshot that has what this one lacks.
+    /// Returns the latest complete snapshot up to this one, from which missing entries can be taken.
     pub(super) fn last_complete(&self) -> Option<&VersionSnapshot> {
         self.folder.iter().rfind(|it| it.tags.is_complete && it.tags.number <= self.snapshot.tags.number)
     }
 
-    /// Returns how well a name fits it: the lower, the better.
+    /// Ranks how well `name` matches this snapshot: 0 for its own or its folder's current name, 1 for another name that
+    /// the folder has had, and `None` for no match.
     fn fit(&self, name: &str) -> Option<usize> {
         let is_it = |other: &str| composed(shown(other)) == name;
         let is_now = self.heir.as_ref().and_then(|heir| heir.name.as_deref()).is_some_and(is_it);
@@ -41,7 +42,7 @@ impl ChosenSnapshot<'_> {
 }
 
 impl BackupRestore<'_> {
-    /// Returns the wanted snapshots by path. Fails if a name has none.
+    /// Returns the snapshots to restore, sorted by path. Fails if a requested name has no snapshot.
     pub(super) fn choose(&self) -> Result<Vec<ChosenSnapshot<'_>>> {
         let snapshots = self.snapshots;
         let BackupRestoreOptions { at, only, .. } = self.options;
@@ -53,7 +54,8 @@ impl BackupRestore<'_> {
         }
         let mut chosen = Vec::new();
         for mut rivals in by_path.into_values() {
-            // A folder that was set up anew and is still empty hides no files.
+            // Prefer non-empty snapshots, so that a recreated folder that is still empty does not hide the old folder's
+            // files.
             rivals.sort_by_key(|it| (it.size > 0, it.tags.number, it.time));
             let Some(snapshot) = rivals.pop() else { continue };
             let folder = snapshots.of_folder(&snapshot.tags.folder);
@@ -86,7 +88,7 @@ impl BackupRestore<'_> {
     }
 
     fn heir_of(&self, folder: &[VersionSnapshot]) -> Result<Option<Publication>> {
-        // Content without a name is the same in every network.
+        // Unnamed content is identified by its CID, so it can be traced even if another network wrote the snapshot.
         let is_traceable =
             |last: &&VersionSnapshot| last.tags.network == self.deps.network() || last.path.contains('/');
         let Some(last) = folder.last().filter(is_traceable).cloned() else { return Ok(None) };

@@ -1,4 +1,4 @@
-//! Turns a snapshot's files and attributes into chunks, and hands those to the network in batches.
+//! Converts a snapshot's files and attributes into chunks, and submits them to the network in batches.
 
 use std::sync::Arc;
 
@@ -18,11 +18,12 @@ use crate::{
     node::metadata_of,
 };
 
-/// Chunks are handed over in batches of about this cost, and the journal has the entries that reach it.
+/// The approximate size of a batch of chunks. It is also the size from which a restored entry is recorded in the
+/// journal.
 pub(super) const BATCH_BYTES: u64 = 4 << 20;
-/// No stored path has more components.
+/// Maximum number of components in a stored path.
 pub(super) const MAX_DEPTH: usize = 2048;
-/// What a smaller chunk costs.
+/// A smaller chunk counts as this many bytes towards the size of a batch.
 const MIN_CHUNK_BYTES: u64 = 4096;
 const SET_IDS: u32 = 0o6000;
 
@@ -30,9 +31,10 @@ pub(super) struct ChunkBatches {
     bridge: RuntimeBridge,
     pub(super) staging: Arc<ChunkStaging>,
     batch: Vec<Chunk>,
-    /// The last batch is stored while the next is made.
+    /// The task that stores the previous batch while the next one is being built.
     storing: Option<BridgedTask<Result<(), FsError>>>,
-    /// The cost of all chunks so far, and of those that were handed over.
+    /// The size of all chunks created so far, each counted as at least `MIN_CHUNK_BYTES`. `submitted` is the part
+    /// already submitted.
     pub(super) made: u64,
     submitted: u64,
 }
@@ -73,20 +75,21 @@ impl ChunkBatches {
         self.storing.take().map_or(Ok(()), |storing| Ok(storing.wait()??))
     }
 
-    /// Returns whether all below a link is still stored from an earlier attempt, and keeps it if so.
+    /// Returns whether every chunk below `link` is still stored from an earlier attempt. If so, protects them from
+    /// garbage collection.
     pub(super) fn adopt(&self, link: DagLink) -> Result<bool> {
         let staging = self.staging.clone();
         self.bridge.run(async move { staging.adopt(link).await })
     }
 
-    /// Hands the rest over. The result keeps all from being freed.
+    /// Submits the remaining chunks. The returned staging area protects all chunks from garbage collection.
     pub(super) fn flush(mut self) -> Result<ChunkStaging> {
         self.submit()?;
         self.wait()?;
         Arc::into_inner(self.staging).ok_or_else(|| internal("a batch is still being stored"))
     }
 
-    /// Waits for the copies.
+    /// Submits the remaining chunks, and waits until they are replicated.
     pub(super) fn finish(self) -> Result<()> {
         let bridge = self.bridge.clone();
         Ok(bridge.run(self.flush()?.finish())??)
@@ -94,7 +97,8 @@ impl ChunkBatches {
 }
 
 impl BackupRestore<'_> {
-    /// Gives each leaf of a file to `take`. Returns `false` if the repository has lost a part.
+    /// Cuts a file into leaf chunks and passes each to `take`. Returns `false` if the repository has lost part of the
+    /// file.
     pub(super) fn cut(
         &self,
         node: &Node,
@@ -126,12 +130,12 @@ impl BackupRestore<'_> {
 /// An entry's part of the attribute tree.
 pub(super) struct AttributePart {
     pub(super) own: EntryAttributes,
-    /// Those of its entries, if it is a directory or the root.
+    /// The attribute subtrees of the entry's children, if the entry is a directory or the root.
     pub(super) parts: Option<Vec<(String, DagLink)>>,
 }
 
 impl AttributePart {
-    /// Makes its chunks. The directory above has the `inherited` owner.
+    /// Builds the chunks of this part and appends them to `made`. `inherited` is the owner of the parent directory.
     pub(super) fn build(
         mut self,
         node: &Node,
@@ -139,7 +143,8 @@ impl AttributePart {
         profile: &DagProfile,
         made: &mut Vec<Chunk>,
     ) -> Result<Option<DagLink>> {
-        // As in an add: the names of one file have equal leaves, and a program that is moved keeps its user.
+        // As in `add`, an inherited owner is omitted, except for hard links, which must have identical leaves, and
+        // set-id programs, which must keep their owner when moved.
         let is_program = node.is_file() && metadata_of(node).mode.unwrap_or(0) & SET_IDS != 0;
         if self.own.hard_link.is_none() && !is_program && self.own.owner == inherited {
             self.own.owner = None;
@@ -154,7 +159,7 @@ impl AttributePart {
         }
         let mut builder = DirectoryBuilder::with_profile(FileMetadata::default(), profile.clone());
         for (name, link) in parts {
-            // Only a name of the greatest length, which is longer than any disk's, does not fit.
+            // This fails only for a name of the maximum length, which is longer than any file system allows.
             let _too_long = builder.add_entry(name, DagLink { size: 0, ..link });
         }
         builder.finish(&mut |chunk| made.push(chunk)).map(Some).map_err(internal)

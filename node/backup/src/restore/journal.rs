@@ -1,7 +1,7 @@
-//! Remembers which parts of a snapshot a restore has stored, in `restores/SNAPSHOT` of the data directory.
+//! Records which parts of a snapshot a restore has already stored, so that an interrupted restore can resume.
 //!
-//! A part is used again only if the network still has all its chunks. So the file needs no sync, and a line that is
-//! lost or torn costs only time.
+//! The journal is the file `restores/SNAPSHOT` in the data directory. A part is reused only if the network still has
+//! all its chunks, so the file need not be synced, and a lost or torn line only costs time.
 
 use std::{
     collections::HashMap,
@@ -21,21 +21,21 @@ use crate::{Result, record::record_error};
 #[derive(Clone, Copy)]
 pub(super) struct RestoredEntry {
     pub(super) content: DagLink,
-    /// Its part of the attribute tree.
+    /// The entry's part of the attribute tree.
     pub(super) attributes: Option<DagLink>,
 }
 
-/// A CID, its content bytes and its stored bytes.
+/// A serialised `DagLink`: the CID, the content size and the stored size, in bytes.
 type SavedLink = (String, u64, u64);
 
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum RestoreJournalLine {
-    /// For an encrypted name, whose chunks are equal only under one key.
+    /// The content key for an encrypted name. A resumed restore produces the same chunks only if it uses the same key.
     Key([u8; 32]),
-    /// By the hash of its path, which may be secret.
+    /// A restored entry, identified by the hash of its path because the path may be secret.
     Entry(String, SavedLink, Option<SavedLink>),
-    /// The digest of the whole, and whether the snapshot could be read in full.
+    /// The digest of the restored root, and whether the snapshot could be read in full.
     Root([u8; 32], bool),
 }
 
@@ -99,7 +99,7 @@ impl RestoreJournal {
         self.append(&RestoreJournalLine::Root(root.hash.digest, is_complete));
     }
 
-    /// Returns whether a version with this root has come from the snapshot.
+    /// Returns whether `root` is the root that an earlier restore of this snapshot produced.
     pub(super) fn has_made(&self, root: Cid) -> bool {
         self.root.is_some_and(|(digest, _)| digest == root.hash.digest)
     }
@@ -108,7 +108,7 @@ impl RestoreJournal {
         self.root.is_none_or(|(_, is_complete)| is_complete)
     }
 
-    /// Forgets all but the root.
+    /// Truncates the journal to the line that records the root.
     pub(super) fn finish(self) {
         let line = self.root.map(|(digest, is_complete)| RestoreJournalLine::Root(digest, is_complete));
         drop(self.file);
@@ -122,7 +122,7 @@ impl RestoreJournal {
         blake3::keyed_hash(&blake3::derive_key("p2p-node restore journal", &self.key), path.as_bytes()).to_string()
     }
 
-    /// The line break comes first, so that a torn line does not spoil the next.
+    /// Appends a line. The line break is written first, so that a torn line does not corrupt the next one.
     fn append(&mut self, line: &RestoreJournalLine) {
         let line = format!("\n{}", serde_json::to_string(line).unwrap_or_default());
         let _only_a_hint = self.file.write_all(line.as_bytes());

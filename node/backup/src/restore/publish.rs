@@ -1,4 +1,4 @@
-//! Publishes a snapshot as a new version, without a copy on disk in between.
+//! Publishes a snapshot as a new version, without first extracting it to disk.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,8 @@ use super::{
 use crate::{BackupError, Result, snapshot::shown, storage::RepositoryPart};
 
 impl BackupRestore<'_> {
-    /// Publishes a snapshot at `path`, or `only` some paths of it. What it lacks comes from the last complete one.
+    /// Publishes a snapshot at `path`, restricted to the paths in `only` if given. Entries that the snapshot lacks are
+    /// taken from the last complete snapshot.
     pub(super) fn publish(
         &self,
         chosen: &ChosenSnapshot<'_>,
@@ -37,10 +38,11 @@ impl BackupRestore<'_> {
                     let is_complete = snapshot.tags.is_complete;
                     return Ok(NameRestoral { kind: RestoralKind::Found, is_complete, ..NameRestoral::of(&existing) });
                 }
-                // What could not be read the last time may have been repaired.
+                // Restore again: data that was unreadable last time may have been repaired since.
                 TreeParent::default()
             }
-            // A folder that its user has emptied is newer than its snapshot.
+            // Restore into an empty folder only if it is not the snapshot's own folder. That one was emptied by the
+            // user, and is newer than the snapshot.
             Some(existing) if chosen.heir.is_none() && self.is_empty(existing.clone())? => {
                 match existing.lineage.writer {
                     Some(_) => TreeParent::default(),
@@ -52,7 +54,7 @@ impl BackupRestore<'_> {
         let request = TreeRequest {
             name: (!path.contains('/')).then(|| path.to_owned()),
             parent,
-            // A name that exists has a count of its own.
+            // An existing name keeps its own `keep` setting.
             keep: if self.current_at(path)?.is_none() { snapshot.tags.keep } else { None },
             replicas: Some(traits.copies.max(1)),
             key: if traits.is_encrypted { KeyChoice::Random } else { KeyChoice::Inherited },
@@ -70,7 +72,7 @@ impl BackupRestore<'_> {
             Ok((transaction, staging))
         })?;
         let chunker = match snapshot.tags.is_plain {
-            // Content without a name is known by the CID that an add has given it.
+            // Use the default chunker, because unnamed content is identified by the CID that `add` gave it.
             true => ChunkerKind::default(),
             false => ChunkerKind::for_versions(transaction.key().is_some()),
         };
@@ -103,7 +105,7 @@ impl BackupRestore<'_> {
             read.staging.finish().await?;
             transaction.commit(Durability::Copies).await
         })?;
-        // A two-way name draws its own directories.
+        // A two-way name builds its own directory nodes, so the published root may differ from the staged one.
         journal.note_root(receipt.publication.root, read.lacking.is_empty());
         journal.finish();
         let lacking = [read.lacking, snapshot.lacking.clone()].concat();

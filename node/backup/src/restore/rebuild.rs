@@ -1,5 +1,7 @@
-//! Makes the very chunks again that an entry of a snapshot was read from. Each node's stamp tells which cuts and which
-//! form it had.
+//! Rebuilds, from a snapshot entry, exactly the chunks from which it was backed up.
+//!
+//! Candidate chunk boundaries and metadata layouts (*forms*) are tried until the result matches the node's content
+//! stamp, which is a hash of the original content id.
 
 use bytes::Bytes;
 use p2p_node_vfs::{LostLeaf, two_way::STATE_SHARD_BYTES};
@@ -22,10 +24,11 @@ use crate::{
     node::{attributes_of, has_stamp, link_target},
 };
 
-/// A larger file is read twice, unless its cuts are those of the large file before it.
+/// Maximum size of a file whose leaves are held in memory until they are verified. A larger file is read twice, unless
+/// it uses the same chunker as the previous multi-leaf file.
 const MAX_HELD_BYTES: u64 = 32 << 20;
 
-/// A root that an entry may have had, with those of its chunks that are not handed over yet.
+/// A candidate for an entry's original root, with its chunks that have not been submitted yet.
 #[derive(Clone)]
 pub(super) struct PossibleRoot {
     pub(super) link: DagLink,
@@ -43,9 +46,9 @@ pub(super) struct ChunkRebuilder<'a> {
     journal: &'a mut RestoreJournal,
     pub(super) batches: ChunkBatches,
     profile: DagProfile,
-    /// The cuts of the last file that had several leaves.
+    /// The chunker that reproduced the most recent file with more than one leaf.
     proven_cuts: Option<ChunkerKind>,
-    /// Leaves are mostly smaller than blobs.
+    /// The most recently read blob. It is cached because a blob usually spans several leaves.
     last_blob: Option<(Id, Bytes)>,
 }
 
@@ -55,7 +58,8 @@ impl<'a> ChunkRebuilder<'a> {
         Self { restore, journal, batches, profile, proven_cuts: None, last_blob: None }
     }
 
-    /// Stores those of the `leaves` that a file has in their places, and returns the others. It reads only their blobs.
+    /// Stores each of the lost `leaves` that the file `node` contains at the leaf's offset, and returns the rest. Reads
+    /// only the blobs that cover these leaves.
     pub(super) fn leaves(&mut self, node: &Node, mut leaves: Vec<LostLeaf>) -> Result<Vec<LostLeaf>> {
         leaves.sort_by_key(|leaf| leaf.offset);
         let starts = self.blob_starts(node)?;
@@ -72,7 +76,7 @@ impl<'a> ChunkRebuilder<'a> {
         Ok(left)
     }
 
-    /// Returns a file's blobs with their offsets, as far as those are known.
+    /// Returns a file's blobs with their offsets, up to the first blob whose size is unknown.
     fn blob_starts(&self, node: &Node) -> Result<Vec<(u64, Id)>> {
         let mut starts = Vec::new();
         let mut offset = 0;
@@ -99,9 +103,10 @@ impl<'a> ChunkRebuilder<'a> {
         Ok(Some(bytes.into()))
     }
 
-    /// Stores all below an entry. Returns its root, one for each possible form if its stamp does not tell, or none.
+    /// Rebuilds and stores all chunks below an entry. Returns its root, several candidates if the content stamp does
+    /// not determine the root, or nothing if the entry cannot be rebuilt.
     pub(super) fn entry(&mut self, node: &Node, depth: usize) -> Result<Vec<PossibleRoot>> {
-        // Versions share most of their entries.
+        // Look the entry up in the journal first, since versions share most of their entries.
         let key = serde_json::to_string(&node.meta).map_err(internal)?;
         if let Some(RestoredEntry { content, .. }) = self.journal.find(&key)
             && self.batches.adopt(content)?
@@ -136,7 +141,7 @@ impl<'a> ChunkRebuilder<'a> {
             }
             entries.push((name, roots));
         }
-        // Files whose form is not recorded are taken to have the same.
+        // Assume that all files whose form (metadata layout) was not recorded have the same form.
         let forms = entries.iter().map(|(_, roots)| roots.len()).max().unwrap_or(1);
         let make = |metadata, profile: &DagProfile, form: usize| {
             let mut builder = DirectoryBuilder::with_profile(metadata, profile.clone());
@@ -196,7 +201,7 @@ impl<'a> ChunkRebuilder<'a> {
         Ok(Vec::new())
     }
 
-    /// Returns the likeliest first.
+    /// Returns the chunkers that may have produced the file, most likely first.
     fn possible_cuts(&self, node: &Node) -> Vec<ChunkerKind> {
         let is_sealed = self.profile.is_sealed();
         let mut all = Vec::from_iter(self.proven_cuts);
@@ -211,7 +216,7 @@ impl<'a> ChunkRebuilder<'a> {
         all
     }
 
-    /// Makes the attribute tree of an entry, as an add does. It reads no file.
+    /// Builds the attribute tree of an entry in the same way as `add`, without reading any file content.
     pub(super) fn attributes(
         &self,
         node: &Node,
@@ -235,13 +240,15 @@ impl<'a> ChunkRebuilder<'a> {
     }
 }
 
-/// Returns the root that has a node's stamp, among those that `make` gives for its possible modes and times.
+/// Calls `make` with each possible mode and mtime of `node`, and returns the root that matches the node's content
+/// stamp.
 fn stamped(node: &Node, make: impl Fn(FileMetadata) -> Option<PossibleRoot>) -> Option<PossibleRoot> {
     let mut roots = possible_forms(node).into_iter().filter_map(|form| make(form.annotation.metadata));
     roots.find(|root| has_stamp(node, &root.link.cid))
 }
 
-/// The stamp is that of the root, or of its only part.
+/// Returns the candidate roots of a file with these `leaves`. The content stamp matches either the root itself or its
+/// only child.
 fn file_roots(node: &Node, leaves: &[DagLink], profile: &DagProfile) -> Vec<PossibleRoot> {
     let build = |metadata| {
         let mut builder = FileBuilder::with_profile(metadata, profile.clone());
@@ -254,7 +261,7 @@ fn file_roots(node: &Node, leaves: &[DagLink], profile: &DagProfile) -> Vec<Poss
     for form in possible_forms(node) {
         let Some((chunk, link)) = form.annotation.wrap(plain.link, profile) else { continue };
         if has_stamp(node, &link.cid) {
-            // An empty file has no part.
+            // An empty file has no child, so the wrapper is its only chunk.
             return vec![(chunk, link).into()];
         }
         let wrapped = PossibleRoot { link, chunks: [&plain.chunks[..], &[chunk]].concat() };

@@ -1,4 +1,4 @@
-//! Gives a stored name the chunks back that it has lost, and reads only the files that have them.
+//! Restores the lost chunks of a stored name from a backup, reading only the files that contain them.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -14,23 +14,24 @@ use crate::{
     storage::RepositoryPart,
 };
 
-/// The contents that are read for one lost file although their stamps do not show that they are right.
+/// Maximum number of backed-up copies that are tried for one lost file although their content stamps do not match it.
 const MAX_GUESSES: usize = 3;
 
 #[derive(Default, Debug)]
 pub(super) struct VersionRepairOutcome {
-    /// Whether a version that lacked something is whole.
+    /// Whether a version that was missing chunks is now complete.
     pub(super) has_repaired: bool,
-    /// What the current version still lacks. The empty path stands for all of it.
+    /// The paths that the current version is still missing. The empty path means the whole version.
     pub(super) lost: BTreeSet<String>,
-    /// Whether it has all files, and still lacks their attributes, its two-way state or its list of chunks.
+    /// Whether the version has all its files, but is still missing their attributes, its two-way sync state or its
+    /// manifest.
     pub(super) lacks_records: bool,
 }
 
 struct OpenGap {
     path: TreePath,
     gap: EntryGap,
-    /// The nodes that have not filled it.
+    /// The snapshot nodes that have been tried without filling the gap.
     tried: Vec<Node>,
 }
 
@@ -52,7 +53,7 @@ impl OpenGap {
         if gap.nodes.is_empty() {
             gap.leaves = rebuilder.leaves(node, std::mem::take(&mut gap.leaves))?;
         } else {
-            // A root that survives may have got another time since.
+            // If the root chunk survives, it need not be reproduced: its mtime may have changed since the snapshot.
             let needs_root = gap.nodes.contains(&gap.root);
             let mut roots = rebuilder.entry(node, self.path.len())?.into_iter();
             if let Some(root) = roots.find(|root| root.link.cid == gap.root || is_right && !needs_root) {
@@ -69,12 +70,13 @@ impl OpenGap {
 }
 
 impl BackupRestore<'_> {
-    /// Mends the `current` version of a folder from its `snapshots`, and the earlier versions that have one.
+    /// Repairs the `current` version of a folder from its `snapshots`, and also every earlier version that has a
+    /// snapshot.
     pub(super) fn repair(&self, current: &Publication, snapshots: &[VersionSnapshot]) -> Result<VersionRepairOutcome> {
         let id = RepositoryPart::Snapshots.file_for(&current.root.hash.digest).id;
         let mut journal = RestoreJournal::open(&self.deps.data_dir, id)?;
         let mut has_repaired = false;
-        // These come first: a version that is newer than the backup may have their directories.
+        // Repair earlier versions first: a version that is newer than the backup may share their directory chunks.
         for earlier in self.deps.fs.retained_with(current) {
             let has_snapshot = snapshots.iter().any(|it| it.tags.traits.describes(&earlier));
             if earlier != *current && has_snapshot && !self.is_whole(&earlier)? {
@@ -168,7 +170,8 @@ impl BackupRestore<'_> {
         Ok(())
     }
 
-    /// The `gaps` are sorted, and the first `depth` names of their paths lead to `node`.
+    /// Fills `gaps` from the entries at the same paths below `node`. The gaps must be sorted, and the first `depth`
+    /// components of their paths must lead to `node`.
     fn fill_by_path(
         &self,
         node: &Node,
@@ -191,7 +194,7 @@ impl BackupRestore<'_> {
         Ok(())
     }
 
-    /// Looks through a whole snapshot for what has been moved since.
+    /// Searches a whole snapshot by content stamp, to fill the gaps of entries that were moved after it was taken.
     fn fill_moved(&self, top: Option<TreeId>, gaps: &mut [OpenGap], rebuilder: &mut ChunkRebuilder<'_>) -> Result<()> {
         let mut wanted: HashMap<_, _> =
             gaps.iter_mut().map(|it| (Some(content_stamp(&it.gap.content, 0)), it)).collect();

@@ -1,4 +1,4 @@
-//! Makes the chunks of a version and of its attribute tree from a snapshot, and stores them as they come.
+//! Builds the chunks of a version and of its attribute tree from a snapshot, and stores them as they are produced.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,26 +21,26 @@ use crate::{
     snapshot::MAX_LISTED,
 };
 
-/// A snapshot whose chunks have been handed over.
+/// The result of reading a snapshot. All its chunks have been submitted.
 pub(super) struct ReadSnapshot {
     pub(super) content: DagLink,
     pub(super) attributes: Option<DagLink>,
     pub(super) staging: ChunkStaging,
-    /// The first paths that could not be read.
+    /// The paths that could not be read, up to `MAX_LISTED`.
     pub(super) lacking: Vec<String>,
 }
 
-/// Where a node is.
+/// The position and context of a node within a snapshot.
 #[derive(Clone, Copy)]
 struct SnapshotPlace<'a> {
-    /// Below the top, which has the depth 0.
+    /// The path relative to the version's root, which has depth 0.
     path: &'a str,
     depth: usize,
-    /// That of its directory.
+    /// The owner of the parent directory.
     owner: Option<(u32, u32)>,
-    /// The same directory in the last complete snapshot, if this one lacks something.
+    /// The same directory in the last complete snapshot, if the chosen snapshot is incomplete.
     earlier: Option<TreeId>,
-    /// The paths that are wanted, unless all below this one are.
+    /// The paths to restore, or `None` to restore everything below this node.
     only: Option<&'a BTreeSet<String>>,
 }
 
@@ -87,9 +87,11 @@ impl<'a> SnapshotReader<'a> {
         Ok(ReadSnapshot { content, attributes, staging: self.batches.flush()?, lacking: self.lacking })
     }
 
-    /// Returns `None` for an entry that the repository has lost. All others are still worth having.
+    /// Restores one entry. Returns `None` instead of an error if the repository has lost it, so that the other entries
+    /// are still restored.
     fn entry(&mut self, node: &Node, place: SnapshotPlace<'_>) -> Result<Option<RestoredEntry>> {
-        // The next attempt may read what an earlier snapshot has stood in for.
+        // The key includes the timestamps, because an earlier snapshot's entry may be standing in for one that the next
+        // attempt can read.
         let key = format!("{}/{:?}/{:?}", place.path, node.meta.ctime, node.meta.mtime);
         if let Some(stored) = self.journal.find(&key)
             && self.batches.adopt(stored.content)?
@@ -127,7 +129,7 @@ impl<'a> SnapshotReader<'a> {
         Ok(Some(stored))
     }
 
-    /// Adds what its entries have in the attribute tree to `parts`.
+    /// Restores a directory, and appends the attribute subtrees of its entries to `parts`.
     fn directory(
         &mut self,
         tree: TreeId,
@@ -167,7 +169,8 @@ impl<'a> SnapshotReader<'a> {
         Ok(Some(link))
     }
 
-    /// Lists a directory. An earlier snapshot stands in for a lost list, which would cost all files below it.
+    /// Lists a directory. If its tree blob is lost, an earlier snapshot's listing is used, because otherwise every file
+    /// below it would be lost too.
     fn nodes(&mut self, tree: TreeId, path: &str) -> Result<Option<BTreeMap<String, Node>>> {
         if let Some(nodes) = self.restore.blobs.nodes(tree)? {
             return Ok(Some(nodes));
@@ -178,7 +181,7 @@ impl<'a> SnapshotReader<'a> {
         self.restore.blobs.nodes(tree)
     }
 
-    /// The top is listed as a dot.
+    /// Records that `path` could not be read. The root is recorded as `.`.
     pub(super) fn note_lacking(&mut self, path: &str) {
         self.lacking_count += 1;
         if self.lacking.len() < MAX_LISTED {

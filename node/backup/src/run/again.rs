@@ -1,4 +1,4 @@
-//! Stores what snapshots have lost again, from the versions that the network still has of them.
+//! Repairs snapshots that have lost data, by backing up again the corresponding versions that the network still has.
 
 use std::collections::BTreeSet;
 
@@ -18,11 +18,13 @@ use crate::{
 
 pub(super) struct BrokenSnapshot {
     pub(super) snapshot: VersionSnapshot,
-    /// The library stores no tree that a parent names, so none of these has lost one.
+    /// The parent trees for the repair pass. None of them may have lost a subtree, because `rustic_core` does not store
+    /// a tree that a parent already refers to.
     pub(super) parents: Vec<TreeId>,
 }
 
-/// Returns the bytes that it has added. Afterwards the `snapshots` are out of date.
+/// Stores the lost data of damaged snapshots again, and returns the number of bytes added. `snapshots` is out of date
+/// afterwards.
 pub(crate) fn store_again(
     job: &BackupJob,
     session: &RepositorySession,
@@ -34,7 +36,7 @@ pub(crate) fn store_again(
     let mut index = run.read_index()?;
     for current in &selection.versions {
         let mut untried = run.snapshots.of_folder(&current.folder).to_vec();
-        // The newest comes first, and mends most of what the others lack.
+        // The newest snapshot is repaired first, which also restores most of the data that the older ones lack.
         while let Some(due) = run.next_broken(&index.0, current, &mut untried)? {
             run.whole_trees.clear();
             index = run.write(&lock, index, [due].into())?;
@@ -66,7 +68,8 @@ impl BackupRun<'_> {
         Ok(None)
     }
 
-    /// Gives a snapshot the `tree` of a new pass, unless that has made its own one whole.
+    /// Replaces the `broken` snapshot with a copy that points to the new `tree`, unless the pass has already made the
+    /// original tree complete again.
     pub(super) fn replace(
         &self,
         lock: &HeldRepositoryLock,

@@ -1,4 +1,4 @@
-//! One pass of the library over a version, and the proof that the repository has all of its result.
+//! Runs one archiving pass of `rustic_core` over a version, and verifies that the repository contains the whole result.
 
 use std::{collections::HashSet, path::PathBuf, sync::Arc};
 
@@ -13,14 +13,15 @@ use crate::{
     storage::RepositoryPart,
 };
 
-/// Stores the packs and the index for a version, and returns a snapshot that is not saved.
+/// Stores the packs and index files for a version, and returns its snapshot without saving it.
 pub(super) fn archive(
     job: &BackupJob,
     session: &RepositorySession,
     repository: &Arc<IndexedRepository>,
     plan: PassPlan,
 ) -> Result<(SnapshotFile, PassFindings)> {
-    // The library takes parents only as snapshots, and a checkpoint is none.
+    // `rustic_core` accepts only snapshots as parents, but a checkpoint is just a tree. Wrap each tree in an in-memory
+    // snapshot.
     let mut parents = Vec::new();
     for tree in &plan.parents {
         let bytes = session.cipher.seal_json(&SnapshotFile { tree: *tree, ..SnapshotFile::default() })?;

@@ -1,4 +1,6 @@
-//! Reads one stored file for the library, which drops a file that fails and would keep one that ends early.
+//! Streams one stored file to `rustic_core`, and records read errors and size mismatches.
+//!
+//! On its own, `rustic_core` drops a file whose read fails, and keeps a file that ends early.
 
 use std::{
     io::{self, Read},
@@ -16,25 +18,25 @@ use p2p_node_vfs::{Fs, FsEntry};
 use super::source::{PassContext, STATE_PATH};
 use crate::bridge::BridgedTask;
 
-/// Files up to this size are fetched ahead. The library reads only one for each core at a time.
+/// Files up to this size are prefetched, because `rustic_core` reads only one file per core at a time.
 pub(super) const PREFETCH_FILE_BYTES: u64 = 256 << 10;
-/// The bytes that one step fetches, while the library works on those before.
+/// The number of bytes fetched in one step, while `rustic_core` processes the previous step's bytes.
 const STEP_BYTES: usize = 2 << 20;
 
 type FileBytes = BoxStream<'static, Result<Bytes, String>>;
-/// Some pieces, and the stream unless it has ended.
+/// The result of one fetch step: the pieces read, and the rest of the stream unless it has ended.
 type FetchedPieces = Result<(Vec<Bytes>, Option<FileBytes>), String>;
 
-/// It fetches nothing before it is read.
+/// A reader for one file of a version. It fetches nothing until it is read or prefetched.
 pub(super) struct VersionFile {
     context: Arc<PassContext>,
     path: String,
-    /// Taken when the first step begins.
+    /// The file's entry, until the first fetch step takes it.
     entry: Option<FsEntry>,
     step: Option<BridgedTask<FetchedPieces>>,
-    /// The last comes first.
+    /// The fetched pieces that have not been read yet, in reverse order.
     pieces: Vec<Bytes>,
-    /// The bytes that have not been fetched.
+    /// The number of bytes not fetched yet.
     left: u64,
 }
 
@@ -110,15 +112,16 @@ impl VersionFile {
     }
 }
 
-/// Returns the bytes that are left of a file after `length` more, unless that contradicts its size.
+/// Returns the number of bytes left in a file after reading `length` more. Fails if the file is longer or shorter than
+/// its recorded size.
 fn remaining(left: u64, length: u64, is_last: bool) -> Result<u64, String> {
     let left = left.checked_sub(length).filter(|left| !is_last || *left == 0);
     left.ok_or_else(|| "its size differs from the size recorded in its folder".to_owned())
 }
 
 impl Read for VersionFile {
-    /// Fills the buffer unless the file ends. The library's chunker shrinks its buffer to each short read for the rest
-    /// of the file, and would soon read byte by byte.
+    /// Fills the whole buffer unless the file ends. After each short read, `rustic_core`'s chunker shrinks its buffer
+    /// for the rest of the file, so it would soon read byte by byte.
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         fill(buffer, |rest| self.read_piece(rest))
     }

@@ -1,8 +1,8 @@
-//! Presents one version to the library as the files to back up, depth first and sorted by the bytes of their names.
+//! Presents one version to `rustic_core` as the files to back up, depth first and in byte order of their names.
 //!
-//! The library reads a file unless a parent snapshot has it with the same size and times. The walk makes the same
-//! comparison, so that it can fetch the changed small files ahead, and touches no other. A directory that the
-//! last whole snapshot has unchanged is not entered.
+//! `rustic_core` reads a file unless a parent snapshot has it with the same size and times. The walk makes the same
+//! comparison, so that it can prefetch the small changed files without touching any others. It skips a directory that
+//! is unchanged since the last intact snapshot.
 
 use std::{
     collections::{HashMap, HashSet, VecDeque},
@@ -26,32 +26,34 @@ use crate::{
     snapshot::{MAX_LISTED, STATE_DIRECTORY, shown},
 };
 
-/// Entries that are described at once, and that wait for the library. With their files they take up to 32 MiB.
+/// Maximum number of entries that are looked up in one batch, and that are queued for `rustic_core`. With their
+/// prefetched files they take up to 32 MiB.
 const PAGE_ENTRIES: usize = 128;
-/// A slice goes on for so many times as long as it took to reach its first changed file.
+/// A time slice lasts at least this many times as long as it took to reach its first changed file.
 const SLICE_FACTOR: u32 = 10;
-/// The start of the paths in a two-way state. No file's path has it.
+/// The prefix of paths within the two-way sync state. No ordinary file's path starts with it.
 pub(super) const STATE_PATH: &str = "/";
 
-/// What one pass over a version has come across.
+/// The statistics and problems collected during one pass over a version.
 #[derive(Default, Debug)]
 pub(super) struct PassFindings {
-    /// The nodes that the snapshot must have.
+    /// The number of nodes that the snapshot must contain.
     pub(super) nodes: u64,
-    /// The directories that have kept their trees, by their quoted paths in the snapshot. What is in them is not counted.
+    /// The quoted snapshot paths of the unchanged directories whose trees were reused. Their contents are not counted
+    /// in `nodes`.
     pub(super) kept: HashSet<String>,
     pub(super) lacks_state: bool,
     pub(super) lacking_count: u64,
-    /// Below the top, which is the empty path.
+    /// The paths that could not be read, relative to the version's root. The empty path is the root itself.
     pub(super) lacking: Vec<String>,
     pub(super) has_metadata: bool,
-    /// The number of entries after which it has ended early.
+    /// If the pass ran out of time, the number of entries that it had processed.
     pub(super) cut_at: Option<u64>,
     pub(super) read_files: u64,
     pub(super) read_bytes: u64,
 }
 
-/// What the walk and the readers of its files share.
+/// The state shared by the directory walk and the file readers of one pass.
 pub(super) struct PassContext {
     pub(super) fs: Fs,
     pub(super) bridge: RuntimeBridge,
@@ -78,7 +80,7 @@ impl PassContext {
     }
 }
 
-/// How one pass goes.
+/// The parameters of one pass over a version.
 pub(super) struct PassPlan {
     /// The path of the version in the snapshot.
     pub(super) path: String,
@@ -86,22 +88,22 @@ pub(super) struct PassPlan {
     pub(super) state: Option<Result<WalkedEntry, FsError>>,
     /// The trees from which unchanged files take their content.
     pub(super) parents: Vec<TreeId>,
-    /// The top nodes of a snapshot that lacks nothing, with the names that they have now.
+    /// The top-level nodes of an intact, complete snapshot, renamed to their current names.
     pub(super) whole: Vec<Node>,
-    /// A tree that is only asked for the times of entries without one.
+    /// An earlier tree that is used only to supply the mtimes of entries that have none.
     pub(super) model: Option<TreeId>,
-    /// The time for an entry that has none, unless a parent has the same content there.
+    /// The mtime for an entry that has none, unless a parent snapshot has the same content at that path.
     pub(super) undated: Timestamp,
-    /// Makes every directory differ from those of the parents.
+    /// Mixed into each directory's ctime. Changing it makes every directory differ from those in the parent snapshots.
     pub(super) salt: u8,
-    /// The pass ends early after this time, once it is beyond so many entries.
+    /// The pass ends early after this time, provided that it has processed more than `done_before` entries.
     pub(super) slice: Duration,
     pub(super) done_before: u64,
 }
 
 pub(super) struct VersionSource(Mutex<Option<VersionWalk>>);
 
-/// What a parent snapshot has under a name.
+/// The metadata of an entry in a parent snapshot.
 struct EarlierNode {
     stamp: Option<Timestamp>,
     time: Option<Timestamp>,
@@ -112,17 +114,18 @@ struct EarlierNode {
 /// A directory that is being walked.
 #[derive(Default)]
 struct WalkLevel {
-    /// `None` for those above the version's top.
+    /// The directory's entry, or `None` for the synthetic levels above the version's root.
     directory: Option<Arc<WalkedEntry>>,
-    /// Below the version's top.
+    /// The directory's path, relative to the version's root.
     path: String,
-    /// The library would split a name at a backslash on Windows. It needs only paths that differ, so they are numbers.
+    /// The path that is passed to `rustic_core`, made of numbers. It only needs distinct paths, and on Windows it would
+    /// split a real name at a backslash.
     numbered: PathBuf,
-    /// By quoted name.
+    /// This directory's entries in the parent snapshots, by quoted name.
     earlier: HashMap<String, Vec<EarlierNode>>,
-    /// The directories of the whole snapshot, by quoted name.
+    /// This directory's subdirectories in the last intact snapshot, by quoted name.
     whole: HashMap<String, Node>,
-    /// Its quoted path in the snapshot.
+    /// The directory's quoted path in the snapshot.
     quoted: String,
     links: std::vec::IntoIter<(String, ChildLink)>,
     described: VecDeque<(String, Result<WalkedEntry, FsError>)>,
@@ -136,7 +139,7 @@ pub(super) struct VersionWalk {
     ready: VecDeque<ReadSourceEntry<VersionFile>>,
     position: u64,
     began: Instant,
-    /// Set at the first changed file.
+    /// The end of the time slice. It is set when the first changed file is reached.
     deadline: Option<Instant>,
 }
 
@@ -174,7 +177,8 @@ impl Iterator for VersionWalk {
     type Item = RusticResult<ReadSourceEntry<VersionFile>>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        // The library would go on through every file, and fail at each.
+        // End the walk after a cancellation or storage failure. Otherwise `rustic_core` would try every remaining file,
+        // and fail on each.
         self.context.backend.check().ok()?;
         while self.ready.len() < PAGE_ENTRIES && !self.levels.is_empty() {
             self.step();
@@ -209,7 +213,7 @@ impl VersionWalk {
 
     fn level(&self, directory: Option<Arc<WalkedEntry>>, path: String, numbered: PathBuf, of: &[TreeId]) -> WalkLevel {
         let mut earlier = HashMap::<_, Vec<_>>::new();
-        // The files of a parent that cannot be read are read again.
+        // An unreadable parent tree is skipped, so its files are simply read again.
         for Node { name, meta, subtree, .. } in of.iter().flat_map(|id| self.repository.get_tree(id)).flatten() {
             let node = EarlierNode { stamp: meta.ctime, time: meta.mtime, size: meta.size, subtree };
             earlier.entry(name).or_default().push(node);
@@ -222,7 +226,7 @@ impl VersionWalk {
         self.ready.push_back(ReadSourceEntry { path, node, open });
     }
 
-    /// Takes the next entry of the deepest directory, or leaves that.
+    /// Processes the next entry of the deepest open directory, or leaves that directory if it has no more entries.
     fn step(&mut self) {
         let Some(mut level) = self.levels.pop() else { return };
         if level.described.is_empty()
@@ -258,14 +262,15 @@ impl VersionWalk {
         self.levels.extend(below);
     }
 
-    /// Emits an entry of `level`. Returns the level of a directory.
+    /// Emits an entry of `level`. If it is a directory that must be entered, returns its new level.
     fn visit(&mut self, level: &WalkLevel, name: &str, path: String, walked: WalkedEntry) -> Option<WalkLevel> {
         let entry = walked.entry();
         let is_directory = entry.kind == ContentKind::Directory;
         let stamp = content_stamp(&entry.content.cid, if is_directory { self.plan.salt } else { 0 });
         let earlier = level.earlier.get(&quote_name(name)).into_iter().flatten();
         let alike = Vec::from_iter(earlier.filter(|earlier| earlier.stamp == Some(stamp)));
-        // With the time of each new version, a file that has none would be read again at every run.
+        // Reuse the earlier mtime for a file that has none. With each new version's time instead, the file would be
+        // read again on every run.
         let undated = alike.iter().find_map(|earlier| earlier.time).unwrap_or(self.plan.undated);
         let node = to_node(name, &walked, stamp, undated);
         let numbered = level.numbered.join(self.position.to_string());
@@ -280,7 +285,8 @@ impl VersionWalk {
             if let Some(same) = whole.filter(|whole| identity(whole) == identity(&node)) {
                 self.context.progress.send_modify(|progress| progress.bytes += entry.link.tsize);
                 lock(&self.context.findings).kept.insert(quoted);
-                // With the path of the directory above, the library adds the node as it is.
+                // When a node is emitted with its parent directory's path, `rustic_core` adds it unchanged, including
+                // its subtree.
                 self.emit(level.numbered.clone(), same.clone(), None);
                 return None;
             }

@@ -1,4 +1,4 @@
-//! `backup add`: the only maker of repositories.
+//! Implements `backup add`, the only command that creates repositories.
 
 use std::{fmt, sync::Arc, time::Duration};
 
@@ -18,45 +18,45 @@ use crate::{
     storage::RepositoryPart,
 };
 
-/// All of them are on this machine's card.
+/// Maximum number of backups per machine. It is bounded because the machine's status report lists all of them.
 const MAX_BACKUPS: usize = 16;
 const MAX_NAME_BYTES: usize = 64;
 const DEFAULT_EVERY: u64 = 3600;
 const DEFAULT_WARN_AFTER: u64 = 3 * 24 * 3600;
 
-/// What a user asks of a backup. What is left out stays as it is in a backup that is added again.
+/// The options of `backup add`. When an existing backup is added again, omitted options keep their values.
 #[derive(Clone)]
 pub struct NewBackup {
-    /// What to call it.
+    /// The name of the backup.
     pub name: String,
-    /// Where it is.
+    /// The location of the repository.
     pub target: BackupTarget,
-    /// The certificates that its server's must be, or be signed by, in PEM.
+    /// Trusted certificates in PEM. The server's certificate must be one of them, or be signed by one.
     pub certificates: Option<String>,
-    /// Without one, a new repository gets a random password.
+    /// The repository's password. If `None`, a new repository gets a random password.
     pub password: Option<Zeroizing<String>>,
     /// The time between two runs.
     pub every: Option<Duration>,
-    /// The time without a complete run after which it is behind.
+    /// The time without a complete run after which the backup counts as overdue.
     pub warn_after: Option<Duration>,
-    /// The stored names that it is to have, or none for everything.
+    /// The stored names to back up. An empty list means all names.
     pub only: Vec<String>,
 }
 
 /// A backup whose first run has begun.
 #[derive(Clone)]
 pub struct AddedBackup {
-    /// Its name, in composed Unicode form.
+    /// The backup's name, in composed Unicode form.
     pub name: String,
-    /// Its password, if this program has made that.
+    /// The repository's password, if p2p-node generated it.
     pub password: Option<Zeroizing<String>>,
     /// Whether the repository is new.
     pub is_new: bool,
-    /// Whether it is on the disk of the data directory.
+    /// Whether the repository is on the same disk as the data directory.
     pub shares_disk: bool,
     /// The time between two runs.
     pub every: Duration,
-    /// The stored names that it has, or none for everything.
+    /// The stored names that are backed up. An empty list means all names.
     pub only: Vec<String>,
 }
 
@@ -73,10 +73,11 @@ impl fmt::Debug for AddedBackup {
 }
 
 impl BackupService {
-    /// Makes or takes over a repository, and begins to write it. With its name and target, it changes a backup.
+    /// Creates or adopts a repository, and starts backing up to it. If a backup with this name and target already
+    /// exists, updates its settings.
     #[boxed]
     pub async fn add(&self, new: NewBackup) -> Result<AddedBackup> {
-        // A repository must not be left with a password that was never saved.
+        // Run in a separate task, so that dropping the future cannot leave a repository whose password was never saved.
         let service = self.clone();
         let added = self.deps.tasks.task(async move { service.add_in_turn(new).await });
         added.await.ok().flatten().unwrap_or(Err(BackupError::Stopped))
@@ -86,7 +87,7 @@ impl BackupService {
         let name = valid_name(&new.name)?;
         let _changing = self.changing.lock().await;
         let mut others = Vec::from_iter(lock(&self.backups).values().flatten().cloned());
-        // Some disks take two such names for one directory.
+        // Compare names without regard to case, because some file systems would map both to the same directory.
         let earlier = others.extract_if(.., |other| other.name.to_lowercase() == name.to_lowercase()).next();
         match &earlier {
             Some(earlier) if earlier.name != name || earlier.settings.target.to_string() != new.target.to_string() => {
@@ -144,7 +145,8 @@ impl OwnBackup {
     }
 }
 
-/// Opens or makes the repository. One that this backup had `before` is not made again: its disk may be missing.
+/// Opens or creates the repository. If the backup existed `before`, a missing repository is not created again, because
+/// its disk may just be unplugged.
 fn open(
     deps: &BackupDeps,
     bridge: RuntimeBridge,
@@ -158,7 +160,7 @@ fn open(
         && match connection.config() {
             Err(BackupError::NotPluggedIn(_)) => true,
             Err(BackupError::BadFile { .. }) => false,
-            // With the password, a repository that has lost its configuration can be taken over.
+            // Given the password, a repository that has snapshots but has lost its configuration can still be adopted.
             Ok(None) => {
                 password.is_none()
                     || !connection.storage.list(RepositoryPart::Snapshots).is_ok_and(|all| !all.is_empty())
@@ -210,7 +212,7 @@ fn is_same(one: &MasterKey, other: &MasterKey) -> bool {
     one.encrypt == other.encrypt
 }
 
-/// It is also the name of a directory.
+/// Normalises and validates a backup's name, which is also used as a directory name.
 fn valid_name(typed: &str) -> Result<String> {
     let name = composed(typed.trim());
     let is_valid = name.starts_with(char::is_alphanumeric)

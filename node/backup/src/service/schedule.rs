@@ -1,4 +1,5 @@
-//! Runs a backup by itself: at its interval, when its disk appears, and soon after a failure. It checks it weekly.
+//! Schedules a backup: runs it at its interval, when its disk is plugged in, and soon after a failure, and checks it
+//! weekly.
 
 use std::{sync::Arc, time::Duration};
 
@@ -16,13 +17,15 @@ use crate::{
     BackupError, Result, RunOutcome, check, now, record::BackupLedger, storage::RepositoryPart, update::update,
 };
 
-/// How often the date is read, which counts a sleep, and a disk is looked for. The system answers that from its cache.
+/// How often the schedule reads the wall clock (which also advances during suspend) and looks for the backup disk. The
+/// operating system answers that lookup from its cache.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// Bounds of the pause after a failed run, which doubles. It is never longer than the backup's interval.
+/// Bounds of the exponential backoff after a failed run. The delay never exceeds the backup's interval.
 const MIN_RETRY: Duration = Duration::from_secs(4);
 const MAX_RETRY: Duration = Duration::from_secs(1800);
 const CHECK_SECONDS: u64 = 7 * 24 * 3600;
-/// Thinning and checking a large repository over a slow line show no progress for hours.
+/// How long a job may show no progress before it counts as hung. Pruning or checking a large repository over a slow
+/// link shows none for hours.
 const HANG_LIMIT: Duration = Duration::from_secs(6 * 3600);
 
 /// Keeps a backup up to date until it is removed, or the node stops.
@@ -64,7 +67,8 @@ impl BackupSchedule {
         let is_due = ran_at.is_none_or(|at| now().abs_diff(at) >= backup.settings.every);
         if std::mem::take(&mut self.has_appeared) || is_due || backup.has_failed() {
             backup.run().await?;
-            // A first run has just read its snapshots back, and its user may be waiting for the disk.
+            // Skip the check after the first run, which has just read its snapshots back. The user may also be waiting
+            // to unplug the disk.
             if ran_at.is_some() {
                 backup.check_if_due().await;
             }
@@ -82,7 +86,8 @@ impl Worker for BackupSchedule {
         }
     }
 
-    /// Ends the long pause after a failure when the disk is back, or a command has mended or removed the backup.
+    /// Ends the backoff after a failure early if the disk is plugged in again, or if a command has fixed or removed the
+    /// backup.
     async fn woken(&mut self) {
         if !self.backup.has_failed() {
             return self.backup.ended.cancelled().await;
@@ -99,18 +104,20 @@ impl OwnBackup {
         lock(&self.failure).is_some()
     }
 
-    /// Is true for a target that is no directory.
+    /// Returns whether the target's disk is present. Always `true` for a target that is not a local directory.
     async fn is_plugged_in(&self) -> bool {
         let Some(path) = self.settings.target.local_path() else { return true };
         let config = path.join(RepositoryPart::Config.name());
         let (sender, answer) = oneshot::channel();
-        // The threads of the blocking pool would take turns at this, and so never end and give their memory back.
+        // Use a short-lived thread. On the blocking pool, this poll would keep every thread alive in turn, so none
+        // would exit and release its memory.
         let _dropped_sender_says_no = std::thread::Builder::new().spawn(move || sender.send(config.exists()));
         answer.await.unwrap_or(false)
     }
 
     pub(super) async fn run(&self) -> Result<RunOutcome> {
-        // Without the other machines' folders, it would pass for a complete backup.
+        // Do not run before this machine has joined the network: a backup without the other machines' folders would
+        // look complete.
         let outcome = match self.deps.fs.check_joined().await {
             Ok(()) => self.job(update).await,
             Err(why) => Err(why.into()),
@@ -136,7 +143,8 @@ impl OwnBackup {
         if drilled_at.is_some_and(|at| now().abs_diff(at) < CHECK_SECONDS) {
             return;
         }
-        // Only a whole check finds what a repair must replace, and shows that it has succeeded.
+        // A damaged backup needs a full check, which alone finds everything that a repair must replace and confirms
+        // that the repair succeeded.
         if let Err(why) = self.job(if damage.is_some() { check::verify } else { check::drill }).await {
             tracing::warn!("the check of the backup {} failed: {why}", self.name);
         }

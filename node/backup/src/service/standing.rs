@@ -1,4 +1,4 @@
-//! How each backup stands, alone and among the disks that take turns with it.
+//! Computes the status of each backup, taking into account disks that are used in rotation.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -7,58 +7,58 @@ use p2p_node_util::{lock, progress::JobProgress};
 use super::{BackupService, OwnBackup};
 use crate::{BackupError, Result, now, retention::DAY_SECONDS};
 
-/// How long a disk may be away while another takes its turn.
+/// How long a disk in a rotation may stay unplugged while another one receives the backups.
 const MAX_TURN_SECONDS: u64 = 31 * DAY_SECONDS;
-/// For how long runs may go on without a check that comes to its end.
+/// How long runs may continue without a finished check before that is reported.
 const MAX_UNCHECKED_SECONDS: u64 = 14 * DAY_SECONDS;
 
-/// How a backup of this machine stands. Times are Unix seconds. It has no secret.
+/// The status of one of this machine's backups. Times are in Unix seconds. It contains no secrets.
 #[derive(Clone, Default, Debug)]
 pub struct BackupStanding {
-    /// What the user calls it.
+    /// The name of the backup.
     pub name: String,
-    /// Where it is.
+    /// The location of the repository, without credentials.
     pub target: String,
-    /// The time up to which it has all changes.
+    /// The time up to which the backup contains all changes.
     pub complete_at: Option<u64>,
-    /// The folders of this machine whose changes the last run could not get, because they were in no version.
+    /// This machine's folders with changes that the last run missed, because they were not yet saved in a version.
     pub unsaved: Vec<String>,
-    /// When it was last read back without a fault.
+    /// When the backup was last read back without a fault.
     pub checked_at: Option<u64>,
-    /// From when on it counts as behind, unless a run completes.
+    /// The time at which the backup becomes overdue, unless a run completes first.
     pub behind_at: u64,
-    /// Set while a job works on it.
+    /// The progress of the running job, if any.
     pub progress: Option<JobProgress>,
-    /// The stored names of which the last run left something out.
+    /// The stored names that the last run could not back up in full.
     pub lacking: Vec<String>,
-    /// What a check has found wrong.
+    /// A description of the damage that a check has found.
     pub damage: Option<String>,
     /// Why the last run failed.
     pub failure: Option<BackupError>,
-    /// The bytes of old snapshots that are too many to go without a person.
+    /// The size in bytes of expired snapshots that exceed the automatic pruning budget, and so wait for a manual prune.
     pub waiting_bytes: u64,
     /// The host whose stale lock keeps old snapshots from being removed.
     pub stale_lock: Option<String>,
-    /// The first things that it has lost, and that no run could store again.
+    /// Descriptions of the items that the backup has lost and that no run could store again. The list may be truncated.
     pub lost: Vec<String>,
-    /// Whether its password has been changed with another program.
+    /// Whether the repository's password has been changed with another program.
     pub needs_password: bool,
-    /// Why no check has come to its end for weeks.
+    /// The error of the last check, if no check has finished for weeks.
     pub unchecked: Option<String>,
-    /// Whether snapshots have vanished from its target.
+    /// Whether snapshots have vanished from the target.
     pub lacks_snapshots: bool,
-    /// The present names of the folders that it was given with `--only`.
+    /// The current names of the folders that were selected with `--only`.
     pub only: Vec<String>,
-    /// The items that it leaves out because they were encrypted without a name.
+    /// The number of items that are skipped because they were encrypted without a name.
     pub keyless: u64,
-    /// The empty names that it leaves out because an earlier network's snapshots have files.
+    /// The empty names that are skipped because an earlier network's snapshots of them contain files.
     pub unrestored: Vec<String>,
-    /// The names that it leaves out because its snapshots of them are newer.
+    /// The names that are skipped because their snapshots are newer than their current versions.
     pub outdated: Vec<String>,
 }
 
 impl BackupService {
-    /// Returns how each backup stands, by name. It takes microseconds.
+    /// Returns the status of each backup, sorted by name. This takes only microseconds.
     pub fn standings(&self) -> Vec<BackupStanding> {
         let backups = lock(&self.backups);
         let all = Vec::from_iter(backups.values().flatten().map(Arc::as_ref));
@@ -77,7 +77,8 @@ impl OwnBackup {
             && BTreeSet::from_iter(&self.settings.only) == BTreeSet::from_iter(&other.settings.only)
     }
 
-    /// A date from a clock that ran ahead would hide that it has stopped.
+    /// Returns the time up to which the backup is complete. A time far in the future, from a clock that ran ahead, is
+    /// ignored because it would hide that backups have stopped.
     fn complete_at(&self) -> Option<u64> {
         lock(&self.ledger).complete_at.filter(|at| *at <= now().saturating_add(self.settings.warn_after))
     }

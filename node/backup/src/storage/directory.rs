@@ -1,4 +1,4 @@
-//! A repository in a directory, on a disk that may be pulled at any moment.
+//! Stores a repository in a local directory, on a disk that may be unplugged at any moment.
 
 use std::{
     fs::{self, File},
@@ -15,16 +15,17 @@ use rustic_core::Id;
 use super::{RepositoryFile, RepositoryPart, RepositoryStorage, probe};
 use crate::{BackupError, Result};
 
-/// What the top of a new disk has, beside hidden entries.
+/// The entries, other than hidden ones, that the root of an otherwise empty disk may contain.
 const SYSTEM_ENTRIES: [&str; 4] = ["lost+found", "System Volume Information", "$RECYCLE.BIN", "@eaDir"];
-/// It lies at the top, which restic does not list.
+/// The filler file that reserves space for a prune. It is in the repository's top directory, which restic does not
+/// list.
 const RESERVE_FILE: &str = ".p2p-node-reserve";
-/// Room for a few small files on a disk with large clusters.
+/// Minimum reserved space: enough for a few small files on a disk with large clusters.
 const MIN_RESERVE_BYTES: u64 = 1 << 20;
 
 pub(super) struct DirectoryStorage {
     top: PathBuf,
-    /// The start of the names of temporary files. They lie at the top, which restic does not list.
+    /// The name prefix of temporary files. They are in the repository's top directory, which restic does not list.
     temporary: String,
 }
 
@@ -43,7 +44,8 @@ impl DirectoryStorage {
         }
     }
 
-    /// A repository has this folder from its first moment, and an empty mount point has not.
+    /// Returns whether the repository's disk is mounted. A repository has a `keys` directory from its creation, whereas
+    /// an empty mount point does not.
     fn is_present(&self) -> bool {
         self.top.join(RepositoryPart::Keys.name()).is_dir() || self.path(RepositoryFile::config()).is_file()
     }
@@ -68,7 +70,7 @@ impl DirectoryStorage {
         }
     }
 
-    /// Makes a folder inside a repository that is there.
+    /// Creates a directory inside the repository. Fails if the repository itself is absent.
     fn make_folder(&self, folder: &Path) -> io::Result<()> {
         if folder.is_dir() {
             return Ok(());
@@ -99,7 +101,7 @@ fn make_directory(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Network shares cannot sync a directory.
+/// Syncs a directory, ignoring the errors of network shares, which do not support that.
 fn sync_folder(path: &Path) -> io::Result<()> {
     match sync_directory(path) {
         Err(why) if platform::is_unsupported(&why) || why.kind() == ErrorKind::InvalidInput => Ok(()),
@@ -112,9 +114,9 @@ fn list_into(folder: &Path, has_subfolders: bool, files: &mut Vec<(Id, u32)>) ->
         let entry = entry?;
         let id = entry.file_name().to_str().and_then(|name| name.parse().ok());
         match (entry.metadata(), id) {
-            // Other programs' locks come and go.
+            // Other programs' lock files may disappear during the listing.
             (Err(why), _) if why.kind() == ErrorKind::NotFound => {}
-            // Reading it reports a bad inode, which hides no other file.
+            // List a file with a bad inode anyway. Reading it reports the error, and the other files are still listed.
             (Err(_), Some(id)) => files.push((id, 0)),
             (Ok(status), Some(id)) => files.push((id, u32::try_from(status.len()).unwrap_or(u32::MAX))),
             (status, None) => {
@@ -135,7 +137,7 @@ fn read_range(path: &Path, range: Range<u32>) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// The bytes are random, because zeros take no room on a disk that compresses.
+/// Writes a filler file. Its bytes are random, because zeros take no space on a compressing file system.
 fn write_filler(path: &Path, bytes: u64) -> io::Result<()> {
     let mut file = File::create_new(path)?;
     let mut block = vec![0_u8; 64 << 10];
@@ -149,7 +151,7 @@ fn write_filler(path: &Path, bytes: u64) -> io::Result<()> {
 impl RepositoryStorage for DirectoryStorage {
     fn create(&self) -> Result<()> {
         let failed = |why: io::Error| self.error(&why);
-        // A missing directory above it is most likely the mount point of a disk that is not there.
+        // Do not create parent directories: a missing parent is most likely the mount point of an unplugged disk.
         make_directory(&self.top).map_err(failed)?;
         for entry in fs::read_dir(&self.top).map_err(failed)? {
             let name = entry.map_err(failed)?.file_name().to_string_lossy().into_owned();
@@ -199,14 +201,14 @@ impl RepositoryStorage for DirectoryStorage {
 
     fn remove(&self, file: RepositoryFile) -> Result<()> {
         let path = self.path(file);
-        // An index must be gone for good before its packs go.
+        // Sync the directory, because an index file must be durably deleted before its packs are.
         let removed = fs::remove_file(&path).and_then(|()| sync_folder(path.parent().unwrap_or(&path)));
         self.unless_absent(removed).map(drop)
     }
 
     fn keep_reserve(&self) -> Result<()> {
         let index_bytes: u64 = self.list(RepositoryPart::Index)?.iter().map(|(_, size)| u64::from(*size)).sum();
-        // The index may double before the next call. The rounding keeps each run from writing the file again.
+        // The index may double before the next call. Rounding up avoids rewriting the file on every run.
         let wanted = MIN_RESERVE_BYTES.max(2 * index_bytes).next_power_of_two();
         let path = self.top.join(RESERVE_FILE);
         if fs::metadata(&path).is_ok_and(|found| found.len() >= wanted) {
@@ -217,7 +219,7 @@ impl RepositoryStorage for DirectoryStorage {
     }
 
     fn release_reserve(&self) -> Result<()> {
-        // Some file systems free the room only once the removal is on the disk.
+        // Some file systems free the space only once the deletion is synced to disk.
         let removed = fs::remove_file(self.top.join(RESERVE_FILE)).and_then(|()| sync_folder(&self.top));
         self.unless_absent(removed).map(drop)
     }

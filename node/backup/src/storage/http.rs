@@ -1,4 +1,5 @@
-//! Sends one request to a REST server or to rclone, at the node's rates, and gives up when nothing moves.
+//! Sends a single HTTP request to a REST server or to rclone, within the node's bandwidth limits and with a stall
+//! timeout.
 
 use std::{
     convert::Infallible,
@@ -32,20 +33,22 @@ use super::{rclone::RcloneProcess, trust::trusting};
 use crate::{BackupError, BackupTarget, Result};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
-/// As restic's. A server may pass a whole pack on before it answers.
+/// How long a request may make no progress, the same as in restic. A server may forward a whole pack before it
+/// responds.
 const STALL_TIMEOUT: Duration = Duration::from_secs(300);
-/// rclone logs a failure beside its answer, on another pipe.
+/// How long to wait for rclone's log message about a failure, which arrives on a different pipe than the response.
 const LOG_DELAY: Duration = Duration::from_millis(100);
-/// Over restic's largest pack of 128 MiB, and the listing of 40 TB in packs of 16 MiB.
+/// Maximum size of a response. It exceeds both restic's largest pack (128 MiB) and the listing of 40 TB in 16 MiB
+/// packs.
 const MAX_ANSWER_BYTES: usize = 512 << 20;
-/// Small enough that a slow link shows progress.
+/// The size of the pieces in which a request body is sent. It is small enough that a slow link shows progress.
 const PIECE_BYTES: usize = 256 << 10;
 
 pub(super) type PacedRequestBody = UnsyncBoxBody<Bytes, Infallible>;
 type TransportFailure = Box<dyn Error + Send + Sync>;
 
 enum RestTransport {
-    /// It must work on a system without certificates.
+    /// Plain HTTP has its own client, because it must work on a system without root certificates.
     Plain(Client<HttpConnector, PacedRequestBody>),
     Tls(Client<HttpsConnector<HttpConnector>, PacedRequestBody>),
     Rclone(RcloneProcess),
@@ -54,7 +57,7 @@ enum RestTransport {
 pub(super) struct RestClient {
     pub(super) target: BackupTarget,
     transport: RestTransport,
-    /// The repository's address, without the login.
+    /// The repository's URL, without credentials.
     base: String,
     authorization: Option<String>,
     bandwidth: BandwidthLimiter,
@@ -63,7 +66,7 @@ pub(super) struct RestClient {
 #[derive(Clone)]
 pub(super) struct RestRequest {
     pub(super) method: Method,
-    /// Below the repository.
+    /// The path relative to the repository's URL.
     pub(super) path: String,
     pub(super) range: Option<Range<u32>>,
     pub(super) pieces: Vec<Bytes>,
@@ -119,7 +122,7 @@ impl RestClient {
         Self { target: target.clone(), transport, base: "http://localhost/".to_owned(), authorization: None, bandwidth }
     }
 
-    /// Makes one attempt. An error is the reason why no answer came.
+    /// Sends the request once, without retrying. An error describes why no response arrived.
     pub(super) async fn send(&self, request: RestRequest) -> Result<RestAnswer, String> {
         let moved_at = Arc::new(Mutex::new(Instant::now()));
         let stalled = async {
@@ -140,7 +143,7 @@ impl RestClient {
         }
     }
 
-    /// Adds what rclone has logged to the reason for a failure, and takes the login out.
+    /// Returns the reason for a failure with credentials redacted. If rclone has logged an error, that replaces `why`.
     pub(super) async fn explain(&self, why: &str) -> String {
         let RestTransport::Rclone(process) = &self.transport else { return self.target.redact(why) };
         sleep(LOG_DELAY).await;

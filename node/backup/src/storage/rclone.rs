@@ -1,6 +1,7 @@
-//! An rclone process that serves a remote as restic's REST protocol, in HTTP/2 on its standard input and output.
+//! Runs an rclone process that serves a remote through restic's REST protocol, using HTTP/2 on its standard input and
+//! output.
 //!
-//! It opens no port, so it needs no password, and it ends with the daemon even after a kill.
+//! The process opens no port, so it needs no password, and it exits with the daemon even if the daemon is killed.
 
 use std::{
     env,
@@ -23,12 +24,12 @@ use super::http::PacedRequestBody;
 use crate::{BackupError, Result};
 
 const MAX_LINE_BYTES: u64 = 4096;
-/// Where Homebrew and MacPorts put it. The `PATH` of a Mac's service has none of them.
+/// Where Homebrew and MacPorts install rclone. The `PATH` of a macOS service includes none of these directories.
 const MAC_PLACES: [&str; 3] = ["/opt/homebrew/bin/rclone", "/usr/local/bin/rclone", "/opt/local/bin/rclone"];
 
 pub(super) struct RcloneProcess {
     pub(super) requests: SendRequest<PacedRequestBody>,
-    /// The last failure in its log. Its answers have only a status.
+    /// The last error in rclone's log. Its HTTP responses contain only a status code.
     complaint: Arc<Mutex<String>>,
     _child: Child,
     _driver: AbortOnDropHandle<()>,
@@ -38,10 +39,11 @@ impl RcloneProcess {
     pub(super) async fn start(remote: String) -> Result<Self> {
         let failed = |why: String| BackupError::NoRclone(why);
         let mut command = helper_command(program());
-        // A remote can have its keys inside. Every user sees the arguments, but not the environment.
+        // Pass the remote through the environment, because it may contain keys and every user can see a process's
+        // arguments.
         command.env("RCLONE_CONFIG_P2PNODETARGET_TYPE", "alias").env("RCLONE_CONFIG_P2PNODETARGET_REMOTE", remote);
         command.args(["serve", "restic", "--stdio", "--b2-hard-delete", "--ask-password=false", "p2pnodetarget:"]);
-        // Only at this level does version 1.60 say why it answers 404.
+        // rclone 1.60 logs the reason for a 404 response only at this level.
         command.arg("--log-level=DEBUG").env_remove("RCLONE_VERBOSE").env_remove("RCLONE_QUIET");
         let mut child =
             command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().map_err(|why| failed(reason(&why)))?;
@@ -54,7 +56,7 @@ impl RcloneProcess {
             http2::handshake(TokioExecutor::new(), pipes).await.map_err(|why| failed(why.to_string()))?;
         let complaint = Arc::<Mutex<String>>::default();
         let reading = keep_last_line(log, complaint.clone());
-        // The requests report a broken connection.
+        // A connection error can be ignored here, because the requests report it.
         let driver = tokio::spawn(async move { drop(tokio::join!(connection, reading)) });
         Ok(Self { requests, complaint, _child: child, _driver: AbortOnDropHandle::new(driver) })
     }
@@ -74,7 +76,8 @@ fn program() -> &'static Path {
     places.iter().map(|place| Path::new(*place)).find(|place| place.exists()).unwrap_or(Path::new("rclone"))
 }
 
-/// Returns whether a line of the log gives the reason for a failure. The other debugging lines may show a login.
+/// Returns whether a log line gives the reason for a failure. Other debug lines are discarded, since they may contain
+/// credentials.
 fn is_complaint(line: &str) -> bool {
     let is_failure = ["ERROR", "CRITICAL", "Failed", "NOTICE: Failed", "Fatal"].iter().any(|it| line.starts_with(it));
     // Version 1.60 logs a failed listing as a dump of pointers.
@@ -86,9 +89,9 @@ async fn keep_last_line(log: impl AsyncRead + Unpin, last: Arc<Mutex<String>>) {
     let mut line = Vec::new();
     while (&mut log).take(MAX_LINE_BYTES).read_until(b'\n', &mut line).await.is_ok_and(|read| read > 0) {
         let text = String::from_utf8_lossy(&line);
-        // The date and time before it would make each failure a new one.
+        // Strip the leading timestamp, which would make each repetition of a failure look like a new one.
         let text = text.trim_start_matches(|c: char| c.is_ascii_digit() || "/: ".contains(c)).trim();
-        // The rest of a line that was cut may begin in the middle of a key.
+        // Skip a line that was cut off by the length limit, because the cut may fall in the middle of a secret key.
         if line.ends_with(b"\n") && is_complaint(text) {
             text.trim_start_matches("DEBUG : ").clone_into(&mut lock(&last));
         }

@@ -1,4 +1,4 @@
-//! A repository behind restic's REST protocol, version 2 (restic's references, "REST Backend").
+//! Accesses a repository through version 2 of restic's REST protocol (restic's references, "REST Backend").
 
 use std::{ops::Range, sync::Arc, time::Duration};
 
@@ -15,10 +15,12 @@ use super::{
 };
 use crate::{BackupError, BackupTarget, Result, bridge::RuntimeBridge};
 
-/// The pauses between the attempts at a request. They bridge a dropped connection; the schedule retries the rest.
+/// The delays between the retries of a request. They cover a dropped connection; after a longer outage, the schedule
+/// retries the whole run.
 const RETRY_PAUSES: [Duration; 3] = [Duration::from_millis(100), Duration::from_secs(1), Duration::from_secs(3)];
 
-/// rclone answers 404 or 500 for any failure. These are the words in which providers and systems give the cause.
+/// Phrases with which storage providers and operating systems report a full target. They are needed because rclone
+/// responds with 404 or 500 to every failure.
 const FULL_WORDS: [&str; 7] = [
     "no space left",
     "quota exceeded",
@@ -65,8 +67,8 @@ impl RestStorage {
         bridge.run(call(self.client.clone(), request))?
     }
 
-    /// Reads a file. rclone answers 404 for any download that fails, so that counts only if it is repeated, and the
-    /// target passes a probe before and after the repetition.
+    /// Reads a file. rclone responds with 404 to any failed download, so a file counts as missing only after two 404
+    /// responses, each followed by a successful probe of the target.
     fn download(&self, file: RepositoryFile, range: Option<Range<u32>>) -> Result<Option<RestAnswer>> {
         let download = RestRequest { range, ..request(Method::GET, file.to_string()) };
         for _ in 0..2 {
@@ -110,7 +112,7 @@ async fn call(client: Arc<RestClient>, request: RestRequest) -> Result<Option<Re
         let (status, why) = match client.send(request.clone()).await {
             Ok(answer) if answer.status.is_success() => return Ok(Some(answer)),
             Ok(RestAnswer { status: status @ StatusCode::NOT_FOUND, .. }) => (Some(status), String::new()),
-            // Following it could take the login to another host.
+            // Do not follow redirects, which could send the credentials to another host.
             Ok(RestAnswer { status, location: Some(place), .. }) if status.is_redirection() => {
                 return Err(BackupError::Redirected { target, place });
             }
@@ -149,7 +151,8 @@ impl RepositoryStorage for RestStorage {
 
     fn list(&self, folder: RepositoryPart) -> Result<Vec<(Id, u32)>> {
         let Some(answer) = self.call(request(Method::GET, format!("{}/", folder.name())))? else {
-            // A copy of a repository may lack its locks, and a new one all. An old rclone says so on any failure.
+            // A copied repository may lack `locks`, and a new one lacks every folder. An old rclone responds with 404
+            // to any failure, so its 404 for `keys` is not trusted.
             return if folder == RepositoryPart::Locks || folder == RepositoryPart::Keys && !self.is_rclone() {
                 Ok(Vec::new())
             } else {
@@ -180,13 +183,14 @@ impl RepositoryStorage for RestStorage {
         match self.call(RestRequest { pieces: pieces.clone(), ..request(Method::POST, file.to_string()) }) {
             Ok(Some(_)) => Ok(()),
             Ok(None) => Err(BackupError::NoRepository(self.client.target.to_string())),
-            // Servers refuse to write a file twice, so an attempt whose answer was lost makes the next one fail.
+            // Servers refuse to overwrite a file, so a retry fails if the first attempt succeeded but its response was
+            // lost.
             Err(BackupError::Refused { .. })
                 if self.read(file, None).is_ok_and(|found| found.is_some_and(|found| found == pieces.concat())) =>
             {
                 Ok(())
             }
-            // OpenSSH's server has no other word for a full disk or quota.
+            // OpenSSH's SFTP server reports a full disk or an exceeded quota only with this generic error.
             Err(BackupError::Unreachable { target, why }) if why.contains("SSH_FX_FAILURE") => {
                 Err(BackupError::Full { target, why })
             }

@@ -41,8 +41,8 @@ impl ServerCertVerifier for GivenCertificates {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         match self.authorities.verify_server_cert(shown, intermediates, name, ocsp, now) {
-            // `openssl req -x509` marks a certificate as an authority, which webpki refuses from a server. It has
-            // checked the dates by then.
+            // `openssl req -x509` marks a self-signed certificate as a CA, which webpki rejects as a server
+            // certificate. webpki has already checked the validity period when it returns these errors.
             Err(Error::InvalidCertificate(CertificateError::Other(_) | CertificateError::UnknownIssuer))
                 if self.given.iter().any(|given| given == shown) =>
             {

@@ -1,4 +1,4 @@
-//! Reads the records of a segment of format 1 (protocol/SPEC.md, "Format 1"), and steps over damage.
+//! Reads the records of a format 1 segment (protocol/SPEC.md, "Format 1"), skipping damaged parts.
 
 use std::io;
 
@@ -42,7 +42,7 @@ pub(super) struct OldSegment<'a> {
 }
 
 impl<'a> OldSegment<'a> {
-    /// `None`: the file has no intact header of format 1.
+    /// Starts reading a segment. Returns `None` if the file has no intact format 1 header.
     pub(super) fn open(file: &'a dyn DiskFile, number: u32) -> io::Result<Option<Self>> {
         let mut window = SegmentBuffer { file, end: file.length()?, start: 0, bytes: Vec::new() };
         let start = [&b"p2p-node"[..], &1_u32.to_be_bytes(), &number.to_be_bytes()].concat();
@@ -95,7 +95,7 @@ fn valid_header(bytes: &[u8], salt: SegmentSalt, offset: u64) -> Option<(Vec<u8>
     Some((head.to_vec(), body_bytes))
 }
 
-/// `None`: the body is damaged, or format 2 has no such record.
+/// Decodes a record. Returns `None` if the body is damaged, or if format 2 has no such kind of record.
 fn decode(head: &[u8], body: Bytes) -> Option<LogRecord> {
     match head[4] {
         CHUNK => {

@@ -1,8 +1,8 @@
-//! Compact storage for the locations of up to millions of publication records: 40 bytes each in memory, and rows of
-//! twenty in the index.
+//! Stores the log locations of up to millions of publication records compactly: 40 bytes each in memory, and packed
+//! into rows of twenty in the index.
 //!
-//! This layer presents them as ordinary index entries. Stored directly they would be costly: a sled leaf holds at most
-//! 16 entries, has about 500 bytes of memory overhead, and writes its changes one by one.
+//! This layer presents the locations as ordinary index entries. Storing them directly would be costly: a sled leaf
+//! holds at most 16 entries, has about 500 bytes of memory overhead, and writes its changes one by one.
 //!
 //! The rows form a log in which the last change of a key wins. Once obsolete changes outnumber live ones, the live
 //! changes of the oldest rows are appended again and those rows are deleted.
@@ -16,15 +16,15 @@ use super::{Index, IndexPair, IndexVisitor, IndexWrite, StoreError, table::RECOR
 
 /// Key prefix of publication records. It is followed by 16 bytes of a hash and an 8-byte version.
 pub const PUBLICATION_PREFIX: &[u8] = b"publication/";
-/// The key space of the rows.
+/// The first byte of the index keys of rows.
 const ROW: u8 = 9;
 /// Key length after [`PUBLICATION_PREFIX`].
 const SUFFIX_BYTES: usize = 24;
 /// Bytes of a value: segment (4), offset (8), length (4), checksum (8).
 const VALUE_BYTES: usize = 24;
-/// Changes per row. With 100, sled used 7 MiB more memory.
+/// Number of location changes per row. With 100 per row, sled used 7 MiB more memory.
 const ROW_CHANGES: usize = 20;
-/// Obsolete changes tolerated even when there are no live ones.
+/// Number of obsolete changes that are always tolerated before old rows are rewritten, even if there are no live ones.
 const SLACK: usize = 4 * ROW_CHANGES;
 /// Maximum rows that one batch rewrites.
 const MAX_REWRITTEN_ROWS: usize = 8;
@@ -284,7 +284,7 @@ mod tests {
         [&[a, 1, b, 2, 0, 0, 0, 0, c, 3, d, 4, 0, a, b, c], &[d; 8][..]].concat()
     }
 
-    /// Only the last version is too high for a row.
+    /// Test versions. Only the last one is too large to be packed into a row.
     const VERSIONS: [u64; 4] = [0, 1, 0xff_ffff, 1 << 24];
 
     #[test]

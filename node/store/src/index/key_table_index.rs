@@ -1,8 +1,8 @@
-//! Stores the key table in the index: small values by Kademlia key and notes by name, in generations.
+//! Stores the key table in the index: small values keyed by Kademlia key, and *notes* keyed by name.
 //!
-//! Keys are prefixed with their generation, and the head names the current one. A new generation is loaded alongside
-//! and activated in one write. The head also holds the XOR of the fingerprints of all entries and notes, which detects
-//! lost writes (see `recover.rs`).
+//! Every key is prefixed with a generation number, and a *head* record names the current generation. A new generation
+//! is loaded alongside the current one and activated in one write. The head also holds the XOR of the fingerprints of
+//! all entries and notes, which detects lost writes (see `recover.rs`).
 
 use std::{
     collections::HashMap,
@@ -300,8 +300,8 @@ impl KeyTableIndex {
             .map_or(Ok(KeyTableSum::default()), |generation| self.tally(&bounds(&kind_prefix(generation, ENTRY), part)))
     }
 
-    /// Compares the [total](Self::count) of all `entries`, plus the notes, with the head. Invalidates the table on a
-    /// mismatch.
+    /// Compares the [total](Self::count) of all `entries`, plus the notes, with the count and checksum in the head
+    /// record. Invalidates the table on a mismatch.
     pub(crate) fn check(&self, entries: KeyTableSum) -> Result<(), StoreError> {
         let Some(head) = self.state().head else { return Ok(()) };
         let notes = self.tally(&[NOTE, NOTE + 1].map(|kind| kind_prefix(head.generation, kind)))?;

@@ -1,4 +1,4 @@
-//! The index in memory, for simulations.
+//! An in-memory implementation of the index, for simulations.
 
 use std::{
     collections::BTreeMap,

@@ -3,14 +3,16 @@
 //! A chunk's index data is about 90 bytes under a random key. sled rewrites a leaf for each key, and a leaf holds at
 //! most 16 keys with about 500 bytes of memory overhead. This layer therefore stores only two kinds of values:
 //!
-//! - *rows*, numbered: a write-ahead log that makes each [`Index::apply`] durable and atomic.
+//! - *rows*, keyed by sequence number: a write-ahead log that makes each [`Index::apply`] durable and atomic.
 //! - *blocks*, keyed by their lower bound: all entries up to the next block.
 //!
 //! Unmerged changes are also kept in a sorted memtable, which overrides the blocks. Once it exceeds [`MEMTABLE_BYTES`],
 //! each batch merges as much as it adds. A cursor cycles through the keys, so a block is written once per cycle. Rows
-//! record the cursor (`checkpoint.rs`) and are deleted once merged. While changes are few, a *trim* merges them all, so
-//! that the rows and the memtable of a small index stay small. In a large index it merges only enough to make room, so
-//! that a small change needs no merge of its own.
+//! record the cursor (`checkpoint.rs`) and are deleted once merged.
+//!
+//! While the write rate is low, a background *trim* merges all changes, so that the rows and the memtable of a small
+//! index stay small. In a large index, a trim only frees part of the memtable, so that a small change can be applied
+//! without merging.
 
 mod block;
 mod bloom;
@@ -34,31 +36,34 @@ use self::{
 };
 use super::{Index, IndexPair, IndexVisitor, IndexWrite, MAX_BATCH, PredecessorIndex, StoreError};
 
-/// The key space of blocks. Lower key spaces hold the unpacked entries of earlier versions.
+/// The first byte of the keys of blocks. Lower values belong to the unpacked entries written by earlier releases.
 const BLOCK: u8 = 10;
-/// The key space of rows.
+/// The first byte of the keys of write-ahead log rows.
 const ROW: u8 = 11;
 /// Memtable size, including map overhead, at which merging starts.
 const MEMTABLE_BYTES: usize = 12 * 1024 * 1024;
 /// Key count above which the memtable may grow, up to double, to limit write amplification. Measured: adding a million
 /// 1 KiB chunks takes 23 s instead of 29 s.
 const LARGE_INDEX_KEYS: usize = 1 << 17;
-/// A trim starts at this many bytes of changes per key. It then writes about four times as many bytes of blocks.
+/// A trim (background merge) starts when the unmerged changes exceed this many bytes per key in the index. It then
+/// writes about four times as many bytes of blocks.
 const TRIM_BYTES_PER_KEY: usize = 16;
-/// Bytes of changes that a step of a trim merges. Each may be in a block of its own.
+/// Bytes of changes that one step of a trim merges. In the worst case, each change rewrites a different block.
 const TRIM_STEP_BYTES: usize = 16 * 1024;
-/// A trim frees this fraction of the memtable once half as much is left. Merging in bulk is several times cheaper.
+/// A trim frees 1/`SPACE_FRACTION` of the memtable once less than half of that amount is free. Merging in bulk is
+/// several times cheaper than merging with each change.
 const SPACE_FRACTION: usize = 8;
-/// Number of single-row writes that share one deletion of merged rows, because a deletion turns a write into a batch.
+/// Merged rows are deleted only once per this many single-row writes, because adding a deletion turns a single write
+/// into a more expensive batch.
 const ROWS_PER_DELETION: u64 = 32;
 /// Map overhead per memtable entry.
 const CHANGE_BYTES: usize = 64;
 /// Size at which a row is closed. sled keeps up to 16 rows in one leaf.
 const ROW_BYTES: usize = 2048;
-/// Changes of up to this size share one row, which spares sled a batch. A leaf must stay under 128 KiB, or sled moves
-/// it to a file that is not synced.
+/// Changes of up to this total size are written as one row, which avoids a sled batch. A sled leaf must stay under 128
+/// KiB, or sled moves it to a file that is not synced.
 const SINGLE_ROW_BYTES: usize = 6 * 1024;
-/// Blocks read at a time. One more is fetched for its lower bound.
+/// Number of blocks read at a time. One more is fetched to learn its lower bound.
 const BLOCKS_PER_READ: usize = 8;
 /// Memtable entries that a walk copies at a time.
 const PAGE: usize = 1024;
@@ -98,7 +103,7 @@ struct MergeProgress {
     done: u64,
     /// Bytes of changes since the last `poll_trim`.
     recent_bytes: usize,
-    /// A trim is under way while rows before this number remain.
+    /// A trim is in progress as long as any row with a lower number remains.
     trim_to: u64,
 }
 
@@ -187,13 +192,14 @@ impl MergeTree {
         self.memtable_limit / 4 * (self.bloom().keys() * 4 / LARGE_INDEX_KEYS).clamp(4, 8)
     }
 
-    /// Returns whether less than the `fraction`th part of the memtable is free.
+    /// Returns whether less than 1/`fraction` of the memtable is free.
     fn lacks_room(&self, progress: &MergeProgress, fraction: usize) -> bool {
         let limit = self.limit();
         progress.memtable_bytes + limit / fraction > limit
     }
 
-    /// Adds the keys of a few more blocks to the Bloom filter. Missed lookups, which benefit, pay this cost.
+    /// Adds the keys of the next few blocks to the Bloom filter. This is called by lookups that miss, since they are
+    /// the ones that benefit from the filter.
     fn fill_bloom(&self, known: &BloomFilter) -> Result<(), StoreError> {
         // Concurrent lookups skip the work instead of waiting.
         let Ok(mut left) = known.fill_cursor.try_lock() else { return Ok(()) };
@@ -212,7 +218,8 @@ impl MergeTree {
         Ok(())
     }
 
-    /// Applies `changes`, together with raw `writes` to the underlying index. With `trims`, takes a step of a trim.
+    /// Applies `changes`, together with raw `writes` to the underlying index. If `trims` is set, also performs one step
+    /// of a trim.
     fn change(&self, changes: Vec<IndexWrite>, mut writes: Vec<IndexWrite>, trims: bool) -> Result<(), StoreError> {
         let mut progress = self.progress.lock().unwrap_or_else(PoisonError::into_inner);
         let mut next = progress.clone();
@@ -386,7 +393,8 @@ impl MergeTree {
                     return Ok(());
                 }
             }
-            // A block that was split after it was found can have all these successors before `start`.
+            // Never move backwards: if a block was split after it was looked up, all the following blocks that were
+            // read may lie before `start`.
             start = start.max(upto);
         }
         Ok(())
@@ -461,7 +469,7 @@ impl Index for MergeTree {
         let is_busy = self.is_busy(&progress);
         progress.recent_bytes = 0;
         let allowed_bytes = (self.bloom().keys() * TRIM_BYTES_PER_KEY).max(self.memtable_limit / 12);
-        // The doubled memtable of a large index is for bursts: it takes 40 MiB.
+        // A large index may double its memtable, but only during bursts, because it then takes 40 MiB.
         let is_grown = progress.memtable_bytes > self.memtable_limit && !progress.is_trimming();
         if !is_busy && (is_grown || progress.logged_bytes.max(progress.memtable_bytes) > allowed_bytes) {
             progress.trim_to = progress.next;

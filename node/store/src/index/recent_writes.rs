@@ -16,13 +16,15 @@ const SMALL_BYTES: u32 = 128 * 1024;
 /// Initial (448 KiB) and maximum (28 MiB) number of slots.
 const INITIAL_SLOTS: usize = 1 << 14;
 const MAX_SLOTS: usize = 1 << 20;
-/// Lookups between two polls from which the store is busy, and the quiet polls after which the cache is given up.
+/// The store counts as busy if it has at least this many lookups between two polls. After `QUIET_POLLS` consecutive
+/// polls with fewer, the cache is reset to its initial size.
 const BUSY_LOOKUPS: u64 = 1024;
 const QUIET_POLLS: u32 = 6;
 /// Slots per set.
 const WAYS: usize = 8;
 
-/// Tag (the first twelve bytes of the key), segment, offset, length with the codec in its top byte, payload length.
+/// A cache slot: the tag (the first twelve bytes of the key), segment, offset, length with the codec in its top byte,
+/// and payload length.
 type LocationSlot = [u32; 7];
 const FREE: LocationSlot = [0; 7];
 /// Number of words in a slot's tag.
@@ -124,7 +126,8 @@ impl RecentWrites {
         RecentWritesUpdate { cache: self, _guard: guard }
     }
 
-    /// Gives back the memory of a grown cache once the store rests. `lookups` is its count so far.
+    /// Releases the memory of a grown cache once the store is idle. `lookups` is the store's total number of lookups so
+    /// far.
     pub(super) fn shrink_at_rest(&self, lookups: u64) {
         let mut slots = self.write();
         let is_busy = lookups >= slots.lookups_at_poll + BUSY_LOOKUPS;
@@ -205,7 +208,8 @@ mod tests {
         let all = MAX_SLOTS as u32;
         put(200_000..all);
         assert!(found(all - 100_000..all) > 97_000, "the newest stay");
-        // No behaviour shows this memory bound, or the count that decides when the table grows.
+        // Inspect the internals, because neither the memory bound nor the count that triggers growth is visible in the
+        // cache's behaviour.
         let slots = cache.slots.read().expect("nothing failed");
         assert!(slots.used * 4 > MAX_SLOTS * 3 && slots.all.len() == MAX_SLOTS, "it grows no more");
         let used = slots.used;

@@ -37,7 +37,7 @@ const FLUSH_INTERVAL: Duration = Duration::from_secs(1);
 /// a queued file truncation (spacejam/sled#1269). The limit also bounds memory.
 const MAX_UNFLUSHED: usize = 128;
 
-/// Keys per step of a trim: a few milliseconds.
+/// Number of keys read in one step of a trim, which then takes a few milliseconds.
 const TRIM_STEP_KEYS: usize = 64;
 
 /// How long to wait for a just-closed instance to release its file lock.
@@ -51,7 +51,8 @@ pub(crate) struct SledIndex {
     cached: Mutex<CachedPages>,
     /// Changes since the last flush.
     unflushed: Arc<AtomicUsize>,
-    /// The thread that flushes, which sleeps until the sender reports a change. It ends when the sender is dropped.
+    /// The background flush thread, and the sender that wakes it after a change. The thread ends when the sender is
+    /// dropped.
     flusher: Option<(mpsc::SyncSender<()>, JoinHandle<()>)>,
 }
 
@@ -243,7 +244,7 @@ impl PredecessorIndex for SledIndex {
     }
 }
 
-/// Makes the cache shard that holds the leaf of `key` obey its limit.
+/// Forces the cache shard that holds the leaf of `key` to evict down to its limit, by reading the key repeatedly.
 fn evict_beside(tree: &sled::Db, key: &[u8]) -> sled::Result<()> {
     (0..READS_PER_KEY).try_for_each(|_| tree.get(key).map(drop))
 }

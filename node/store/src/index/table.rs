@@ -125,7 +125,7 @@ impl IndexTable {
         &*self.backend
     }
 
-    /// Is called at each check of the disk. See [`Index::poll_trim`].
+    /// Returns whether an index trim is due; see [`Index::poll_trim`]. Called at each periodic disk check.
     pub(crate) fn poll_trim(&self) -> bool {
         self.index.shrink_cache_at_rest();
         self.backend.poll_trim()
@@ -223,7 +223,8 @@ impl IndexTable {
 
     /// Returns the chunk's damage mark, if any.
     pub(crate) fn damaged(&self, key: &Key) -> Result<Option<ChunkRef>, StoreError> {
-        // Every new chunk is checked for a mark, and most stores have none.
+        // Skip the lookup if the store has no damage marks, which is the usual case. Every new chunk is checked for a
+        // mark.
         if !self.had_damage && !self.index.wrote_damage.load(Ordering::SeqCst) {
             return Ok(None);
         }
@@ -276,7 +277,8 @@ pub(crate) fn chunk_fingerprint(key: &Key, indexed: &IndexedChunk) -> u64 {
     fingerprint(&key.0, &encode_chunk(indexed))
 }
 
-/// Returns a value's share of the checksum. Key and location suffice, as each new value has a new location.
+/// Returns a value's contribution to the index checksum. Hashing the key and location suffices, as each new value has a
+/// new location.
 pub(crate) fn value_fingerprint(key: &[u8], location: LogLocation) -> u64 {
     let [segment, offset] = [u64::from(location.segment), location.offset].map(u64::to_be_bytes);
     fingerprint(&[&segment[..], &offset].concat(), key)

@@ -25,27 +25,30 @@ use bytes::Bytes;
 use super::{Index, IndexPair, IndexVisitor, IndexWrite, PredecessorIndex, StoreError, sled::SledIndex};
 use crate::disk::{Disk as _, SystemDisk};
 
-/// A file is copied when it exceeds this share of its contents plus [`SLACK_BYTES`]. A fresh file has about 110 %.
+/// The index is vacuumed when its file exceeds this percentage of its contents plus [`SLACK_BYTES`]. A fresh file is at
+/// about 110 %.
 const MAX_FILE_PERCENT: u64 = 135;
 /// sled's own overhead in a small file.
 const SLACK_BYTES: u64 = 4 * 1024 * 1024;
-/// Pairs per step: 256 KiB of blocks.
+/// Key-value pairs read per step, which is about 256 KiB of blocks.
 const STEP_PAIRS: usize = 64;
-/// Keys written during a copy, above which it is abandoned. Bounds memory.
+/// A copy is abandoned if more than this many keys are written while it runs, which bounds memory use.
 const MAX_CHANGED_KEYS: usize = 16 * 1024;
-/// Greater than every key, whose first byte is a small key space.
+/// An end bound greater than every key, since each key starts with a small key space number.
 const END: &[u8] = &[u8::MAX];
 
-/// A sled index whose trim is a vacuum.
+/// A sled index that vacuums its file as its background maintenance (`trim`).
 pub(crate) struct VacuumedIndex {
     directory: PathBuf,
     /// [`SLACK_BYTES`], or less in tests.
     slack_bytes: u64,
-    /// `None` if a swap could not reopen the index.
+    /// The open database, or `None` if it could not be reopened after a swap.
     current: RwLock<Option<SledIndex>>,
-    /// Bytes written since the last vacuum began. The next is due at half the file's size, which bounds their cost.
+    /// Bytes written since the last vacuum began. The next vacuum is due when this reaches half the file's size, which
+    /// bounds the cost of vacuuming.
     written_bytes: AtomicU64,
-    /// During a copy, the keys that it has to copy again. `None` otherwise, or if they became too many.
+    /// The keys written during the current copy, which must be copied again. `None` if no copy is running, or if there
+    /// were too many.
     changed: Mutex<Option<BTreeSet<Vec<u8>>>>,
     /// Locked for the duration of each step.
     phase: Mutex<Option<VacuumPhase>>,
@@ -187,7 +190,7 @@ impl VacuumedIndex {
         let mut current = self.current.write().unwrap_or_else(PoisonError::into_inner);
         let old = current.as_ref().ok_or_else(not_reopened)?;
         self.catch_up(old, &copy, usize::MAX)?;
-        // Either may be the index after a power cut.
+        // Sync both databases, because either may end up as the index after a power cut.
         old.sync()?;
         copy.sync()?;
         SystemDisk.sync_directory(&self.copy_path()).map_err(vacuum_error)?;
@@ -201,7 +204,7 @@ impl VacuumedIndex {
         renamed.map_err(vacuum_error)
     }
 
-    /// Puts the copy in the index's place, or else leaves the index there.
+    /// Renames the copy to the index's path. On failure, the old index is left in place.
     fn rename_copy(&self) -> io::Result<()> {
         SystemDisk.rename(&self.directory, &self.replaced_path())?;
         SystemDisk.rename(&self.copy_path(), &self.directory).or_else(|error| {

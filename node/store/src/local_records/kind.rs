@@ -1,30 +1,31 @@
-//! The kinds of values in the log: their keys, and what depends on them (`protocol/SPEC.md`, "On disk").
+//! Defines the kinds of local records in the log: their key prefixes, and the consequences of losing one
+//! (`protocol/SPEC.md`, "On disk").
 
-/// What a record or state file is for, in a user's words.
+/// A user-facing description of what a record or state file is for.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct RecordPurpose {
-    /// Completes "its record of …".
+    /// What the record describes, as a phrase that completes "its record of …".
     pub what: &'static str,
-    /// What is lost without it. Completes "setting it aside …".
+    /// The consequence of discarding the record, as a phrase that completes "setting it aside …".
     pub loss: &'static str,
 }
 
-/// What depends on a record.
+/// What is at stake if a record is lost.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum RecordStake {
-    /// It may be the only reason why some chunks stay.
+    /// The record may be the only thing that protects some chunks from garbage collection.
     Chunks,
-    /// The same, but a catch-up brings it back.
+    /// Like `Chunks`, but catalogue sync restores the record from other machines.
     SharedChunks,
-    /// It has what a user has chosen or must be told.
+    /// The record holds a user's choice, or something that the user must be told.
     Choice,
-    /// The node makes it again.
+    /// Nothing is at stake, because the node recreates the record.
     Nothing,
 }
 
 macro_rules! record_kinds {
     ($($kind:ident: $prefix:literal, $stake:ident, $what:expr, $loss:expr;)*) => {
-        /// The values with one key prefix. No prefix starts with another.
+        /// A kind of local record, identified by its key prefix. No prefix is a prefix of another.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
         pub enum RecordKind {
             $(#[doc = concat!("`", $prefix, "`")] $kind,)*
@@ -34,12 +35,12 @@ macro_rules! record_kinds {
             /// Every kind.
             pub const ALL: &[Self] = &[$(Self::$kind,)*];
 
-            /// Returns the start of its keys. For a kind with a single record that is the whole key.
+            /// Returns the key prefix of this kind. For a kind with a single record, the prefix is the whole key.
             pub const fn prefix(self) -> &'static str {
                 match self { $(Self::$kind => $prefix,)* }
             }
 
-            /// Returns what it is for.
+            /// Returns the user-facing description of this kind of record.
             pub fn purpose(self) -> RecordPurpose {
                 match self { $(Self::$kind => RecordPurpose { what: $what, loss: $loss },)* }
             }
@@ -109,12 +110,12 @@ impl RecordKind {
         Self::ALL.iter().copied().find(|kind| key.starts_with(kind.prefix().as_bytes()))
     }
 
-    /// Returns whether no chunk may go while such a record is unreadable.
+    /// Returns whether garbage collection must be suspended while a record of this kind is unreadable.
     pub(super) fn holds_chunks(self) -> bool {
         matches!(self.stake(), RecordStake::Chunks | RecordStake::SharedChunks)
     }
 
-    /// Returns whether the node mends the loss of such a record by itself, as it does that of a chunk.
+    /// Returns whether the node recovers a lost record of this kind automatically, as it does a lost chunk.
     pub(super) fn comes_back(self) -> bool {
         matches!(self.stake(), RecordStake::SharedChunks | RecordStake::Nothing)
     }

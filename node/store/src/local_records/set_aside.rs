@@ -1,4 +1,4 @@
-//! Saves the bytes of unreadable records: from a write to their key, and when a person gives them up.
+//! Preserves the bytes of unreadable records, both when their key is overwritten and when the user sets them aside.
 
 use std::{
     fs, io,
@@ -15,13 +15,16 @@ use super::{UnreadableGroup, UnreadableRecords, UnreadableValue, replace_private
 use crate::{Store, StoreError, writer::WriteRequest};
 
 impl Store {
-    /// Returns what this node could not read.
+    /// Returns the list of records and state files that this node could not read.
     pub fn unreadable(&self) -> &UnreadableRecords {
         &self.inner.shared.unreadable
     }
 
-    /// Copies the unreadable values that `changes` would destroy. The caller holds the guard until it has written.
-    /// Without such values it does not wait, so that writes are queued in the order of their first polls.
+    /// Saves copies of the unreadable values that `changes` would overwrite or remove. The caller must hold the
+    /// returned guard until it has written the changes.
+    ///
+    /// If no such value is affected, this returns without waiting, so that writes are queued in the order in which
+    /// their futures were first polled.
     pub(crate) async fn copy_unreadable(
         &self,
         changes: &[(Bytes, Option<Bytes>)],
@@ -41,19 +44,20 @@ impl Store {
                 copies.push((unreadable.copy_key(), Some(bytes)));
             }
         }
-        // A batch is not atomic, so the copies need their own.
+        // Write the copies before the changes, in a separate batch, because a batch is not atomic.
         Box::pin(self.write_records(copies, WriteRequest::Values)).await?;
         Ok(Some(changing))
     }
 
-    /// Returns an unreadable value if its key still has it.
+    /// Returns the bytes of an unreadable value, if it is still stored under its original key.
     fn bytes_in_place(&self, unreadable: &UnreadableValue) -> Result<Option<Bytes>, StoreError> {
         let UnreadableValue { key, kind, .. } = unreadable;
         Ok(self.record(key)?.filter(|value| UnreadableValue::new(*kind, key, value) == *unreadable))
     }
 
-    /// Moves all that is [unreadable](Self::unreadable) into new files in `directory`, and returns each group with its
-    /// file. The node then goes on as if those records had never existed. After a failure, the rest stays listed.
+    /// Moves all [unreadable](Self::unreadable) records and state files into new files in `directory`, and returns each
+    /// group with its new file. The node then continues as if those records had never existed. After a failure,
+    /// whatever was not moved stays listed.
     #[boxed]
     pub async fn set_aside_unreadable(&self, directory: &Path) -> Result<Vec<(UnreadableGroup, PathBuf)>, StoreError> {
         let lists = &self.unreadable().0;
@@ -81,7 +85,7 @@ impl Store {
         let target = unused_path(directory, &path.file_name().unwrap_or_default().to_string_lossy())?;
         let moved = match fs::rename(path, &target) {
             Ok(()) => Some(target),
-            // Its user has deleted it.
+            // The user has already deleted the file.
             Err(why) if why.kind() == io::ErrorKind::NotFound => None,
             Err(why) => return Err(why),
         };
@@ -90,7 +94,8 @@ impl Store {
         Ok(moved)
     }
 
-    /// Writes a line with the key and the bytes of each value, in hexadecimal, and then removes them from the log.
+    /// Writes the `values` to a text file in `directory`, one line of hexadecimal key and bytes each, and then removes
+    /// them from the log.
     async fn set_aside_values(&self, values: &[UnreadableValue], directory: &Path) -> Result<PathBuf, StoreError> {
         let mut text = String::new();
         let mut removals = Vec::new();

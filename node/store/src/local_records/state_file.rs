@@ -1,4 +1,4 @@
-//! The state file: the one reader and writer of a small file that is replaced whole.
+//! Reads and writes small state files, each of which is replaced atomically as a whole.
 
 use std::{
     fs,
@@ -13,12 +13,13 @@ use zeroize::Zeroizing;
 
 use super::{RecordPurpose, StoredFormat, UnreadableRecords};
 
-/// A kind of file that holds one `T`, and that only its owner can read. A crash leaves the old or the new file.
+/// A kind of state file, which holds one `T` and is readable only by its owner. A crash leaves either the old or the
+/// new file.
 ///
-/// Loading and saving block. The caller keeps two saves of one file in order.
+/// Loading and saving block. The caller must serialise concurrent saves of the same file.
 #[derive(Debug)]
 pub struct LocalStateFile<T> {
-    /// Its name, or that of the directory which has many.
+    /// The file's name or, if there are many files of this kind, the name of their directory.
     pub name: &'static str,
     purpose: RecordPurpose,
     encode: fn(&T) -> Option<Vec<u8>>,
@@ -26,19 +27,19 @@ pub struct LocalStateFile<T> {
 }
 
 impl<T: Serialize + DeserializeOwned> LocalStateFile<T> {
-    /// Returns a file with one line of JSON.
+    /// Defines a state file that contains one line of JSON.
     pub const fn json(name: &'static str, purpose: RecordPurpose) -> Self {
         Self::new(name, purpose, |value| serde_json::to_vec(value).ok(), |bytes| serde_json::from_slice(bytes).ok())
     }
 
-    /// Returns a file with JSON that a person may have to read.
+    /// Defines a state file that contains indented JSON, for files that a user may have to read.
     pub const fn indented_json(name: &'static str, purpose: RecordPurpose) -> Self {
         Self { encode: |value| serde_json::to_vec_pretty(value).ok(), ..Self::json(name, purpose) }
     }
 }
 
 impl<T> LocalStateFile<T> {
-    /// Returns a file with its own encoding.
+    /// Defines a state file with a custom encoding.
     pub const fn new(
         name: &'static str,
         purpose: RecordPurpose,
@@ -58,12 +59,14 @@ impl<T> LocalStateFile<T> {
         loaded
     }
 
-    /// Like [`load`](Self::load), for a caller that is on the safe side without the file: an unreadable one is `None`.
+    /// Like [`load`](Self::load), but returns `None` for an unreadable file. Only for callers that behave safely
+    /// without the file.
     pub fn load_readable(&self, path: &Path, unreadable: &UnreadableRecords) -> Option<T> {
         self.load(path, unreadable).ok().flatten()
     }
 
-    /// Replaces the file at `path`, unless that could not be loaded: `value` then lacks what it has.
+    /// Replaces the file at `path`. Fails if the existing file could not be loaded, because `value` would then be
+    /// missing that file's data.
     pub fn save(&self, path: &Path, value: &T, unreadable: &UnreadableRecords) -> io::Result<()> {
         self.save_encoded(path, &self.encode(value)?, unreadable)
     }
@@ -79,7 +82,8 @@ impl<T> LocalStateFile<T> {
         replace_private_file(path, bytes)
     }
 
-    /// Reads the file in a user's folder, where no link may be followed. The folder must stop and report a failure.
+    /// Reads the file from a user's folder, without following symlinks. On an error, the caller must stop syncing the
+    /// folder and report the failure.
     pub fn load_in(&self, directory: &Dir) -> io::Result<Option<T>> {
         self.read(directory.open_file(self.name))
     }
@@ -96,14 +100,14 @@ impl<T> LocalStateFile<T> {
         directory.sync()
     }
 
-    /// Returns the bytes of a file.
+    /// Encodes `value` as the content of a file.
     pub fn encode(&self, value: &T) -> io::Result<Zeroizing<Vec<u8>>> {
         (self.encode)(value).map(Zeroizing::new).ok_or_else(|| io::Error::other("it cannot be encoded"))
     }
 
     /// Decodes the bytes of a file, or fails with [`ErrorKind::InvalidData`].
     pub fn decode(&self, bytes: &[u8]) -> io::Result<T> {
-        // A parser's own message could quote a secret.
+        // Use a fixed message, because the parser's own could quote a secret.
         (self.decode)(bytes).ok_or_else(|| io::Error::new(ErrorKind::InvalidData, "it is damaged"))
     }
 

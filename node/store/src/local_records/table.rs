@@ -1,4 +1,4 @@
-//! The typed table: the one reader of a node's own values in the log.
+//! Provides typed tables, through which a node reads all of its own records in the log.
 
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
@@ -8,9 +8,9 @@ use crate::{Store, StoreError};
 
 type Result<T> = std::result::Result<T, StoreError>;
 
-/// The records of one kind, as values of `T`. Keys and prefixes are whole: they start with the kind's prefix.
+/// A typed view of the records of one kind. Keys and prefixes passed to its methods must include the kind's prefix.
 ///
-/// Every read blocks on the disk, fails if the store does, and reports the records that it cannot decode.
+/// Every read blocks on the disk, propagates store errors, and reports the records that it cannot decode as unreadable.
 #[derive(Debug)]
 pub struct RecordTable<T> {
     kind: RecordKind,
@@ -41,8 +41,8 @@ impl RecordTable<u64> {
 }
 
 impl<T> RecordTable<T> {
-    /// Returns a table with its own encoding. `decode` gets the key and the value, and must check all that a user of
-    /// the record relies on: what is rejected later is not reported.
+    /// Returns a table with a custom encoding. `decode` receives the key and the value. It must validate everything
+    /// that users of the record rely on, because a record that is rejected later is not reported as unreadable.
     pub const fn new(kind: RecordKind, encode: fn(&T) -> Bytes, decode: fn(&[u8], &Bytes) -> Option<T>) -> Self {
         Self { kind, encode, decode }
     }
@@ -63,7 +63,7 @@ impl<T> RecordTable<T> {
         self.kind.prefix().as_bytes()
     }
 
-    /// Returns the record under `key`. An unreadable one is [`StoreError::Unreadable`].
+    /// Returns the record under `key`. Fails with [`StoreError::Unreadable`] if the record is unreadable.
     pub fn get(&self, store: &Store, key: &[u8]) -> Result<Option<T>> {
         match self.get_readable(store, key)? {
             None if store.unreadable().has_key(key) => Err(StoreError::Unreadable(self.kind)),
@@ -71,12 +71,14 @@ impl<T> RecordTable<T> {
         }
     }
 
-    /// Like [`get`](Self::get), for a caller that is on the safe side without the record: an unreadable one is `None`.
+    /// Like [`get`](Self::get), but returns `None` for an unreadable record. Only for callers that behave safely
+    /// without the record.
     pub fn get_readable(&self, store: &Store, key: &[u8]) -> Result<Option<T>> {
         Ok(store.record(key)?.and_then(|value| self.decode_or_report(store, key, &value)))
     }
 
-    /// Returns all records under `prefix` in key order, or [`StoreError::Unreadable`] if one would be missing.
+    /// Returns all records under `prefix` in key order. Fails with [`StoreError::Unreadable`] if any of them is
+    /// unreadable.
     pub fn list(&self, store: &Store, prefix: &[u8]) -> Result<Vec<(Bytes, T)>> {
         let found = self.list_readable(store, prefix)?;
         let is_found = |key: &Bytes| found.binary_search_by(|(other, _)| other.cmp(key)).is_ok();
@@ -91,7 +93,8 @@ impl<T> RecordTable<T> {
         self.each_readable(store, prefix).collect()
     }
 
-    /// Like [`list_readable`](Self::list_readable), with only a page in memory. Stops after an error.
+    /// Like [`list_readable`](Self::list_readable), but holds only one page of records in memory at a time. Stops after
+    /// an error.
     pub fn each_readable<'a>(&'a self, store: &'a Store, prefix: &'a [u8]) -> impl Iterator<Item = Result<(Bytes, T)>> {
         store.each_record(prefix).filter_map(move |record| match record {
             Ok((key, value)) => self.decode_or_report(store, &key, &value).map(|record| Ok((key, record))),
@@ -103,7 +106,7 @@ impl<T> RecordTable<T> {
     pub fn page(&self, store: &Store, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Result<Vec<(Bytes, T)>> {
         let mut found = Vec::new();
         let mut after = after.map(Bytes::copy_from_slice);
-        // Unreadable records must not shorten the page, which would hide all that follow them.
+        // Refill the page if unreadable records were skipped, because callers treat a short page as the last one.
         while found.len() < limit {
             let wanted = limit - found.len();
             let page = store.records(prefix, after.as_deref(), wanted)?;
@@ -121,8 +124,8 @@ impl<T> RecordTable<T> {
         Ok(found)
     }
 
-    /// Returns the value of a record, for [`Store::change_records`]. Its key must have been read in this run, or be
-    /// new: the store saves only those bytes from being overwritten that it knows to be unreadable.
+    /// Encodes a record for [`Store::change_records`]. Its key must be new, or have been read since the store was
+    /// opened, because the store only preserves an overwritten value if it already knows that the value is unreadable.
     pub fn encode(&self, record: &T) -> Bytes {
         (self.encode)(record)
     }

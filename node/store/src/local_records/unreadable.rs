@@ -1,4 +1,4 @@
-//! The list of the records and state files that a node could not read.
+//! Tracks the records and state files that a node could not read.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,7 +15,7 @@ use crate::{StoreError, index::table::IndexTable, record::MAX_KEY_BYTES};
 /// Key prefix of the copies of unreadable values. The value's hash and its own key follow.
 const COPY_PREFIX: &[u8] = b"unreadable/";
 const HASH_BYTES: usize = 8;
-/// Copies that are listed at a time.
+/// Number of saved copies that are read from the index per page.
 const PAGE: usize = 256;
 
 /// A value that could not be read.
@@ -23,7 +23,8 @@ const PAGE: usize = 256;
 pub(crate) struct UnreadableValue {
     pub(super) key: Bytes,
     pub(super) kind: RecordKind,
-    /// Tells it from a later value of the same key. All zero if the disk has lost its bytes.
+    /// A hash of the value, which distinguishes it from later values of the same key. All zero if the disk has lost the
+    /// value's bytes.
     hash: [u8; HASH_BYTES],
 }
 
@@ -33,9 +34,10 @@ impl UnreadableValue {
         Self { key: Bytes::copy_from_slice(key), kind, hash }
     }
 
-    /// Describes a value that has failed its checksum, unless the node mends that loss by itself.
+    /// Describes a value that has failed its checksum. Returns `None` if the node recovers this kind of record
+    /// automatically.
     pub(crate) fn lost(key: &[u8]) -> Option<Self> {
-        // The loss of a copy must not end the finding.
+        // If the lost value is the saved copy of an unreadable value, the original must stay listed as unreadable.
         Self::of_copy(key).or_else(|| {
             let kind = RecordKind::of(key).filter(|kind| !kind.comes_back())?;
             Some(Self { key: Bytes::copy_from_slice(key), kind, hash: [0; HASH_BYTES] })
@@ -47,10 +49,10 @@ impl UnreadableValue {
         Some(Self { key: Bytes::copy_from_slice(key), kind: RecordKind::of(key)?, hash: *hash })
     }
 
-    /// Returns the key under which it stays once its own key has another value, or none.
+    /// Returns the key under which a copy of this value is kept once its own key is overwritten or removed.
     pub(crate) fn copy_key(&self) -> Bytes {
         let mut key = [COPY_PREFIX, &self.hash, &self.key].concat();
-        // No kind has keys that are this long.
+        // This truncation is only a safeguard: no kind of record has keys that are this long.
         key.truncate(MAX_KEY_BYTES);
         key.into()
     }
@@ -61,26 +63,27 @@ impl UnreadableValue {
 pub struct UnreadableGroup {
     /// The key prefix, or the file's path.
     pub place: String,
-    /// What they are for.
+    /// What the records or the file are for.
     pub purpose: RecordPurpose,
-    /// Their number.
+    /// The number of unreadable records, or 1 for a file.
     pub count: usize,
     /// Why a file cannot be read. `None` for values in the log.
     pub why: Option<String>,
-    /// Whether the node frees no chunk because of them.
+    /// Whether garbage collection is suspended because of these records.
     pub holds_chunks: bool,
 }
 
-/// What one node could not read. Cheap to clone. No method touches the disk, or waits for one that does.
+/// The records and state files that this node could not read. Cheap to clone. No method accesses the disk, or waits for
+/// a lock that is held during disk access.
 #[derive(Clone, Default, Debug)]
 pub struct UnreadableRecords(pub(super) Arc<UnreadableLists>);
 
-/// The records on the disk bound both lists.
+/// The unreadable values and files. Both lists are bounded by the number of records on the disk.
 #[derive(Default, Debug)]
 pub(super) struct UnreadableLists {
     pub(super) values: Mutex<BTreeMap<Bytes, BTreeSet<UnreadableValue>>>,
     pub(super) files: Mutex<BTreeMap<PathBuf, UnreadableGroup>>,
-    /// Held while a listed key is written or set aside, so that setting aside removes no new value.
+    /// Held while a listed key is written or set aside, so that setting aside never removes a newly written value.
     pub(super) changing: tokio::sync::Mutex<()>,
 }
 
@@ -101,14 +104,15 @@ pub(super) fn group<'a>(values: impl Iterator<Item = &'a UnreadableValue>) -> Ve
 }
 
 impl UnreadableRecords {
-    /// Returns all that is unreadable.
+    /// Returns all unreadable records, grouped by kind, and all unreadable state files.
     pub fn list(&self) -> Vec<UnreadableGroup> {
         let mut groups = group(lock(&self.0.values).values().flatten());
         groups.extend(lock(&self.0.files).values().cloned());
         groups
     }
 
-    /// Returns whether one of the records may be the only reason why some chunks stay. No one knows which.
+    /// Returns whether an unreadable record may be the only thing that protects some chunks from garbage collection.
+    /// There is no way to tell which chunks.
     pub fn holds_chunks(&self) -> bool {
         lock(&self.0.values).values().flatten().any(|value| value.kind.holds_chunks())
     }
@@ -120,7 +124,7 @@ impl UnreadableRecords {
         from_prefix.take_while(|key| key.starts_with(prefix)).cloned().collect()
     }
 
-    /// Lists a state file, or a directory of them.
+    /// Marks a state file, or a directory of state files, as unreadable.
     pub fn add_file(&self, path: &Path, purpose: RecordPurpose, why: String) {
         let place = path.display().to_string();
         let group = UnreadableGroup { place, purpose, count: 1, why: Some(why.clone()), holds_chunks: false };
@@ -130,7 +134,7 @@ impl UnreadableRecords {
         }
     }
 
-    /// Returns whether a state file is listed.
+    /// Returns whether a state file is marked as unreadable.
     pub fn has_file(&self, path: &Path) -> bool {
         lock(&self.0.files).contains_key(path)
     }
@@ -153,7 +157,8 @@ impl UnreadableRecords {
 }
 
 impl IndexTable {
-    /// Lists the unreadable values that were replaced or lost, which no table would come across again.
+    /// Adds to `unreadable` the values that were unreadable and have since been replaced or lost. No table read would
+    /// encounter them again.
     pub(crate) fn report_unreadable(&self, unreadable: &UnreadableRecords) -> Result<(), StoreError> {
         let mut after = None::<Bytes>;
         loop {

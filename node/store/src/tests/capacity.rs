@@ -48,7 +48,7 @@ fn read_from_a_failed_index_reports_a_full_disk() {
         assert!(matches!(&full, Err(StoreError::NoSpace { needed: 0, .. })), "{full:?}");
         assert_eq!(full.expect_err("it failed").to_string(), "the disk is full (the index failed: a test)");
         super::until("recovery", || store.check().is_ok()).await;
-        // Chunk and record reads report it too.
+        // Chunk and record reads also report the full disk.
         store.inner.shared.fail_index("a test");
         assert!(matches!(store.get(&hash).await, Err(StoreError::NoSpace { .. })));
         super::until("recovery", || store.check().is_ok()).await;
@@ -177,14 +177,14 @@ fn many_small_chunks_share_their_syncs() {
     run(async {
         let directory = directory();
         let store = Store::open(directory.path(), Some(1 << 40)).expect("it opens");
-        // No behaviour shows this work bound: each batch costs two syncs.
+        // Read the internal batch counter, because no public behaviour shows this bound. Each batch costs two syncs.
         let before = store.inner.shared.batches.load(Ordering::SeqCst);
         // Many puts are in flight at once, as during `add`.
         let puts = futures::stream::iter((0..5000).map(|seed| store.put(chunk(seed, 300))));
         let done: Vec<_> = futures::StreamExt::collect(futures::StreamExt::buffer_unordered(puts, 128)).await;
         assert!(done.iter().all(|put| matches!(put, Ok(PutOutcome::New))));
         let batches = store.inner.shared.batches.load(Ordering::SeqCst) - before;
-        // Batches of 64 would make 79.
+        // With 64 puts per batch there would be 79 batches.
         assert!(batches < 400, "{batches} batches");
         store.close().await.expect("it closes");
     });

@@ -1,4 +1,4 @@
-//! Compressed records: their accounting, damage, erasure and range reads, and the conversion of plain ones.
+//! Tests of compressed records: accounting, damage, erasure, range reads, and the conversion of uncompressed records.
 
 use std::fs;
 

@@ -279,7 +279,7 @@ fn index_that_fails_at_run_time_is_rebuilt() {
         // A failed read triggers the rebuild.
         super::until("recovery", || store.lookup(&chunks[0].cid().hash).is_ok()).await;
         assert_eq!(all_chunks(&store), expected);
-        // A put triggers it too, and succeeds.
+        // A put also triggers the index rebuild, and then succeeds.
         store.inner.shared.fail_index("a test");
         store.put(chunk(500, 10)).await.expect("the index is rebuilt first");
         store.remove(vec![chunks[0].cid().hash]).await.expect("it writes");

@@ -18,7 +18,8 @@ fn open_on(disk: &TestDisk, root: &Path, capacity_bytes: Option<u64>) -> Store {
     Store::open_on(Arc::new(disk.clone()), root, capacity_bytes, tuning).expect("it opens")
 }
 
-/// sled writes on its own, so on a broken disk the index can fail at any moment. Reads fail until it is reopened.
+/// Asserts that the chunks can be read, with retries. sled writes in the background, so on a broken disk the index can
+/// fail at any moment, and reads then fail until it is reopened.
 async fn assert_readable(store: &Store, seeds: impl IntoIterator<Item = u64>) {
     let began = Instant::now();
     for seed in seeds {
@@ -55,7 +56,8 @@ fn unwritable_disk_serves_reads_and_accepts_writes_after_recovery() {
             assert!(store.usage().full, "an unwritable store counts as full");
             assert!(store.check_writable().is_err());
             assert_readable(&store, 0..20).await;
-            // The index fails too, unless a write of its own has already made the store go on with a copy.
+            // This write makes the index fail too, unless a background write has already failed and made the store
+            // switch to a temporary copy of the index.
             let _either = store.set_meta("tree", b"key", b"value");
             until("the index can be read", || store.check().is_ok()).await;
             assert_readable(&store, 0..20).await;

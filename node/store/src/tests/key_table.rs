@@ -98,7 +98,7 @@ impl TableHistory {
         self.states = vec![None];
     }
 
-    /// Also allows an empty table of `generation`.
+    /// Adds an empty table of `generation` to the states that a recovery may find.
     pub(super) fn allow_empty(&mut self, generation: u64) {
         self.states.push(Some((generation, BTreeMap::new(), None)));
     }
@@ -191,7 +191,7 @@ fn run_workload(seed: u64, faults: bool) {
                     .map(|answer| answer == WriteReply::Table(true))
             }
             8..10 => {
-                // Even a drive's put must not leave an outdated entry.
+                // Even an outbox put, which may skip the index sync, must not leave an outdated entry.
                 let has_entry = now().last().is_some_and(|(_, entries, _)| entries.contains_key(&key(name)));
                 let target = if has_entry && round % 2 == 0 { PutTarget::Outbox } else { PutTarget::Copies };
                 let change = now().change(name, edit(&mut rng));

@@ -1,4 +1,4 @@
-//! Random operations against a model, for both implementations.
+//! Tests the in-memory and the on-disk store against a model, with random operations.
 
 use std::{collections::BTreeMap, sync::atomic::AtomicBool};
 
@@ -188,7 +188,7 @@ fn reads_succeed_during_compaction() {
         let store = open(directory.path());
         let kept: Vec<_> = (0..40).map(|seed| chunk(seed, 900)).collect();
         let filler: Vec<_> = (1000..1320).map(|seed| chunk(seed, 900)).collect();
-        // Each segment holds both kinds, so removing the filler compacts them all.
+        // Each segment holds both kept and filler chunks, so removing the filler compacts every segment.
         for (kept, filler) in kept.iter().zip(filler.chunks(8)) {
             let puts = filler.iter().chain([kept]).map(|chunk| store.put(chunk.clone()));
             futures::future::try_join_all(puts).await.expect("enough space");

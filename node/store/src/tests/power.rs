@@ -25,7 +25,7 @@ use crate::writer;
 const TUNING: StoreTuning = StoreTuning { segment_bytes: 6 * 1024, min_dead_bytes: 1000, ..SMALL };
 const ROOT: &str = "/store";
 const NAMES: u8 = 16;
-/// Too small for all chunks, so that some puts are refused.
+/// The store's capacity in bytes. It is too small for all chunks, so that some puts are refused.
 const CAPACITY: u64 = 14 * 1024;
 const STEPS: usize = 30;
 
@@ -34,7 +34,7 @@ fn block_on<T>(future: impl Future<Output = T>) -> T {
     future.now_or_never().expect("it does not wait")
 }
 
-/// Every check compares all chunks, so they are made only once.
+/// Returns the test chunk `name`. The chunks are cached, because every check compares all of them.
 fn named(name: u8) -> Chunk {
     static CHUNKS: [OnceLock<Chunk>; 256] = [const { OnceLock::new() }; 256];
     let make = if name.is_multiple_of(2) { chunk } else { super::compressed_chunk };
@@ -104,7 +104,8 @@ pub(super) fn compact(store: &Store, disk: &Arc<dyn Disk>, root: &Path) -> Resul
     }
 }
 
-/// Does what a quiet store does at a disk check: seals a wasteful segment, compacts, and trims the index's log.
+/// Performs the maintenance of an idle store's periodic disk check: seals a wasteful segment, compacts, and trims the
+/// index's log.
 fn reclaim(store: &Store, disk: &Arc<dyn Disk>) -> Result<(), StoreError> {
     let mut locked = writer(store);
     let open = locked.as_mut().expect("it is open");
@@ -113,7 +114,7 @@ fn reclaim(store: &Store, disk: &Arc<dyn Disk>) -> Result<(), StoreError> {
     drop(locked);
     sealed?;
     compact(store, disk, Path::new(ROOT))?;
-    // The second poll finds the index quiet.
+    // Poll twice, because a trim starts only if there have been few changes since the previous poll.
     for _ in 0..2 {
         if writer(store).as_ref().expect("it is open").poll_index_trim() {
             while store.with_index(|table| table.backend().trim())? {}

@@ -72,7 +72,7 @@ fn dead_bytes_that_are_spread_thinly_are_reclaimed_to_a_twentieth() {
         let chunks: Vec<_> = (0..400).map(|seed| chunk(seed, 5000)).collect();
         put_all(&store, &chunks).await;
         let before = log_bytes(directory.path());
-        // No segment is a quarter dead.
+        // Remove every fifth chunk, so that no segment reaches the threshold of 25 % dead bytes.
         remove_all(&store, chunks.iter().step_by(5)).await;
         until("most dead bytes are reclaimed", || log_bytes(directory.path()) < before * 86 / 100).await;
         assert_eq!(all_chunks(&store).len(), 320);

@@ -118,7 +118,8 @@ fn copied_deletion_is_not_kept_for_segments_newer_than_its_origin() {
     let copied = segments_with(&disk, unset);
     assert_eq!(copied, segments_with(&disk, removed));
     assert!(copied.len() == 1 && copied[0] > 3, "{copied:?}");
-    // Segment 1 follows. Segment 3 is older than the copies, but too new to hold the deleted records.
+    // Segment 1 is compacted next. Segment 3 is older than the copied deletions, but too new to hold the deleted
+    // records.
     done(vec![removal(1..3, 1500)]);
     compact_all(&store, &disk);
     done(vec![removal(13..15, 1500), put(20, 1500), put(21, 1500), put(22, 1500)]);
@@ -165,7 +166,7 @@ fn many_changes_of_records_share_their_syncs() {
         let directory = directory();
         let store = Store::open(directory.path(), Some(1 << 40)).expect("it opens");
         let key = |number: u64| Bytes::copy_from_slice(&number.to_be_bytes());
-        // No behaviour shows this work bound: each batch costs two syncs.
+        // Read the internal batch counter, because no public behaviour shows this bound. Each batch costs two syncs.
         let batches = || store.inner.shared.batches.load(Ordering::SeqCst);
         let before = batches();
         let changes = (0..8192).map(|number| (key(number), Some(key(number)))).collect();

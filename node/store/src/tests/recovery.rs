@@ -274,7 +274,7 @@ fn put_replaces_a_damaged_copy_whatever_the_caller_looked_up() {
             });
             let mut store = open(&disk, directory.path());
             if reopen {
-                // The damage mark is then left by an earlier run.
+                // Verify the chunks first, so that the damage mark is written before the store is reopened.
                 for chunk in &chunks {
                     store.verify(&chunk.cid().hash).await.expect("it reads");
                 }

@@ -196,7 +196,7 @@ fn has_bytes(disk: &TestDisk, chunk: &Chunk) -> bool {
     })
 }
 
-/// The overwriting survives a power cut, and an index rebuild does not take the overwritten records for damage.
+/// Checks that erasure survives a power cut, and that an index rebuild does not mistake erased records for damage.
 #[test]
 fn a_pass_overwrites_what_was_removed_and_nothing_else() {
     for bytes in [1, 2500, 1 << 30] {

@@ -139,7 +139,7 @@ fn mismatched_shutdown_record_is_ignored() {
         drop(disk.create(&record_path()).expect("it can be made"));
         disk.tamper(&record_path(), |found| *found = bytes);
     };
-    // The record is outdated, then from another store.
+    // Test an outdated shutdown record, and then one from another store.
     let store = reopen(&disk);
     put(&store, 10..12);
     batch(&store, vec![WriteRequest::Remove(vec![chunk(0, 900).cid().hash])]);

@@ -1,5 +1,5 @@
-//! Power cuts with real sled files: the last synced image plus a random subset of the pages written since. Lost entries
-//! must be rebuilt from the segments, and no panic may escape.
+//! Tests power cuts with real sled files, simulated as the last synced image plus a random subset of the pages written
+//! since. Lost entries must be rebuilt from the segments, and no panic may escape.
 
 use std::{
     collections::BTreeMap,

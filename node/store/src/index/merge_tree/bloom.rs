@@ -11,7 +11,7 @@ use std::{
 
 /// Bits per key at capacity, for about 1 % false positives.
 const KEY_BITS: usize = 12;
-/// Bits that a key sets.
+/// Number of bits set per key.
 const SET_BITS: u32 = 6;
 /// Bits in a cache line, and bits needed to address one of them.
 const LINE_BITS: usize = 512;
@@ -23,7 +23,7 @@ type BloomLine = [AtomicU64; LINE_BITS / 64];
 
 /// Growth factor. It is large because each new filter rereads all blocks.
 const GROWTH: usize = 4;
-/// Capacity (6 MiB) from which a filter only doubles.
+/// From this capacity (a 6 MiB filter) upwards, the filter only doubles when it grows.
 const LARGE_KEYS: usize = 1 << 22;
 
 /// Bloom filter over the keys in blocks and in the memtable. Keys are never removed; a full filter is rebuilt.
@@ -33,7 +33,7 @@ pub(super) struct BloomFilter {
     hasher: RandomState,
     keys: AtomicUsize,
     capacity: usize,
-    /// Key from which blocks still have to be added, or `None` when all are.
+    /// The key from which blocks still have to be added to the filter, or `None` once all have been added.
     pub(super) fill_cursor: Mutex<Option<Vec<u8>>>,
     complete: AtomicBool,
 }

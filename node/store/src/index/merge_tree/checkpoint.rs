@@ -1,5 +1,6 @@
-//! Merge checkpoints, stored at the start of rows. They let a restart load only the unmerged changes into the memtable;
-//! the rows hold several times as many.
+//! Stores checkpoints of the merge progress at the start of write-ahead log rows.
+//!
+//! They let a restart load only the unmerged changes into the memtable; the rows hold several times as many changes.
 
 use super::{
     MergeProgress, StoreError,
@@ -59,7 +60,8 @@ impl MergeCheckpoints {
     pub(super) fn is_merged(&self, row: u64, key: &[u8]) -> bool {
         let Some(now) = self.0.last() else { return false };
         let passed = *key < now.cursor[..];
-        // `ahead`: the key was ahead of the cursor when written. Rows of earlier versions have no checkpoint.
+        // `ahead` means that the key was ahead of the merge cursor when it was written. Rows from earlier releases have
+        // no checkpoint.
         let last = self.0[..self.0.partition_point(|checkpoint| checkpoint.row <= row)].last();
         let ahead = last.is_some_and(|checkpoint| checkpoint.row >= now.done && *key >= checkpoint.cursor[..]);
         // A change of this cycle is merged if it was ahead of the cursor and the cursor has passed it since. For the

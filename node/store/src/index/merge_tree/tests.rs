@@ -69,7 +69,7 @@ fn matches_a_plain_index() {
                 plain.apply(writes.clone()).expect("it is in memory");
                 tree.apply(writes).expect("it is in memory");
                 let dice = reopen_bits >> (number % 64) & 15;
-                // A trim takes some steps, and later batches interrupt it.
+                // Run a few steps of a trim, which later batches then interrupt.
                 if dice % 4 < 2 && (tree.poll_trim() || tree.poll_trim()) {
                     (0..number % 9).for_each(|_| _ = tree.trim().expect("it is in memory"));
                 }
@@ -220,7 +220,7 @@ fn read_that_a_merge_overtakes_stays_in_its_range() {
     assert!(all(&tree, &[7], &[8], 100) == expected);
 }
 
-/// An index that fails after some writes, and remembers the largest.
+/// An index that fails after a set number of writes, and records the size of the largest.
 struct FailingIndex {
     index: Arc<MemoryIndex>,
     left: AtomicUsize,

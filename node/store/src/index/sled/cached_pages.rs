@@ -1,24 +1,27 @@
-//! Makes a resting sled obey its cache limit.
+//! Forces sled's page cache back within its size limit while the index is idle.
 //!
-//! Its cache has 256 shards, each of which evicts only at every 64th access (`lru.rs`). Up to 16,384 leaves of 30 KiB
-//! thus stay in memory. Lookups gain by that. At rest, a sample of the keys that were used is read over and over.
+//! The cache has 256 shards, each of which evicts only on every 64th access (sled's `lru.rs`). Up to 16,384 leaves of
+//! 30 KiB can therefore stay in memory. That speeds up lookups, but wastes memory in an idle index, so a sample of
+//! recently used keys is then read repeatedly to trigger eviction.
 
 use std::hash::{BuildHasher as _, RandomState};
 
-/// Reads of one key after which its shard has evicted.
+/// Number of reads of one key that guarantees an eviction pass in its cache shard.
 pub(super) const READS_PER_KEY: usize = 65;
-/// sled splits a leaf of 16 keys in half.
+/// Keys in a freshly split leaf: sled splits a leaf of 16 keys in half.
 pub(super) const KEYS_PER_LEAF: usize = 8;
-/// So many keys leave hardly a shard out, even if ten neighbours share a leaf.
+/// Size of the key sample. This many keys cover almost every cache shard, even if ten neighbouring keys share a leaf.
 const SLOTS: usize = 8192;
-/// Fewer keys stand for under 16 MiB, half of which would stay: each shard keeps a page.
+/// Minimum number of sampled keys for which eviction is worthwhile. Fewer keys account for under 16 MiB, half of which
+/// would stay cached because each shard keeps one page.
 const MIN_KEYS: usize = 512;
-/// Uses between two polls up to which the index is at rest.
+/// The index counts as idle if it has at most this many accesses between two polls.
 const QUIET_USES: usize = 1024;
 
 #[derive(Default)]
 pub(super) struct CachedPages {
-    /// By hash, so that a key in constant use displaces only one other. Empty until the first use.
+    /// The sampled keys, indexed by hash so that a frequently used key occupies only one slot. Empty until the first
+    /// access.
     slots: Vec<Vec<u8>>,
     hasher: RandomState,
     uses_since_poll: usize,
@@ -32,12 +35,12 @@ impl CachedPages {
         self.uses_since_poll = self.uses_since_poll.saturating_add(1);
     }
 
-    /// Returns whether keys are due to be read.
+    /// Returns whether sampled keys are waiting to be read in order to trigger eviction.
     pub(super) fn poll(&mut self) -> bool {
         let is_quiet = std::mem::take(&mut self.uses_since_poll) <= QUIET_USES;
         if is_quiet && self.slots.iter().filter(|key| !key.is_empty()).count() >= MIN_KEYS {
             self.due = self.slots.drain(..).filter(|key| !key.is_empty()).collect();
-            // Neighbours then find their leaf loaded.
+            // Sort the keys, so that neighbouring keys find their leaf already loaded.
             self.due.sort_unstable();
         }
         !self.due.is_empty()

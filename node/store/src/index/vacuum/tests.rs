@@ -7,7 +7,7 @@ use tempfile::TempDir;
 
 use super::*;
 
-/// Keys that stay after the burst. They take several steps to copy.
+/// Number of keys that remain after the burst of writes. Copying them takes several steps.
 const LIVE_KEYS: u32 = 300;
 
 /// An index that a burst of writes has left with a large file, and what it should contain.
