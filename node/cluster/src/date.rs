@@ -1,8 +1,9 @@
-//! The date by which versions, periods and alerts go. On a paused clock, a test can have it follow that clock.
+//! Provides the wall-clock time used for versions, retention periods and alerts. Tests can replace it with a simulated
+//! date that follows tokio's paused clock.
 
 use std::time::{Duration, UNIX_EPOCH};
 
-/// Returns the time since 1970, or zero if the date is earlier.
+/// Returns the time since the Unix epoch, or zero if the clock is set to an earlier date.
 pub fn since_epoch() -> Duration {
     #[cfg(feature = "simulated")]
     if let Some(date) = simulated::current() {
@@ -11,7 +12,7 @@ pub fn since_epoch() -> Duration {
     UNIX_EPOCH.elapsed().unwrap_or_default()
 }
 
-/// A date for the threads of one test.
+/// A simulated wall clock that the threads of one test share.
 #[cfg(feature = "simulated")]
 pub mod simulated {
     use std::{
@@ -32,12 +33,13 @@ pub mod simulated {
     pub struct SimulatedDate(Arc<Mutex<Option<(Duration, Instant)>>>);
 
     impl SimulatedDate {
-        /// Makes it the date of the calling thread.
+        /// Installs this simulated date as the wall clock of the calling thread.
         pub fn install(&self) {
             DATE.set(Some(self.clone()));
         }
 
-        /// Sets the time since 1970. No running time passes, as when machines sleep.
+        /// Sets the time since the Unix epoch. The monotonic clock does not advance, as if the machines had been
+        /// suspended.
         pub fn set(&self, since_epoch: Duration) {
             *lock(&self.0) = Some((since_epoch, Instant::now()));
         }

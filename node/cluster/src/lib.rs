@@ -1,6 +1,8 @@
-//! The distributed part of a node. It deals in chunks and signed versions, not in files or folders.
+//! The distributed layer of a node: it replicates chunks, synchronises the catalogue of signed versions and tracks
+//! membership. It knows nothing of files or folders.
 //!
-//! Each module imports only those after it: [`maintenance`], [`copies`] of chunks, [`names`] and [`peers`].
+//! The modules form layers, and each imports only the modules listed after it: [`maintenance`] (background work),
+//! [`copies`] (chunk replication), [`names`] (the catalogue) and [`peers`] (membership).
 
 pub mod copies;
 pub mod date;
@@ -11,7 +13,7 @@ pub mod names;
 pub mod peers;
 mod sessions;
 
-/// Returns the tables and state files of this crate.
+/// Returns the on-disk formats of this crate's record tables and state files.
 pub fn stored_formats() -> Vec<&'static dyn p2p_node_store::StoredFormat> {
     [
         copies::archive::record::FORMATS,

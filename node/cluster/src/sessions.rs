@@ -75,7 +75,7 @@ pub(super) struct SessionRequester<T> {
     frame_timeout: Duration,
     /// The id of the last request.
     request: u32,
-    /// The features in the peer's greeting, once it was received.
+    /// The features offered in the peer's handshake, once it has been received.
     features: Option<u64>,
     /// Frame bytes sent and received since the last `take_bytes`.
     bytes: u64,
@@ -83,7 +83,7 @@ pub(super) struct SessionRequester<T> {
 }
 
 impl<T: SessionFrame> SessionRequester<T> {
-    /// Sends the greeting. `frame_timeout` applies to each frame in either direction.
+    /// Sends the handshake. `frame_timeout` applies to each frame in either direction.
     ///
     /// # Errors
     /// Fails if the stream breaks or the write times out.
@@ -106,7 +106,7 @@ impl<T: SessionFrame> SessionRequester<T> {
         Ok(())
     }
 
-    /// Waits for the peer's greeting, which needs no request, and returns its features.
+    /// Waits for the peer's handshake, which it sends without a request, and returns the features that it offers.
     ///
     /// # Errors
     /// Fails on a protocol violation, timeout or disconnect.
@@ -177,11 +177,11 @@ pub(super) struct SessionResponder<T> {
 }
 
 impl<T: SessionFrame> SessionResponder<T> {
-    /// Exchanges greetings, or returns `None` if the opener closed at once. `frame_timeout` applies to each frame in
-    /// either direction, and `max_frames` limits the requests.
+    /// Exchanges handshakes, or returns `None` if the opener closed the stream at once. `frame_timeout` applies to each
+    /// frame in either direction, and `max_frames` limits the number of requests.
     ///
     /// # Errors
-    /// Fails if the opener does not start with a greeting, times out or disconnects.
+    /// Fails if the opener does not start with a handshake, times out or disconnects.
     pub(super) async fn begin(
         mut stream: Stream,
         handshake: Hello,
@@ -230,7 +230,7 @@ fn unexpected_eof() -> SessionError {
     io::Error::from(io::ErrorKind::UnexpectedEof).into()
 }
 
-/// Checks that the peer's first frame is a greeting and returns the features that it offers.
+/// Checks that the peer's first frame is a handshake and returns the features that it offers.
 fn check_handshake<T: SessionFrame>(first: SessionFrameRead<T>) -> Result<u64, SessionError> {
     match first.frame.map(|frame| frame.as_handshake()) {
         Ok(Some(hello)) if first.request == 0 => Ok(hello.features),

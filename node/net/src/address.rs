@@ -119,8 +119,9 @@ fn is_host(part: &Protocol<'_>) -> bool {
     matches!(part, Protocol::Ip4(_) | Protocol::Ip6(_) | Protocol::Dns(_) | Protocol::Dns4(_) | Protocol::Dns6(_))
 }
 
-/// Returns the dialable addresses that [`choose`] selects, without `/p2p/…`. Relayed addresses are last, one per relay.
-/// Loopback addresses are kept only if `loopback` is set (the peer is on this machine).
+/// Returns the dialable addresses that [`choose`] selects to fit in an identify message, without `/p2p/…`. Relayed
+/// addresses come last, one per relay. Loopback addresses are kept only if `loopback` is set, which means that the peer
+/// runs on this machine.
 pub fn usable(addresses: impl IntoIterator<Item = Multiaddr>, loopback: bool) -> Vec<Multiaddr> {
     let addresses = addresses.into_iter().map(|address| without_peer(&address));
     let mut usable: Vec<_> =
@@ -138,7 +139,7 @@ pub fn usable(addresses: impl IntoIterator<Item = Multiaddr>, loopback: bool) ->
     within_budget(usable, IDENTIFY_BUDGET)
 }
 
-/// Selects the addresses that fit in `budget`.
+/// Selects a subset of `addresses` whose count and encoded size fit in `budget`.
 pub fn within_budget(addresses: impl IntoIterator<Item = Multiaddr>, budget: AddressBudget) -> Vec<Multiaddr> {
     choose(addresses.into_iter().map(|address| (address.clone(), kind(&address))), budget)
 }
@@ -156,8 +157,9 @@ fn kind(address: &Multiaddr) -> AddressKind {
     AddressKind { scope, ipv6, quic: is_udp(address), bytes: address.len() }
 }
 
-/// Moves the listen address that matches `remote` to the front: `remote` itself, or else an address with the same IP
-/// and transport (an inbound connection has another source port).
+/// Moves the peer's listen address that matches the connection's `remote` address to the front. The match is `remote`
+/// itself, or else an address with the same IP and transport, because an inbound connection comes from a different port
+/// than the peer listens on.
 pub fn in_use_first(mut listening: Vec<Multiaddr>, remote: &Multiaddr, dialled: bool) -> Vec<Multiaddr> {
     let remote = without_peer(remote);
     let index = listening.iter().position(|address| *address == remote).or_else(|| {
@@ -174,8 +176,8 @@ pub fn in_use_first(mut listening: Vec<Multiaddr>, remote: &Multiaddr, dialled: 
     listening
 }
 
-/// Converts listen addresses to join code endpoints. The default route's address is first, followed by public and
-/// router-forwarded addresses, then relays. Loopback is included only if there is no other address.
+/// Converts this node's listen addresses to the endpoints of a join code. The address of the default route comes first,
+/// followed by public and port-mapped addresses, then relays. Loopback is included only if there is no other address.
 pub fn endpoints(listen: &[Multiaddr]) -> Vec<JoinEndpoint> {
     let mut endpoints: Vec<JoinEndpoint> = Vec::new();
     let has_non_loopback = listen.iter().any(|address| !is_loopback(address));
@@ -206,7 +208,7 @@ pub fn endpoints(listen: &[Multiaddr]) -> Vec<JoinEndpoint> {
 
 /// Returns the IPv4 source address of the default route, as opposed to that of a container bridge.
 pub fn own_ip() -> Option<IpAddr> {
-    // This destination and its IPv6 counterpart are reserved for documentation (RFC 5737, RFC 3849).
+    // The route is looked up for an address that is reserved for documentation (RFC 5737), as in `own_ipv6` (RFC 3849).
     source_ip(Ipv4Addr::new(192, 0, 2, 1).into())
 }
 

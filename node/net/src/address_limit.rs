@@ -1,7 +1,7 @@
-//! Limits inbound connections per source address, so that one host cannot take all slots.
+//! Limits inbound connections per source address, so that one host cannot take all connection slots.
 //!
-//! Starting a handshake is free, and an unfinished handshake takes seconds to time out. Without this limit, a stream of
-//! silent connections would lock all peers out.
+//! Starting a handshake costs the remote host almost nothing, and an unfinished handshake takes seconds to time out.
+//! Without this limit, a stream of silent connections would prevent all peers from connecting.
 
 use std::{
     collections::HashMap,
@@ -21,9 +21,11 @@ use libp2p::{
 
 use super::address;
 
-/// Pending handshakes per address: half the global limit. Fifty nodes on one machine may start this many at once.
+/// Maximum pending handshakes per source address: half the global limit. Fifty nodes on one machine may start this many
+/// at once.
 const MAX_PENDING: usize = 64;
-/// Established connections per address: half the inbound limit, since many machines may share a NAT.
+/// Maximum established connections per source address. It is as high as half the global inbound limit, because many
+/// machines may share a NAT.
 const MAX_ESTABLISHED: usize = 384;
 
 /// The address has reached its connection limit.

@@ -1,6 +1,7 @@
-//! Runs the admission handshake on a connection's first substream, before the swarm sees the connection.
+//! Runs the admission handshake, in which both ends of a connection prove that they know the network key.
 //!
-//! All transports share this code. [`p2p_protocol::admission`] defines the messages.
+//! The handshake uses the connection's first substream, before the swarm sees the connection. All transports share this
+//! code. [`p2p_protocol::admission`] defines the messages.
 //!
 //! A member that missed a key rotation is not admitted with the old key: it receives the rotations and reconnects.
 
@@ -31,20 +32,23 @@ use zeroize::Zeroizing;
 
 use super::address::split_peer;
 
-/// Timeout of the admission handshake: long enough for a relayed phone.
+/// Timeout of the admission handshake. It is long enough for a phone that connects through a relay.
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Maximum number of peers whose rejections are counted: as many as are dialled.
+/// Maximum number of peers whose rejections of this node are counted. It matches the number of peers that are dialled.
 const MAX_REJECTING_PEERS: usize = 1024;
 
-/// Number of remembered proofs at which all are forgotten: eight times the most members. That costs reconnections.
+/// Size at which the `proofs` map is cleared: eight times the maximum number of members. Clearing it only costs
+/// reconnections.
 const MAX_PROOFS: usize = 8192;
 
-/// The membership used to admit connections. A rotation can change its key at run time. Clones share state.
+/// Holds the network key and its rotations (the `Membership`), with which connections are admitted. A rotation can
+/// change the key at run time. Clones share state.
 #[derive(Clone, Debug)]
 pub struct Keyring {
     membership: watch::Sender<Arc<Membership>>,
-    /// How often each peer has rejected this node. Such a peer may have another key of the same network.
+    /// How often each peer has rejected this node's handshake. A rejecting peer may be using a different key of the
+    /// same network.
     rejections: Arc<Mutex<HashMap<PeerId, usize>>>,
     /// The secret with which each peer was last admitted.
     proofs: Arc<Mutex<HashMap<PeerId, Secret>>>,
@@ -84,8 +88,10 @@ impl Keyring {
         outcome
     }
 
-    /// Returns whether a connected peer may have the key of `membership`. Its admission does not say so: a node that had
-    /// missed a rotation admits an excluded machine that comes with the old key and a new identity.
+    /// Returns whether a connected peer may be given the current key of `membership`.
+    ///
+    /// Having been admitted is not enough: a node that had missed a rotation also admits a locked-out machine that
+    /// presents the old key under a new identity.
     pub fn is_entitled(&self, membership: &Membership, peer: &PeerId) -> bool {
         if membership.is_excluded(peer) {
             return false;
@@ -107,7 +113,8 @@ impl Keyring {
         proofs.insert(peer, secret.clone());
     }
 
-    /// Does what a handshake with `peer` would, for the simulated network: proves an equal key, or hands on a newer one.
+    /// Imitates the admission handshake with `peer` on the simulated network. Records a proof if both sides have the
+    /// same key, and passes the rotations to the peer if this node's key is newer and the peer is entitled to it.
     #[cfg(any(test, feature = "simulated"))]
     pub(crate) fn simulate_admission(&self, peer: PeerId, theirs: &Self) {
         let membership = self.current();
@@ -135,7 +142,8 @@ impl Keyring {
         self.exchange_as(&membership, stream).await
     }
 
-    /// Exchanges the rotations of the `membership` against which the peer was checked. A later one may exclude it.
+    /// Exchanges rotations, sending those of the given `membership`, against which the peer was checked. The keyring's
+    /// current membership is not used, because a rotation since the check may have locked the peer out.
     async fn exchange_as(
         &self,
         membership: &Membership,
@@ -144,7 +152,7 @@ impl Keyring {
         let own = membership.rotations();
         let (mut reader, mut writer) = stream.split();
         let send = async {
-            // Bounded by `MAX_ROTATIONS_BYTES`.
+            // The length fits in a `u32`, because it is bounded by `MAX_ROTATIONS_BYTES`.
             writer.write_all(&(own.len() as u32).to_be_bytes()).await?;
             writer.write_all(&own).await?;
             writer.flush().await
@@ -234,8 +242,9 @@ where
     M: StreamMuxer + Unpin,
     M::Substream: Unpin,
 {
-    // The swarm's own check would abandon the peer's other addresses too. Mismatches are common, because machines in
-    // different homes often have the same private address.
+    // The peer id is checked here, because a mismatch in the swarm's own check would abandon the dials of the peer's
+    // other addresses too. Mismatches are common, because machines in different homes often have the same private
+    // address.
     if let ConnectedPoint::Dialer { address, .. } = &point
         && split_peer(address).1.is_some_and(|expected| expected != peer)
     {
@@ -264,13 +273,14 @@ where
     }
 }
 
-/// Returns the older keys for which `peer` gets the new one, whichever side dials. An excluded machine has those keys
-/// too, and can take any new identity, so only the members that a rotation lists may use them.
+/// Returns the older network keys that `peer` may prove in order to receive the current key, whichever side dials. A
+/// locked-out machine also knows the older keys and can take any new identity, so only the members listed in a rotation
+/// may use them.
 fn older_keys_for<'a>(membership: &'a Membership, peer: &PeerId) -> &'a [AdmissionKey] {
     if membership.is_retained(peer) { membership.other_keys() } else { &[] }
 }
 
-/// Runs the dialler's side. Like [`accept`], returns whether it ended in an exchange of rotations.
+/// Runs the dialler's side of the handshake. Like [`accept`], returns whether it ended in an exchange of key rotations.
 async fn open<M>(
     muxer: &mut M,
     keyring: &Keyring,
@@ -339,8 +349,8 @@ where
     run_with_muxer(muxer, async {
         let mut hello = [0; HELLO_BYTES];
         stream.read_exact(&mut hello).await?;
-        // An excluded peer that obtained the current join code is not admitted. It learns of its exclusion from the
-        // rotations.
+        // A locked-out peer is not admitted even if it has obtained the current join code. It is sent the rotations,
+        // from which it learns that it is locked out.
         let excluded = membership.is_excluded(&peer);
         let mut answered = HandshakeAcceptor::on_hello(membership.key(), &parties, &hello, rand::random(), excluded);
         if let Err(refused) = answered {

@@ -1,7 +1,7 @@
-//! Limits the bytes a second to and from machines outside the local network.
+//! Limits the upload and download rates for machines outside the local network.
 //!
-//! Each stream is paced, not each connection, so that a ping does not wait behind megabytes of chunks. A slow reader
-//! slows the sender through the stream's window.
+//! Streams are paced individually rather than per connection, so that a ping does not wait behind megabytes of chunks.
+//! Downloads are limited by reading slowly, which slows the sender through the stream's flow-control window.
 
 use std::{
     io,
@@ -25,30 +25,31 @@ use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::address;
 
-/// A stream moves at most this fraction of a second's bytes before the others have their turn.
+/// A stream transfers at most `rate / TURNS_PER_SECOND` bytes at a time, before other streams get their turn.
 const TURNS_PER_SECOND: u64 = 20;
-/// Unused time that may be made up for. It bridges late timers, and the pauses between two chunks.
+/// Maximum idle time whose unused bandwidth may be spent later in a burst. It compensates for late timers and for the
+/// pauses between chunks.
 const BURST: Duration = Duration::from_millis(250);
 
-/// Bytes a second, shared by all machines outside the local network. `None` is no limit.
+/// Rate limits in bytes per second, shared by all machines outside the local network. `None` means unlimited.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct BandwidthLimits {
-    /// To them.
+    /// The limit for data that this node sends.
     pub upload: Option<NonZeroU64>,
-    /// From them.
+    /// The limit for data that this node receives.
     pub download: Option<NonZeroU64>,
 }
 
-/// One direction's schedule, as in the generic cell rate algorithm (ITU-T I.371).
+/// The rate limiter for one direction, using the generic cell rate algorithm (ITU-T I.371).
 #[derive(Debug)]
 struct RateSchedule {
     rate: NonZeroU64,
-    /// When the bytes so far would have passed at that rate.
+    /// The time at which all bytes charged so far would have been transferred at `rate`.
     busy_until: Mutex<Instant>,
 }
 
 impl RateSchedule {
-    /// Books bytes that have passed, and returns when their stream may go on.
+    /// Charges transferred bytes against the rate, and returns the time at which their stream may continue.
     fn charge(&self, bytes: usize) -> Instant {
         let now = Instant::now();
         let mut busy_until = lock(&self.busy_until);
@@ -57,13 +58,14 @@ impl RateSchedule {
         *busy_until
     }
 
-    /// Returns the bytes that a stream may move at once.
+    /// Returns the maximum number of bytes that a stream may transfer in one turn.
     fn turn(&self) -> usize {
         usize::try_from(self.rate.get().div_ceil(TURNS_PER_SECOND)).unwrap_or(usize::MAX)
     }
 }
 
-/// The schedules of a node. Clones share them, so that traffic beside the network counts too.
+/// A node's upload and download limiters. Clones share them, so that traffic outside libp2p counts against the same
+/// limits.
 #[derive(Clone, Default, Debug)]
 pub struct BandwidthLimiter {
     upload: Option<Arc<RateSchedule>>,
@@ -71,7 +73,7 @@ pub struct BandwidthLimiter {
 }
 
 impl BandwidthLimiter {
-    /// Creates the schedules.
+    /// Creates a limiter that enforces `limits`.
     pub fn new(limits: BandwidthLimits) -> Self {
         let schedule = |rate| Arc::new(RateSchedule { rate, busy_until: Mutex::new(Instant::now()) });
         Self { upload: limits.upload.map(schedule), download: limits.download.map(schedule) }
@@ -89,14 +91,15 @@ impl BandwidthLimiter {
         bytes
     }
 
-    /// Books bytes that were received, and waits until more may be read.
+    /// Charges received bytes against the download limit, and waits until more may be read.
     pub async fn charge_download(&self, bytes: usize) {
         if let Some(schedule) = &self.download {
             sleep_until(schedule.charge(bytes)).await;
         }
     }
 
-    /// Paces a direct connection if `remote` is outside. A relayed one is paced as a stream to its relay.
+    /// Applies the limits to a direct connection if `remote` is outside the local network. A relayed connection needs
+    /// no wrapper, because it is paced as a stream of the connection to its relay.
     pub(super) fn wrap(self, connection: StreamMuxerBox, remote: &Multiaddr) -> StreamMuxerBox {
         if self.upload.is_none() && self.download.is_none() || is_on_local_network(remote) {
             return connection;
@@ -110,12 +113,13 @@ impl BandwidthLimiter {
     }
 }
 
-/// Returns whether an address is on this machine or beside it.
+/// Returns whether an address is on this machine or on its local network.
 pub(super) fn is_on_local_network(address: &Multiaddr) -> bool {
     is_local(address, &own_subnets())
 }
 
-/// A VPN has a subnet too, but its traffic crosses the internet.
+/// Returns the subnets of this machine's interfaces. Point-to-point interfaces are skipped: a VPN has a subnet too, but
+/// its traffic crosses the internet.
 fn own_subnets() -> Vec<IpNet> {
     let interfaces = if_addrs::get_if_addrs().unwrap_or_default().into_iter().filter(|interface| !interface.is_p2p);
     let subnets = interfaces.map(|interface| match interface.addr {
@@ -125,21 +129,22 @@ fn own_subnets() -> Vec<IpNet> {
     subnets.flatten().collect()
 }
 
-/// The neighbours of a public IPv4 address are a provider's other customers, while a home has an IPv6 subnet of its own.
+/// Returns whether `remote` is a loopback address or lies in one of `subnets`. A public IPv4 address never counts,
+/// because its subnet holds the provider's other customers, whereas a home has an IPv6 subnet to itself.
 fn is_local(remote: &Multiaddr, subnets: &[IpNet]) -> bool {
     let is_neighbour = |ip: IpAddr| subnets.iter().any(|subnet| subnet.contains(&ip));
     address::ip(remote)
         .is_some_and(|ip| ip.is_loopback() || is_neighbour(ip) && (ip.is_ipv6() || address::is_private(remote)))
 }
 
-/// One direction of one stream.
+/// Paces one direction of one stream.
 struct StreamPacer {
     schedule: Option<Arc<RateSchedule>>,
     pause: Option<Pin<Box<Sleep>>>,
 }
 
 impl StreamPacer {
-    /// Waits for the stream's turn, and has `transfer` move up to so many of `wanted` bytes.
+    /// Waits for the stream's turn, then calls `transfer` with the number of bytes that it may move, at most `wanted`.
     fn poll_turn(
         &mut self,
         context: &mut Context<'_>,
@@ -176,7 +181,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for PacedStream<S> {
         let Self { inner, writing, .. } = self.get_mut();
         let written = writing
             .poll_turn(context, bytes.len(), |context, most| Pin::new(&mut *inner).poll_write(context, &bytes[..most]));
-        // Bytes that stayed in a buffer during the pauses would leave in one burst.
+        // Flush while waiting. Otherwise bytes would collect in a buffer during the pauses, and be sent in one burst.
         if written.is_pending() {
             ready!(Pin::new(inner).poll_flush(context))?;
         }

@@ -10,13 +10,13 @@ use libp2p::{
     allow_block_list::{self, BlockedPeers},
 };
 
-/// Ban for a protocol violation or corrupt data: a faulty disk or program is unlikely to be fixed sooner.
+/// Length of the ban for a protocol violation or corrupt data. A faulty disk or program is unlikely to be fixed sooner.
 pub const BAN_DURATION: Duration = Duration::from_secs(3600);
 /// Error text for dials of a banned peer.
 pub(super) const BANNED_REASON: &str = "it is temporarily banned for violating the protocol";
-/// Maximum number of bans. Bans cannot stop a larger flood of identities anyway (a guess).
+/// Maximum number of bans (a guess). A larger table would not help, because bans cannot stop a flood of new identities.
 const MAX_BANS: usize = 4096;
-/// Cap that keeps `Instant` addition from overflowing.
+/// Upper limit on a ban's length, so that adding it to an `Instant` cannot overflow.
 const MAX_BAN_DURATION: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 
 type BlockList = allow_block_list::Behaviour<BlockedPeers>;

@@ -1,4 +1,5 @@
-//! The swarm's protocols and their configuration.
+//! Defines the swarm's `NetworkBehaviour`, and configures its libp2p protocols: Kademlia, gossipsub, mDNS, identify,
+//! relays and connection limits.
 
 use std::{num::NonZeroUsize, time::Duration};
 
@@ -18,7 +19,7 @@ use super::{
     unsolicited::UnsolicitedTracker,
 };
 
-/// The longest gossiped message: a publication is under 4 KiB, so this leaves room for batches.
+/// Maximum size of a gossip message. A publication is under 4 KiB, so a message can hold a batch of them.
 pub(super) const MAX_GOSSIP_BYTES: usize = 64 * 1024;
 
 /// An effectively infinite duration that can be added to an `Instant`.
@@ -28,8 +29,8 @@ pub(super) const NEVER: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 /// and more requests than an honest peer sends.
 const KAD_BURST: u32 = 1000;
 const KAD_PER_SECOND: u32 = 100;
-/// Maximum size of a received Kademlia message. This node stays within the usual 16 KiB, but older versions list every
-/// address that a peer ever had.
+/// Maximum size of a received Kademlia message. This node's own messages stay within the usual 16 KiB, but older
+/// releases list every address that a peer ever had.
 const KAD_MAX_PACKET_BYTES: usize = 128 * 1024;
 
 /// All protocols of the swarm.
@@ -84,7 +85,7 @@ fn limits() -> ConnectionLimits {
     ConnectionLimits::default()
         // Each handshake costs a key exchange. Half-open connections end with the handshake timeout.
         .with_max_pending_incoming(Some(128))
-        // A dial opens up to eight sockets.
+        // Each pending dial opens up to eight sockets.
         .with_max_pending_outgoing(Some(64))
         // Simultaneous dials create two connections; more occur only while reconnecting.
         .with_max_established_per_peer(Some(4))
@@ -97,10 +98,10 @@ fn limits() -> ConnectionLimits {
 fn identify(keypair: &Keypair, network: &str) -> identify::Behaviour {
     let config = identify::Config::new(protocol_name(network, "id", 1), keypair.public())
         .with_agent_version(format!("p2p-node/{}", env!("CARGO_PKG_VERSION")))
-        // Changes are pushed, so the default poll every five minutes adds nothing.
+        // Address changes are pushed to peers, so the default identify request every five minutes is unnecessary.
         .with_interval(NEVER)
         .with_push_listen_addr_updates(true)
-        // Discovery stores and ranks addresses itself.
+        // Identify's address cache is disabled, because the discovery state machine stores and ranks addresses itself.
         .with_cache_size(0);
     identify::Behaviour::new(config)
 }
@@ -108,9 +109,9 @@ fn identify(keypair: &Keypair, network: &str) -> identify::Behaviour {
 fn kademlia(local: PeerId, network: &str, tuning: &NetTuning) -> Result<kad::Behaviour<ProviderStore>, NetError> {
     let mut config = kad::Config::new(stream_protocol(protocol_name(network, "kad", 1))?);
     config
-        // Peers are inserted only after identify has shown that they are members.
+        // A peer enters the routing table only after identify has shown that it belongs to this network.
         .set_kbucket_inserts(kad::BucketInserts::Manual)
-        // No bucket fills up in a network small enough for a full mesh.
+        // The k-buckets are sized so that none fills up in a network that is small enough to be a full mesh.
         .set_kbucket_size(NonZeroUsize::new(tuning.full_mesh.max(20)).unwrap_or(NonZeroUsize::MIN))
         .set_record_filtering(kad::StoreInserts::Unfiltered)
         .set_replication_interval(None)
@@ -118,16 +119,17 @@ fn kademlia(local: PeerId, network: &str, tuning: &NetTuning) -> Result<kad::Beh
         .set_caching(kad::Caching::Disabled)
         .set_provider_record_ttl(Some(Duration::from_secs(48 * 60 * 60)))
         .set_provider_publication_interval(Some(Duration::from_secs(12 * 60 * 60)))
-        // Discovery schedules its own lookups.
+        // Periodic bootstrap is disabled, because the discovery state machine schedules its own lookups.
         .set_periodic_bootstrap_interval(None)
         .set_max_packet_size(KAD_MAX_PACKET_BYTES)
         .set_substreams_timeout(Duration::from_secs(5))
         .set_query_timeout(Duration::from_secs(15))
-        // A peer that returns only colluding peers misleads just one path of a lookup (Baumgart and Mies, "S/Kademlia",
-        // 2007, 4.3).
+        // With disjoint paths, a peer that returns only colluding peers misleads just one path of a lookup (Baumgart
+        // and Mies, "S/Kademlia", 2007, 4.3).
         .disjoint_query_paths(true);
     let mut kad = kad::Behaviour::with_config(local, ProviderStore::new(local), config);
-    // By default Kademlia is a client until an external address is confirmed, which never happens on a LAN.
+    // Server mode is forced. By default Kademlia stays in client mode until an external address is confirmed, which
+    // never happens on a LAN.
     kad.set_mode(Some(kad::Mode::Server));
     Ok(kad)
 }
@@ -145,13 +147,12 @@ fn gossip(network: &str) -> Result<gossipsub::Behaviour, NetError> {
         // This node's messages are sent to all subscribers, because the mesh may still be forming.
         .flood_publish(true)
         .heartbeat_initial_delay(Duration::from_millis(200))
-        // Messages are forwarded at once. The heartbeat only repairs the mesh and announces messages that a peer may
-        // have missed, and the default of one second would cause a third of an idle daemon's wake-ups.
         .heartbeat_interval(Duration::from_secs(4))
-        // A message must stay cached during validation, which may wait for the disk.
+        // A message must stay in gossipsub's cache until it is validated, which may wait for the disk.
         .history_length(7)
         .history_gossip(6)
-        // Each heartbeat names a new message to two peers. The default of a quarter of all would grow with the network.
+        // Each heartbeat announces a new message (`IHAVE`) to two peers. The default, a quarter of all peers, would
+        // make that traffic grow with the network.
         .gossip_factor(0.0)
         .gossip_lazy(2)
         .duplicate_cache_time(Duration::from_secs(300))

@@ -1,8 +1,9 @@
 //! Wraps libp2p's identify so that it advertises only a few of this node's addresses.
 //!
 //! identify lists every listen address, but receivers reject messages over 4,096 bytes, so a machine with a hundred
-//! addresses could join no network. There is no setting for this, so the wrapper passes on only selected addresses. All
-//! are passed as listen addresses, because identify pushes only changes of those.
+//! addresses could not join any network. libp2p has no setting for this, so the wrapper passes only selected addresses
+//! to the inner behaviour. External addresses are passed as listen addresses too, because identify pushes an update
+//! only when a listen address changes.
 
 use std::{
     collections::VecDeque,
@@ -73,7 +74,7 @@ impl BoundedIdentify {
     fn refresh(&mut self) {
         let selected = self.select_addresses();
         let listener_id = self.listener;
-        // Removals precede additions, so that the limit is never exceeded.
+        // Addresses are removed before others are added, so that the advertised list never exceeds its size limit.
         for addr in self.advertised.iter().filter(|address| !selected.contains(address)) {
             self.inner.on_swarm_event(FromSwarm::ExpiredListenAddr(ExpiredListenAddr { listener_id, addr }));
         }

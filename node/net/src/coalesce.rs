@@ -28,12 +28,14 @@ use tokio::time::sleep;
 const BUFFER_BYTES: usize = 4096;
 /// Slices per vectored write: the buffer, a frame header and a frame body.
 const MAX_SLICES: usize = 3;
-/// Start-up phase of a connection, which covers its handshakes, greetings and first comparisons.
+/// Length of a connection's start-up phase, which covers its handshakes and its first comparisons of state with the
+/// peer.
 const STARTUP_PERIOD: Duration = Duration::from_secs(1);
 /// Flush delay during start-up: longer than a LAN round trip.
 const STARTUP_FLUSH_DELAY: Duration = Duration::from_millis(3);
 
-/// Signal from a helper task, which the runtime runs once the flushing task yields.
+/// Signals that a deferred flush is due. It is set by a helper task, which the runtime runs once the flushing task
+/// yields.
 #[derive(Debug, Default)]
 struct DeferredFlush {
     due: AtomicBool,

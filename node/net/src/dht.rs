@@ -1,6 +1,8 @@
-//! Kademlia lookups and provider records (Maymounkov and Mazières, 2002; libp2p kad-dht spec).
+//! Runs Kademlia lookups for the closest peers and for provider records, and maintains the routing table (Maymounkov
+//! and Mazières, 2002; libp2p kad-dht spec).
 //!
-//! Peer lookups never return this node. If all peers are known, they are answered locally.
+//! A closest-peers lookup never returns this node. If this node knows every peer of the network, the lookup is answered
+//! locally, without any query.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -20,8 +22,9 @@ use super::{NetError, address, providers::ProviderStore};
 const MAX_LOOKUPS: usize = 256;
 /// Maximum number of peers that a lookup returns: Kademlia's k.
 const MAX_RESULTS: usize = 20;
-/// Maximum peers from one subnet (IPv4 /24, IPv6 /48) in a bucket of 64. An attacker can generate keys freely but
-/// rarely has many subnets, and so cannot fill the buckets. A full-mesh network on one subnet stays below this.
+/// Maximum peers from one subnet (IPv4 /24, IPv6 /48) in a k-bucket of 64 entries. An attacker can generate peer ids
+/// freely but rarely controls many subnets, and so cannot fill the buckets. A full-mesh network on a single subnet
+/// stays below this limit.
 const MAX_PER_SUBNET: usize = 48;
 /// Maximum providers returned per key.
 const MAX_PROVIDERS: usize = 64;
@@ -37,11 +40,11 @@ enum DhtQuery {
         found: BTreeSet<PeerId>,
         reply: LookupReply<Vec<PeerId>>,
     },
-    /// A lookup started by discovery.
+    /// A lookup started by the discovery state machine to find more peers. No caller waits for its result.
     Discovery,
 }
 
-/// The part of a Kademlia event that discovery needs.
+/// The information from a Kademlia event that is passed to the discovery state machine.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct LookupProgress {
     /// Peers found, with their addresses.
@@ -63,7 +66,8 @@ impl Dht {
         Self { local, lookups: HashMap::new() }
     }
 
-    /// Finds the peers nearest to SHA-256(`preimage`). `all_peers` is set if this node knows the whole network.
+    /// Finds the peers closest to SHA-256(`preimage`) by XOR distance. If this node knows the whole network,
+    /// `all_peers` lists it, and the result is computed locally.
     pub fn closest(
         &mut self,
         kad: &mut Kademlia,
@@ -83,7 +87,7 @@ impl Dht {
         }
     }
 
-    /// Announces this node as a provider.
+    /// Announces this node as a provider of `key`.
     pub fn provide(&mut self, kad: &mut Kademlia, key: &[u8], reply: LookupReply<()>) {
         let Some(reply) = self.check_capacity(reply) else { return };
         match kad.start_providing(RecordKey::new(&key)) {
@@ -104,7 +108,7 @@ impl Dht {
         }
     }
 
-    /// Starts a discovery lookup near `target`.
+    /// Starts a closest-peers lookup for `target` on behalf of the discovery state machine.
     pub fn discover(&mut self, kad: &mut Kademlia, target: Vec<u8>) {
         let id = kad.get_closest_peers(target);
         self.lookups.insert(id, DhtQuery::Discovery);
@@ -127,7 +131,7 @@ impl Dht {
             QueryResult::GetClosestPeers(result) => {
                 let peers = match result {
                     Ok(done) => done.peers,
-                    // Partial results are still useful.
+                    // A lookup that timed out still returns the peers that it has found.
                     Err(kad::GetClosestPeersError::Timeout { peers, .. }) => peers,
                 };
                 let nearest: Vec<_> =
@@ -160,26 +164,28 @@ impl Dht {
                     let remaining = MAX_PROVIDERS.saturating_sub(found.len());
                     found.extend(providers.into_iter().take(remaining));
                 }
-                // A timeout is also a last step, and returns the providers found so far.
+                // A query that times out also ends with `step.last` set, so the caller gets the providers found so far.
                 if step.last
                     && let Some(DhtQuery::Providers { found, reply }) = self.lookups.remove(&id)
                 {
                     let _ = reply.send(Ok(found.into_iter().collect()));
                 }
             }
-            // The next step of an unwanted bootstrap is cancelled too (see `insert`).
+            // `insert` starts bootstrap queries only to cancel them. Each further step of a bootstrap is cancelled
+            // here.
             QueryResult::Bootstrap(_) if !step.last => finish(kad, &id),
             _ => {}
         }
         found
     }
 
-    /// Adds an identified member to the routing table.
+    /// Adds a peer to the routing table, once identify has shown that it belongs to this network.
     pub fn insert(kad: &mut Kademlia, peer: PeerId, addresses: &[Multiaddr]) {
         if is_subnet_full(kad, peer, addresses) {
             return;
         }
-        // Loopback addresses are shared only if the peer has no others.
+        // Addresses in the routing table are passed on to other peers, so loopback addresses are stored only if the
+        // peer has no others.
         let routable = addresses.iter().any(|address| !address::is_loopback(address));
         let addresses = addresses.iter().filter(|address| !routable || !address::is_loopback(address));
         let addresses = address::within_budget(addresses.cloned(), ROUTING_BUDGET);
@@ -190,22 +196,24 @@ impl Dht {
         if added {
             retain_addresses(kad, &peer, &addresses);
         }
-        // With fewer than twenty peers, libp2p bootstraps whenever a peer is added, querying every peer once per
-        // bucket. This cannot be disabled, and discovery needs fewer queries. A manual bootstrap replaces the automatic
-        // one, and is cancelled before it sends anything.
+        // Suppress libp2p's automatic bootstrap. With fewer than twenty peers, it runs whenever a peer is added and
+        // queries every peer once per bucket, which is more than discovery needs. It cannot be disabled, but a manual
+        // bootstrap replaces it, and can be cancelled before it sends anything.
         if added && let Ok(id) = kad.bootstrap() {
             finish(kad, &id);
         }
     }
 
-    /// Trims a peer's addresses to fit in a response, because libp2p adds every dialled address.
+    /// Trims a peer's addresses in the routing table so that they fit in a Kademlia response. The list grows because
+    /// libp2p adds every address at which it dials the peer.
     pub fn trim(kad: &mut Kademlia, peer: &PeerId) {
         let known = routing_addresses(kad, peer).into_iter().map(|address| address::without_peer(&address));
         let kept = address::within_budget(known, ROUTING_BUDGET);
         retain_addresses(kad, peer, &kept);
     }
 
-    /// Returns whether no bucket is full, which means that no peer was dropped.
+    /// Returns whether every k-bucket has fewer than `bucket` entries, which means that no peer was dropped for lack of
+    /// space.
     pub fn has_capacity(kad: &mut Kademlia, bucket: usize) -> bool {
         kad.kbuckets().all(|entries| entries.num_entries() < bucket)
     }
@@ -226,8 +234,8 @@ fn retain_addresses(kad: &mut Kademlia, peer: &PeerId, kept: &[Multiaddr]) {
     }
 }
 
-/// Returns whether a new peer's bucket has reached the limit for its subnet. Private addresses are ignored, because
-/// they are not unique.
+/// Returns whether `peer` is new and its k-bucket already holds `MAX_PER_SUBNET` peers from its subnet. Private
+/// addresses are ignored, because unrelated networks use the same ones.
 fn is_subnet_full(kad: &mut Kademlia, peer: PeerId, addresses: &[Multiaddr]) -> bool {
     let subnet_of = |address: &Multiaddr| address::ip(address).filter(is_global).map(subnet);
     let subnets: BTreeSet<_> = addresses.iter().filter_map(subnet_of).collect();

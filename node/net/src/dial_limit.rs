@@ -24,9 +24,10 @@ use super::address;
 
 /// Maximum tracked hosts: several times the connection limit.
 const MAX_HOSTS: usize = 4096;
-/// Burst of dials per host: enough for several machines behind one NAT, with both transports.
+/// Dials allowed in a burst per host: enough for several machines behind one NAT, over both TCP and QUIC.
 const BURST: u32 = 64;
-/// Seconds per dial after the burst: soon enough to reconnect after an outage.
+/// Seconds between dials of a host once its burst is used up. The interval is short enough to reconnect promptly after
+/// an outage.
 const SECONDS_PER_DIAL: u32 = 4;
 
 /// Per-host dial limits. Clones share state.
@@ -78,8 +79,9 @@ impl DialLimiter {
     }
 }
 
-/// Returns whether `host` fits in the table. A full table first drops idle and trusted hosts: a peer with thousands of
-/// addresses could fill it with trusted entries, and the next successful dial restores trust.
+/// Returns whether `host` fits in the table. If the table is full, idle and trusted hosts are evicted first. Trusted
+/// hosts are evicted because a peer with thousands of addresses could fill the table with them, and the next successful
+/// dial restores the trust.
 fn make_space(hosts: &mut HashMap<IpAddr, HostTrust>, host: IpAddr, now: Instant) -> bool {
     if hosts.len() >= MAX_HOSTS && !hosts.contains_key(&host) {
         hosts.retain(|_, other| match other {
@@ -90,7 +92,7 @@ fn make_space(hosts: &mut HashMap<IpAddr, HostTrust>, host: IpAddr, now: Instant
     hosts.len() < MAX_HOSTS || hosts.contains_key(&host)
 }
 
-/// Returns the host key, or `None` for memory and relayed addresses.
+/// Returns the address's key in the table of hosts, or `None` for memory and relayed addresses.
 fn host(address: &Multiaddr) -> Option<IpAddr> {
     address::ip(address).map(address::host_prefix)
 }

@@ -1,4 +1,5 @@
-//! Starts requested dials: decides whether to dial, and which addresses. [`PendingDials`] tracks the callers.
+//! Starts the dials that services request, deciding whether a dial is needed and which addresses to use.
+//! [`PendingDials`] tracks the callers that wait for the result.
 
 use std::time::Instant;
 
@@ -19,12 +20,12 @@ use super::{
     pending_dials::{DialAttempt, DialReply, PendingDials, describe_error},
 };
 
-/// Returns a dial that goes ahead even if `peer` is connected or being dialled.
+/// Returns dial options that open a new connection even if `peer` is already connected or being dialled.
 pub(super) fn new_connection(peer: PeerId, addresses: Vec<Multiaddr>) -> DialOpts {
     DialOpts::peer_id(peer).condition(PeerCondition::Always).addresses(addresses).allocate_new_port().build()
 }
 
-/// The driver state that a dial needs.
+/// The parts of the swarm loop's state that are needed to start a dial.
 pub(super) struct Dialler<'a> {
     pub swarm: &'a mut Swarm<Behaviour>,
     pub dials: &'a mut PendingDials,
@@ -57,13 +58,13 @@ impl Dialler<'_> {
                 Some(peer) => self.dials.wait_peer(peer, Some(attempt), reply, now),
                 None => self.dials.wait_address(attempt, reply, now),
             },
-            // The swarm filters out its own listen addresses.
+            // The swarm filters out its own listen addresses, so `NoAddresses` means that the address is this node's.
             Err(DialError::NoAddresses) => reply.send(Err(unreachable(&address, SELF_DIAL_REASON))),
             Err(error) => reply.send(Err(unreachable(&address, &describe_error(&error)))),
         }
     }
 
-    /// Opens one more connection to a connected peer. No caller waits for it.
+    /// Opens an additional connection to a connected peer, to retry hole punching. No caller waits for the result.
     pub fn dial_again(self, peer: PeerId) {
         let dialled = self.swarm.dial(new_connection(peer, self.peers.addresses(&peer)));
         tracing::debug!(%peer, ?dialled, "retrying hole punching");
@@ -89,7 +90,8 @@ impl Dialler<'_> {
             .allocate_new_port()
             .build();
         match self.swarm.dial(options) {
-            // A false condition means that the peer is being dialled, or is connected but not yet identified.
+            // `DialPeerConditionFalse` means that the peer is already being dialled, or is connected but not yet
+            // identified. The caller waits for that connection.
             Ok(()) | Err(DialError::DialPeerConditionFalse(_)) => {
                 self.dials.wait_peer(peer, None, reply, Instant::now());
             }

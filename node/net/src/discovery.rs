@@ -1,5 +1,7 @@
-//! Connects the state machine in [`p2p_protocol::discovery`] to the swarm: filters addresses, and performs its dials
-//! and lookups.
+//! Drives peer discovery: connects the state machine in [`p2p_protocol::discovery`] to the libp2p swarm.
+//!
+//! The state machine learns of peers from bootstrap addresses, earlier runs, mDNS and Kademlia lookups, and decides
+//! which to dial. This module passes it only dialable addresses, and performs the dials and lookups that it requests.
 
 use std::{collections::HashMap, time::Instant};
 
@@ -21,12 +23,12 @@ use super::{NetConfig, NetTuning, address, behaviour::Behaviour, dht::Dht, pendi
 /// The discovery state machine and its dials in flight.
 pub(super) struct DiscoveryDriver {
     runner: Runner<Discovery<Multiaddr>>,
-    /// Dials in flight, bounded by the state machine's `MAX_ATTEMPTS`.
+    /// The state machine's attempt id for each dial in flight. Bounded by its `MAX_ATTEMPTS`.
     attempts: HashMap<ConnectionId, AttemptId>,
 }
 
 impl DiscoveryDriver {
-    /// Starts with the bootstrap addresses and remembered peers.
+    /// Creates the state machine with the bootstrap addresses and the peers remembered from earlier runs.
     pub fn new(local: PeerId, config: &NetConfig, tuning: &NetTuning, rng: SeededRng, now: Instant) -> Self {
         let bootstrap = config.bootstrap.iter().map(address::split_peer).collect();
         let clean = |(peer, addresses): &(PeerId, Vec<Multiaddr>)| (*peer, address::usable(addresses.clone(), true));
@@ -52,7 +54,7 @@ impl DiscoveryDriver {
         self.runner.handle(input);
     }
 
-    /// Waits for the next timeout and handles it. Cancel-safe.
+    /// Waits for the state machine's next timer and handles it. Cancel-safe.
     pub async fn due(&mut self) {
         self.runner.due().await;
     }
@@ -62,20 +64,22 @@ impl DiscoveryDriver {
         self.handle(DiscoveryInput::Discovered { peer, addresses: address::usable(addresses, true), source });
     }
 
-    /// Records the storing members and their usable addresses.
+    /// Replaces the list of storing peers that are redialled however long they stay offline. Only their dialable
+    /// addresses are kept.
     pub fn keep_dialling(&mut self, members: Vec<(PeerId, Vec<Multiaddr>)>) {
         let usable = members.into_iter().map(|(peer, addresses)| (peer, address::usable(addresses, true)));
         self.handle(DiscoveryInput::StoringMembers(usable.collect()));
     }
 
-    /// Handles any new connection.
+    /// Handles a new connection, and reports it to the state machine if discovery dialled it.
     pub fn on_established(&mut self, id: ConnectionId, peer: PeerId) {
         if let Some(attempt) = self.attempts.remove(&id) {
             self.handle(DiscoveryInput::Established { attempt, peer });
         }
     }
 
-    /// Handles any failed dial.
+    /// Handles a failed dial, whichever component started it. Addresses at which a different peer answered are always
+    /// reported to the state machine, and the failure itself only if discovery started the dial.
     pub fn on_failed(&mut self, id: ConnectionId, peer: Option<PeerId>, error: &DialError) {
         for (peer, address) in
             peer.into_iter().flat_map(|peer| pending_dials::wrong_addresses(error).map(move |address| (peer, address)))
@@ -104,7 +108,7 @@ impl DiscoveryDriver {
         self.handle(DiscoveryInput::Foreign { peer });
     }
 
-    /// Executes the state machine's outputs.
+    /// Performs the dials, Kademlia lookups and routing table removals that the state machine has requested.
     pub fn execute_outputs(&mut self, swarm: &mut Swarm<Behaviour>, dht: &mut Dht) {
         while let Some(output) = self.runner.poll_output() {
             match output {
@@ -119,7 +123,7 @@ impl DiscoveryDriver {
                     self.dial(swarm, attempt, DialOpts::unknown_peer_id().address(address).allocate_new_port().build());
                 }
                 DiscoveryOutput::RemoveRoute { peer } => drop(swarm.behaviour_mut().kad.remove_peer(&peer)),
-                // The lookup dials the peers that it finds.
+                // The query's result is not needed, because Kademlia itself dials the peers that it finds.
                 DiscoveryOutput::FindPeer { peer } => drop(swarm.behaviour_mut().kad.get_closest_peers(peer)),
                 DiscoveryOutput::Lookup { targets } => {
                     for target in targets {

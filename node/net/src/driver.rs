@@ -1,4 +1,7 @@
-//! The swarm's event loop. It only routes events; the components hold all pending state.
+//! Runs the libp2p swarm's event loop.
+//!
+//! The loop only routes commands and swarm events to components such as discovery, the DHT and gossip, which hold all
+//! pending state.
 
 use std::{
     collections::BTreeMap,
@@ -42,8 +45,8 @@ use super::{
     transport,
 };
 
-/// Tick interval for components without a timer. The peer table needs regular ticks to distinguish a local suspend from
-/// silent peers; bans and dial timeouts need no finer resolution.
+/// Tick interval for components that have no timer of their own. The peer table needs regular ticks to tell a suspend
+/// of this machine from silent peers, and one second is precise enough for bans and dial timeouts.
 const TICK: Duration = Duration::from_secs(1);
 /// Replaces [`TICK`] while nothing happens, because wake-ups are most of an idle daemon's processor time. It is shorter
 /// than the gap that the peer table takes for a suspend, and than the wait before a silent peer is pinged.
@@ -53,10 +56,7 @@ const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for closing connections at shutdown.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// Joins the network. Returns once the table's `listen` contains the bound addresses.
-///
-/// # Errors
-/// [`NetError::Listen`] if an address of [`super::Listen::Exact`] cannot be bound.
+/// Starts the swarm and joins the network. Returns once the peer table's `listen` field contains the bound addresses.
 pub async fn start(config: NetConfig) -> Result<(Network, NetDriver), NetError> {
     start_tuned(config, NetTuning::default()).await
 }
@@ -276,7 +276,7 @@ impl SwarmLoop {
             SwarmEvent::NewListenAddr { address, .. } => {
                 self.peers.on_listen(&address, true);
                 self.reachability.on_listen(&address);
-                // The addresses bound at startup are not a network change.
+                // The addresses bound at startup, while `listeners` is still empty, do not count as a network change.
                 if address::ip(&address).is_some() && !self.listeners.is_empty() {
                     self.port_mapper.on_network_change(now);
                     self.discovery.handle(DiscoveryInput::NetworkChanged);
@@ -394,7 +394,8 @@ impl SwarmLoop {
         }
     }
 
-    /// Handles an address change or a resume, which may have broken existing connections.
+    /// Handles a change of local addresses or a resume from suspend, either of which may have broken existing
+    /// connections.
     fn on_network_change(&mut self, now: Instant) {
         self.peers.mark_all_suspect();
         self.port_mapper.on_network_change(now);
@@ -431,7 +432,7 @@ impl SwarmLoop {
         self.peers.set_awaited_listen(awaited);
     }
 
-    /// Closes dead and surplus connections, and pings suspect ones.
+    /// Closes dead and surplus connections, pings those that may be dead, and retries hole punching.
     fn check_connections(&mut self, now: Instant) {
         let overdue = self.peers.check_connections(IDENTIFY_TIMEOUT, now);
         for id in overdue.close {
@@ -471,7 +472,8 @@ impl SwarmLoop {
         self.dials.on_lost(peer, BANNED_REASON);
     }
 
-    /// Returns whether the peer table can hold the whole network, or at least has all storing members.
+    /// Returns whether closest-peer lookups can be answered from the peer table: either the network is small enough to
+    /// fit in it, or every storing member has been dialled.
     fn is_complete(&mut self) -> bool {
         if self.discovery.machine().has_tried_all_members() && !self.peers.has_surplus() {
             return true;

@@ -1,5 +1,7 @@
-//! Gossip topics, received messages awaiting validation, and outgoing messages awaiting subscribers (libp2p gossipsub
-//! v1.1).
+//! Publishes and receives messages on gossip topics, using libp2p gossipsub v1.1.
+//!
+//! A received message is forwarded only after the topic's local subscriber has validated it. An outgoing message is
+//! queued briefly until peers have subscribed to its topic.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -21,14 +23,15 @@ use super::{GossipMessage, GossipVerdict, NetError, behaviour::MAX_GOSSIP_BYTES}
 
 /// Maximum messages awaiting validation. Each is typically 4 KiB, and at most 64 KiB.
 const MAX_VALIDATING: usize = 512;
-/// Validation timeout: gossipsub caches a message for 24 s.
+/// Timeout for validating a message. It is shorter than the 12 s for which gossipsub caches the message.
 const VALIDATION_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum outgoing messages awaiting subscribers: at most 4 MiB in total.
 const MAX_QUEUED: usize = 64;
 /// How long a message waits for all connected peers to subscribe. gossipsub sends it only once, and subscriptions
 /// arrive within a round trip of connecting.
 const WAIT_FOR_ALL: Duration = Duration::from_millis(500);
-/// How long a message waits for any subscriber. Later peers rely on catch-up.
+/// How long a queued message waits for its first subscriber before it is dropped. Peers that connect later get the data
+/// through catalogue sync.
 const WAIT_FOR_ANY: Duration = Duration::from_secs(15);
 /// Maximum subscribed topics.
 const MAX_TOPICS: usize = 64;
@@ -49,19 +52,20 @@ struct QueuedGossip {
     all_deadline: Instant,
     /// End of the wait for any subscriber.
     expires: Instant,
-    /// Whether publishing is yet to be tried after [`all_deadline`](Self::all_deadline).
+    /// Whether a publish attempt is still due at [`all_deadline`](Self::all_deadline).
     waiting_for_all: bool,
 }
 
 impl QueuedGossip {
-    /// Publishes the message if its subscribers are present. Returns `true` if no retry is needed.
+    /// Publishes the message if all connected peers have subscribed to its topic or, after `all_deadline`, if any peer
+    /// has. Returns `true` if no retry is needed.
     fn try_publish(&self, gossipsub: &mut gossipsub::Behaviour, now: Instant) -> Result<bool, PublishError> {
         let topic = self.topic.hash();
         if now < self.all_deadline && gossipsub.all_peers().any(|(_, topics)| !topics.contains(&&topic)) {
             return Ok(false);
         }
         match gossipsub.publish(topic, self.data.clone()) {
-            // A duplicate was already published.
+            // `Duplicate` means that the same message was already published, which counts as success.
             Ok(_) | Err(PublishError::Duplicate) => Ok(true),
             Err(PublishError::NoPeersSubscribedToTopic) => Ok(false),
             Err(error) => Err(error),
@@ -116,7 +120,7 @@ impl Gossip {
             if self.queued.len() == MAX_QUEUED
                 && let Some(mut oldest) = self.queued.pop_front()
             {
-                // The evicted message is sent to the current subscribers.
+                // The queue is full, so the oldest message stops waiting and is sent to the current subscribers.
                 oldest.all_deadline = now;
                 let _ = oldest.try_publish(gossipsub, now);
             }
@@ -174,7 +178,7 @@ impl Gossip {
         );
     }
 
-    /// Waits for the next verdict, forever if none is pending. Cancel-safe.
+    /// Waits for the next validation result, forever if no message is being validated. Cancel-safe.
     pub async fn next_validated(&mut self) -> ValidatedMessage {
         match self.validating.next().await {
             Some(validated) => validated,
@@ -182,8 +186,9 @@ impl Gossip {
         }
     }
 
-    /// Reports a verdict to gossipsub. Returns `true` if the forwarding peer is at fault. Validity depends on neither
-    /// node nor time, so honest peers never forward invalid messages.
+    /// Reports a validation result to gossipsub. Returns `true` if the message was rejected, in which case the
+    /// forwarding peer is at fault: validity is the same on every node and at any time, so honest peers never forward
+    /// invalid messages.
     pub fn on_validated(&mut self, gossipsub: &mut gossipsub::Behaviour, validated: &ValidatedMessage) -> bool {
         let acceptance = match validated.verdict {
             GossipVerdict::Accept => MessageAcceptance::Accept,

@@ -1,7 +1,8 @@
 //! Throttles inbound handshakes during a flood, by moving them to one low-priority thread that mostly sleeps.
 //!
-//! A handshake costs 1–2 ms of CPU, and membership is known only at its end. Connections cannot be refused earlier,
-//! because members may share a NAT with the attacker. All handshakes therefore run, but only on spare CPU time.
+//! A handshake costs 1–2 ms of CPU time, and only its end shows whether the peer is a member. Connections cannot be
+//! refused earlier by address, because members may share a NAT with the attacker. All handshakes therefore run, but
+//! only on spare CPU time.
 
 use std::{
     io,
@@ -28,18 +29,20 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::{quic::tasks::run_with_tasks, system, transport::AdmittedTransport};
 
-/// Burst and rate of failed handshakes that count as normal: port scans, and retries by other networks on the LAN.
+/// Burst size and rate of failed handshakes that do not yet count as a flood. Port scans and retries by nodes of other
+/// networks on the LAN cause some failures in normal operation.
 const FAILURE_BURST: u32 = 64;
 const FAILURES_PER_SECOND: u32 = 1;
 /// A flood ends once failures have stayed within the limit for this long.
 const FLOOD_COOLDOWN: Duration = Duration::from_secs(10);
 /// Ratio of sleep to work on the handshake thread, which keeps the CPU free. It allows about fifty handshakes a second,
-/// so a member behind 128 others waits at most three seconds.
+/// so a member queued behind 128 other handshakes waits at most three seconds.
 const SLEEP_FACTOR: u32 = 9;
 /// Sleep ratio for handshake work on the main runtime, such as QUIC's first reply, which competes with other tasks. It
 /// allows about 25 handshakes a second.
 const MAIN_RUNTIME_SLEEP_FACTOR: u32 = 45;
-/// Cap on the sleep per step, because a long step was mostly waiting for the CPU.
+/// Maximum sleep after one poll of a handshake. A poll that took long was mostly waiting for the CPU rather than
+/// working.
 const MAX_SLEEP: Duration = Duration::from_millis(10);
 
 /// Detects floods and owns the handshake thread, which starts at the first flood.
@@ -80,7 +83,7 @@ impl HandshakeLimiter {
         let begin = || {
             let mut builder = Builder::new_multi_thread();
             builder.worker_threads(1).thread_name("handshakes").enable_all();
-            // A competing thread gets about 30 times the CPU time.
+            // At this priority, a competing thread gets about 30 times as much CPU time as the handshake thread.
             builder.on_thread_start(|| system::lower_thread_priority(15));
             builder.build().ok()
         };
@@ -107,7 +110,7 @@ impl HandshakeLimiter {
     }
 }
 
-/// Blocks the whole handshake thread after a step, in proportion to the step's cost.
+/// Blocks the whole handshake thread after a poll of a handshake, in proportion to the time that the poll took.
 fn sleep_after_step(worked: Duration, main_runtime_time: Duration) {
     sleep((worked * SLEEP_FACTOR).min(MAX_SLEEP) + (main_runtime_time * MAIN_RUNTIME_SLEEP_FACTOR).min(3 * MAX_SLEEP));
 }

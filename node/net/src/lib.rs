@@ -1,8 +1,9 @@
-//! The services' interface to the network: a command handle and a watch on the peer table.
+//! The libp2p networking layer: transports, peer discovery, the Kademlia DHT, gossip and streams.
 //!
-//! The driver hands out streams, so their data never passes through it. This module knows nothing of chunks, names or
-//! replicas. [`driver`] only routes events; each component (`pending_dials`, `peers`, `discovery`, `dht`, `gossip`,
-//! `streams`, `bans`) tracks its own pending work.
+//! Services use it through a `Network` handle, which sends commands to the swarm's task (the driver) and watches the
+//! peer table. The driver hands out streams, so their data never passes through it. This crate knows nothing of chunks,
+//! names or replicas. [`driver`] only routes events; each component (`pending_dials`, `peers`, `discovery`, `dht`,
+//! `gossip`, `streams`, `bans`) tracks its own pending work.
 
 pub mod address;
 mod address_limit;
@@ -70,27 +71,29 @@ pub use transport::{AdmittedTransport, build_transport};
 pub struct NetConfig {
     /// This node's identity.
     pub keypair: Keypair,
-    /// The network's id, which is part of every protocol name, and its key, which every connection must prove.
+    /// The network's id, which is part of every protocol name, and its key. Both ends of every connection must prove
+    /// that they know the key.
     pub keyring: Keyring,
     /// Addresses to listen on.
     pub listen: Listen,
     /// Bootstrap addresses, optionally ending in `/p2p/ID`. They are retried for as long as the node runs.
     pub bootstrap: Vec<Multiaddr>,
-    /// Peers of an earlier run, tried at the start.
+    /// Peers remembered from an earlier run, which are dialled at startup.
     pub known: Vec<(PeerId, Vec<Multiaddr>)>,
-    /// Whether to look for peers on the local network.
+    /// Whether to discover peers on the local network with mDNS.
     pub mdns: bool,
-    /// Sockets, or channels within the process.
+    /// Whether to use real sockets or in-process channels.
     pub transport: TransportKind,
-    /// Whether to relay for peers that cannot reach each other. `None`: once this node has been reached from outside.
+    /// Whether to act as a relay for peers that cannot reach each other. With `None`, relaying starts once this node
+    /// has been reached from outside its local network.
     pub relays: Option<bool>,
 }
 
 /// Where a node listens.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Listen {
-    /// Exactly these addresses; an address in use is an error, and one that does not exist yet is retried. Port 0 picks
-    /// a free port.
+    /// Listen on exactly these addresses. An address that is in use is an error, and an address that this machine does
+    /// not have yet is retried. Port 0 picks a free port.
     Exact(Vec<Multiaddr>),
     /// TCP and QUIC on all IPv4 and IPv6 interfaces. Falls back to another port if `port` is in use.
     Default {
@@ -108,10 +111,10 @@ pub enum TransportKind {
     Memory,
 }
 
-/// Rates, times and sizes. Only tests change the times and sizes.
+/// Tunable rate limits, timeouts and sizes. Only tests change the timeouts and sizes.
 #[derive(Clone, Debug)]
 pub struct NetTuning {
-    /// The rates for machines outside the local network.
+    /// The bandwidth limits for machines outside the local network.
     pub bandwidth: BandwidthLimiter,
     /// Timeout for establishing a connection, including upgrades.
     pub handshake_timeout: Duration,
@@ -121,7 +124,8 @@ pub struct NetTuning {
     pub ping_after_unanswered: Duration,
     /// A connection is closed if nothing arrives this long after a ping.
     pub ping_timeout: Duration,
-    /// Number of nearest known peers to stay connected to. Smaller networks form a full mesh.
+    /// Number of known peers, closest by XOR distance, to which this node stays connected. A network of up to this size
+    /// forms a full mesh.
     pub full_mesh: usize,
     /// Time allowed for the initial mDNS query.
     pub mdns_wait: Duration,
@@ -137,16 +141,17 @@ impl Default for NetTuning {
     fn default() -> Self {
         Self {
             bandwidth: BandwidthLimiter::default(),
-            // Three round trips and a key exchange: long even for a satellite link (a guess).
+            // Connecting takes three round trips and a key exchange, so this is generous even for a satellite link (a
+            // guess).
             handshake_timeout: Duration::from_secs(10),
             // TCP and QUIC keep-alives detect a dead peer sooner (`transport.rs`, `quic.rs`), so only a relayed peer
-            // takes this long. More frequent pings cost traffic and battery on every connection.
+            // takes this long to be detected. More frequent pings would cost traffic and battery on every connection.
             ping_after_idle: Duration::from_secs(600),
-            // A dead peer that is in use is detected within 20 s. Both values suit a busy link, because any received
-            // byte counts as a reply.
+            // Together these two values detect a dead peer within 20 s while data is being sent to it. They are safe on
+            // a busy link, because any received byte counts as a reply.
             ping_after_unanswered: Duration::from_secs(8),
             ping_timeout: Duration::from_secs(10),
-            // 64 idle connections take a few MiB, and the target networks are smaller.
+            // 64 idle connections take a few MiB, and the networks that this program is designed for have fewer peers.
             full_mesh: 64,
             mdns_wait: Duration::from_millis(1500),
             first_round: Duration::from_secs(10),
@@ -195,15 +200,17 @@ pub struct PeerTable {
     pub listen: Vec<Multiaddr>,
     /// Configured listen addresses that this machine does not have yet. They are retried every second.
     pub awaited_listen: Vec<Multiaddr>,
-    /// Whether the first discovery round is over (bootstrap and remembered peers, mDNS, self-lookup).
+    /// Whether the first discovery round is over: bootstrap and remembered peers were dialled, mDNS was queried, and
+    /// the Kademlia lookup of this node's own id has finished.
     pub discovered: bool,
-    /// Whether `peers` can hold the whole network, because no Kademlia bucket is full.
+    /// Whether `peers` is complete enough to find the closest peers without a lookup: no Kademlia bucket is full, or
+    /// every storing member has been dialled.
     pub complete: bool,
     /// Number of dialled peers on the LAN that belong to another network.
     pub foreign_peers: usize,
     /// Whether any peer of this network has connected since the start.
     pub ever_connected: bool,
-    /// The first configured or remembered address that has refused this node's network key since the last connection.
+    /// The first configured or remembered address that has refused this node's network key since a peer last connected.
     pub refused_by: Option<Multiaddr>,
 }
 
@@ -243,10 +250,10 @@ pub enum NetCommand {
     /// Looks up at most 20 peers nearest to SHA-256(`preimage`), excluding this node.
     #[allow(missing_docs)]
     ClosestPeers { preimage: Vec<u8>, reply: oneshot::Sender<Result<Vec<PeerId>, NetError>> },
-    /// Announces this node as a provider of a root (a Kademlia provider record).
+    /// Stores a Kademlia provider record that announces this node as a provider of `key`, the root of a DAG.
     #[allow(missing_docs)]
     Provide { key: Vec<u8>, reply: oneshot::Sender<Result<(), NetError>> },
-    /// Looks up the providers of a root.
+    /// Looks up the providers of `key`, the root of a DAG.
     #[allow(missing_docs)]
     Providers { key: Vec<u8>, reply: oneshot::Sender<Result<Vec<PeerId>, NetError>> },
     /// Opens a stream to a peer, dialling it if necessary.
@@ -268,9 +275,9 @@ pub enum NetCommand {
     /// Disconnects a misbehaving peer and refuses it for `duration`.
     #[allow(missing_docs)]
     Ban { peer: PeerId, duration: Duration, reason: String },
-    /// Resends this node's addresses to all connected peers and restarts discovery.
+    /// Resends this node's addresses to all connected peers and restarts the discovery lookups.
     Rejoin,
-    /// Replaces the list of the peers that are dialled however long they are away.
+    /// Replaces the list of peers that are redialled however long they stay offline.
     KeepDialling(Vec<(PeerId, Vec<Multiaddr>)>),
 }
 
@@ -371,12 +378,12 @@ impl Network {
         self.timed_request(|reply| NetCommand::ClosestPeers { preimage, reply }).await
     }
 
-    /// Announces this node as provider of a root.
+    /// Announces this node in the DHT as a provider of `key`, the root of a DAG.
     pub async fn provide(&self, key: Vec<u8>) -> Result<(), NetError> {
         self.timed_request(|reply| NetCommand::Provide { key, reply }).await
     }
 
-    /// Returns the announced providers of a root.
+    /// Looks up in the DHT the announced providers of `key`, the root of a DAG.
     pub async fn providers(&self, key: Vec<u8>) -> Result<Vec<PeerId>, NetError> {
         self.timed_request(|reply| NetCommand::Providers { key, reply }).await
     }
@@ -458,23 +465,25 @@ impl Network {
         self.request(|reply| NetCommand::Publish { topic, data, reply }).await
     }
 
-    /// Resends this node's addresses to all connected peers and restarts discovery. Needed after a duplicate identity:
-    /// peers have mixed up the two machines' addresses, and neither machine remembers the other.
+    /// Resends this node's addresses to all connected peers and restarts discovery. This is needed after two machines
+    /// have run with the same peer id: other peers have mixed up their addresses, and neither machine remembers the
+    /// other.
     pub async fn rejoin(&self) {
-        // A stopped driver has nothing to announce.
+        // The send fails only if the driver has stopped, and then nothing needs announcing.
         let _ = self.commands.send(NetCommand::Rejoin).await;
     }
 
-    /// Names the storing members of a private network, which are dialled until a later call leaves them out.
+    /// Sets the storing members of a private network. Each is redialled while it is offline, until a later call omits
+    /// it.
     pub async fn keep_dialling(&self, members: Vec<(PeerId, Vec<Multiaddr>)>) {
-        // A stopped driver dials no peer.
+        // The send fails only if the driver has stopped, and then nothing needs dialling.
         let _ = self.commands.send(NetCommand::KeepDialling(members)).await;
     }
 
     /// Disconnects a misbehaving peer and refuses it for `duration`.
     pub async fn ban(&self, peer: PeerId, duration: Duration, reason: impl Into<String>) {
         let reason = reason.into();
-        // A stopped driver has no connection to close.
+        // The send fails only if the driver has stopped, and then there is no connection to close.
         let _ = self.commands.send(NetCommand::Ban { peer, duration, reason }).await;
     }
 

@@ -22,9 +22,10 @@ use super::{
 
 /// Timeout for the first listen addresses, which are normally reported immediately.
 const LISTEN_TIMEOUT: Duration = Duration::from_secs(5);
-/// The pause after which no more listen addresses are expected.
+/// Once the swarm has reported no new listen address for this long, the list is taken to be complete.
 const SETTLE_TIME: Duration = Duration::from_millis(50);
-/// Ports to try before TCP and QUIC get different ports. Most ports are free for both.
+/// Number of ports to try in search of one that is free for both TCP and QUIC, before they get different ports. Most
+/// ports are free for both.
 const PORT_ATTEMPTS: usize = 16;
 
 /// Alternative sets of listen addresses. The first set that binds completely is used.
@@ -37,7 +38,8 @@ pub(super) struct ListenPlan {
 }
 
 impl ListenPlan {
-    /// Leaves out QUIC's addresses, so that they are not advertised either. Fails with `why` if a set has no others.
+    /// Removes the QUIC addresses, so that they are neither bound nor advertised. Fails with the reason `why` if a set
+    /// contains only QUIC addresses.
     fn without_quic(mut self, why: &io::Error) -> Result<Self, NetError> {
         for set in &mut self.sets {
             if let Some(first) = set.first()
@@ -192,7 +194,8 @@ fn wildcard_ips() -> Vec<IpAddr> {
     hosts
 }
 
-/// Returns the addresses for `port`. QUIC is first: its socket is exclusive, so it detects a race for the port.
+/// Returns the listen addresses for `port`. QUIC comes first, because its socket binds exclusively and so detects
+/// another process that is racing for the port.
 fn addresses_for_port(hosts: &[IpAddr], port: u16) -> Vec<Multiaddr> {
     let quic = hosts.iter().map(|host| Multiaddr::from(*host).with(Protocol::Udp(port)).with(Protocol::QuicV1));
     let tcp = hosts.iter().map(|host| Multiaddr::from(*host).with(Protocol::Tcp(port)));
@@ -246,7 +249,8 @@ mod tests {
     fn port_in_use_fails_if_configured_and_falls_back_if_default() {
         let taken = std::net::TcpListener::bind("0.0.0.0:0").expect("a free port");
         let port = taken.local_addr().expect("bound").port();
-        // Other systems let a specific address be bound beside the wildcard.
+        // Systems other than Linux allow binding a specific address while the wildcard address is bound on the same
+        // port.
         let host = if cfg!(target_os = "linux") { "127.0.0.1" } else { "0.0.0.0" };
         let named: Multiaddr = format!("/ip4/{host}/tcp/{port}").parse().expect("a multiaddr");
         let error = plan(&Listen::Exact(vec![named.clone()]), TransportKind::Real).expect_err("the port is taken");

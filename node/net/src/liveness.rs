@@ -30,15 +30,15 @@ use p2p_node_util::runner::now;
 
 use super::coalesce::CoalescingStream;
 
-/// Data sent this soon after receiving counts as a reply and expects no answer. Otherwise the last message of every
-/// exchange would trigger a ping. Longer than a round trip.
+/// Data sent within this time after receiving counts as a reply, and so expects no answer. Otherwise the last message
+/// of every exchange would trigger a ping. The window is longer than a round trip.
 const REPLY_WINDOW: Duration = Duration::from_secs(2);
 
 /// A peer's timestamps, in microseconds after `since`. They are independent hints, so relaxed ordering suffices.
 struct LivenessStamps {
     since: Instant,
     received: AtomicU64,
-    /// Time of the first unanswered send. Not later than `received` if no reply is outstanding.
+    /// Time of the first unanswered send. If no reply is outstanding, it is at most `received`.
     sent: AtomicU64,
     /// Last round-trip time in microseconds, plus one. Zero if unknown.
     round_trip: AtomicU64,
@@ -132,7 +132,8 @@ impl fmt::Debug for Liveness {
     }
 }
 
-/// Weak map of each peer's timestamps, which its connections and table rows keep alive.
+/// Maps each peer to its timestamps. The references are weak: the peer's connections and its row in the peer table keep
+/// them alive.
 #[derive(Clone, Debug, Default)]
 pub struct LivenessTracker(Arc<Mutex<HashMap<PeerId, Weak<LivenessStamps>>>>);
 
@@ -151,7 +152,7 @@ impl LivenessTracker {
         liveness
     }
 
-    /// Returns about how many peers are connected.
+    /// Returns the approximate number of connected peers.
     pub(super) fn peer_count(&self) -> usize {
         self.0
             .lock()
@@ -378,7 +379,7 @@ mod tests {
         for _ in 0..100 {
             drop(tracker.get_or_create(&PeerId::random()));
         }
-        // No behaviour shows this memory bound.
+        // The private map is inspected, because the public interface does not reveal this memory bound.
         assert_eq!(tracker.0.lock().expect("nothing panicked").len(), 1, "only the newest entry remains");
     }
 }

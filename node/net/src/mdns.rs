@@ -1,7 +1,8 @@
-//! mDNS on a thread of its own.
+//! Discovers peers on the local network with mDNS, which runs on a dedicated thread.
 //!
-//! libp2p-mdns runs a task per address, each of which hears and answers all others. With 200 addresses a round of
-//! queries is millions of datagrams, which on the node's threads would hold up every handshake until it times out.
+//! libp2p-mdns runs one task per local address, and each task receives and answers the queries of all the others. On a
+//! machine with 200 addresses, a round of queries produces millions of datagrams. On the main runtime, that load would
+//! delay every handshake until it timed out.
 
 use std::{
     io,
@@ -23,13 +24,13 @@ use tokio::{
     sync::oneshot,
 };
 
-/// Query interval once a peer is found. Until then it doubles from 0.5 s. Every node answers every query, so traffic
-/// is quadratic: with fifty nodes, each sends 1.5 MB a day.
+/// Interval between mDNS queries once a peer has been found. Until then the interval starts at 0.5 s and doubles. Every
+/// node answers every query, so total traffic is quadratic in the number of nodes: with fifty, each sends 1.5 MB a day.
 const QUERY_INTERVAL: Duration = Duration::from_secs(15 * 60);
-/// Lifetime of a record: it survives two lost responses.
+/// Lifetime of an mDNS record: three query intervals, so that it survives two lost responses.
 const TTL: Duration = Duration::from_secs(45 * 60);
 
-/// mDNS for one address family.
+/// libp2p's mDNS behaviour for one address family, with its sockets and tasks on a dedicated thread.
 pub(super) struct MdnsThread {
     inner: mdns::tokio::Behaviour,
     runtime: Handle,
@@ -43,7 +44,7 @@ impl MdnsThread {
         let inner = mdns::tokio::Behaviour::new(config, local)?;
         let (running, stopped) = oneshot::channel();
         let (started, handle) = std::sync::mpsc::channel();
-        // The runtime is made on its thread, since dropping one within a task panics.
+        // The runtime is created and dropped on the new thread, because dropping a runtime inside an async task panics.
         std::thread::Builder::new().name("mdns".into()).spawn(move || {
             match Builder::new_current_thread().enable_all().build() {
                 Ok(runtime) => {
@@ -102,7 +103,8 @@ impl NetworkBehaviour for MdnsThread {
     }
 
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<ToSwarm<Self::ToSwarm, THandlerInEvent<Self>>> {
-        // Sockets and tasks are made here, and belong to the current runtime.
+        // The inner behaviour creates its sockets and tasks while it is polled. Entering the mDNS thread's runtime
+        // makes them run there.
         let _current = self.runtime.enter();
         self.inner.poll(cx)
     }

@@ -24,7 +24,8 @@ use super::{
 
 /// How long a disconnected peer stays in the table.
 const DISCONNECTED_TTL: Duration = Duration::from_secs(60 * 60);
-/// Maximum disconnected peers in the table: an hour's worth in a network far above the target size (a guess).
+/// Maximum disconnected peers in the table: as many as disconnect within an hour in a network far above the target size
+/// (a guess).
 const MAX_DISCONNECTED: usize = 4096;
 /// Cap on the count of peers from other networks.
 const MAX_FOREIGN: usize = 64;
@@ -32,7 +33,8 @@ const MAX_FOREIGN: usize = 64;
 const MAX_PROTOCOLS: usize = 64;
 /// Delay before disconnecting a peer of another network, so that it also learns the reason.
 const FOREIGN_CLOSE_DELAY: Duration = Duration::from_millis(300);
-/// Age at which a direct connection replaces a relayed connection: both sides know of it by then.
+/// Age that a direct connection must reach before the relayed connection to the same peer is closed. By then both sides
+/// know of the direct connection.
 const DIRECT_SETTLE_TIME: Duration = Duration::from_secs(1);
 /// Ping timeout after a local network change: a reachable peer replies immediately.
 const SUSPECT_PING_TIMEOUT: Duration = Duration::from_secs(2);
@@ -90,7 +92,8 @@ impl From<&NetTuning> for PingConfig {
 /// The result of a connection check.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct ConnectionActions {
-    /// Connections to close: dead, unidentified, foreign or needlessly relayed.
+    /// Connections to close: those that are dead, were not identified in time, lead to another network, or are relayed
+    /// although a direct connection exists.
     pub close: Vec<ConnectionId>,
     /// Connections to ping.
     pub ping: Vec<(PeerId, ConnectionId)>,
@@ -170,7 +173,7 @@ impl PeerTracker {
         let Some(open) = self.open.get_mut(&peer) else { return false };
         let closed = open.connections.extract_if(.., |connection| connection.id == id).any(|closed| closed.relayed);
         if !open.connections.is_empty() {
-            // Streams on the relayed connection must be reopened.
+            // If the closed connection was relayed, a new epoch tells services to reopen their streams.
             if closed && let Some(entry) = self.table.peers.get_mut(&peer) {
                 Arc::make_mut(entry).epoch += 1;
                 self.changed = true;
@@ -237,7 +240,8 @@ impl PeerTracker {
             protocols,
             agent: Some(sanitise(&info.agent_version)),
             source: match (old.map(|old| old.source), source) {
-                // The first source is kept, unless it is `Incoming`, the least informative.
+                // The first known source is kept, unless it is `Incoming`, which says the least about how the peer was
+                // found.
                 (Some(PeerSource::Incoming) | None, found) => found.unwrap_or(default_source),
                 (Some(old), _) => old,
             },
@@ -293,7 +297,7 @@ impl PeerTracker {
         self.table.refused_by.get_or_insert(address);
     }
 
-    /// Sets the source of a peer so far known only as `Incoming`.
+    /// Sets how a peer was discovered, if its source so far is `Incoming`.
     pub fn update_source(&mut self, peer: &PeerId, source: PeerSource) {
         if let Some(entry) = self.table.peers.get_mut(peer)
             && entry.source == PeerSource::Incoming
@@ -401,7 +405,8 @@ impl PeerTracker {
         self.open.get(peer).is_some_and(|open| open.connections.iter().any(|connection| !connection.relayed))
     }
 
-    /// Returns whether this node has dialled a QUIC connection to the peer, which then reports its NAT mapping.
+    /// Returns whether this node has dialled a direct QUIC connection to the peer. On that connection, the peer's
+    /// identify message reports this node's NAT mapping.
     pub fn has_dialled_quic(&self, peer: &PeerId) -> bool {
         let is_quic = |c: &PeerConnection| c.dialled && !c.relayed && address::is_udp(&c.remote);
         self.open.get(peer).is_some_and(|open| open.connections.iter().any(is_quic))

@@ -20,9 +20,9 @@ const MAX_WAITING: usize = 1024;
 /// Reply channel of a dial.
 #[derive(Debug)]
 pub(super) enum DialReply {
-    /// `Network::dial`.
+    /// The reply to `Network::dial`, which returns the peer id.
     Peer(oneshot::Sender<Result<PeerId, NetError>>),
-    /// `Network::dial_peer`, and streams that wait for a connection.
+    /// The reply to `Network::dial_peer`, or to a stream that waits for a connection.
     Done(oneshot::Sender<Result<(), NetError>>),
 }
 
@@ -178,12 +178,13 @@ pub(super) fn refused_at(error: &DialError) -> Option<Multiaddr> {
     refusal(error).map(|(address, _)| address::without_peer(address))
 }
 
-/// A timeout is no refusal: it shows only that a machine is busy, or a link slow.
+/// Returns the address and failure of the first attempt that was refused during admission. A timeout is not a refusal:
+/// it shows only that the machine is busy or the link is slow.
 fn refusal(error: &DialError) -> Option<(&Multiaddr, &AdmissionFailure)> {
     admission_failures(error).find(|(_, why)| matches!(why, AdmissionFailure::Closed | AdmissionFailure::Refused(_)))
 }
 
-/// Returns whether the dial ended in an exchange of rotations, and can be retried immediately.
+/// Returns whether the dial ended in an exchange of key rotations, after which it can be retried immediately.
 pub(super) fn exchanged_rotations(error: &DialError) -> bool {
     admission_failures(error).any(|(_, failure)| matches!(failure, AdmissionFailure::RotationsExchanged))
 }
@@ -265,7 +266,7 @@ mod tests {
         assert!(matches!(answers[1].try_recv(), Ok(Err(NetError::WrongNetwork { .. }))));
         assert!(matches!(answers[2].try_recv(), Ok(Err(NetError::Unreachable { .. }))));
         assert!(matches!(answers[3].try_recv(), Ok(Err(NetError::Timeout { .. }))));
-        // No behaviour shows this memory bound.
+        // The private maps are inspected, because the public interface does not reveal this memory bound.
         assert!(dials.by_peer.is_empty() && dials.by_connection.is_empty());
     }
 

@@ -40,7 +40,8 @@ pub(super) struct Pong {
 /// Behaviour that pings on demand.
 #[derive(Debug, Default)]
 pub(super) struct OnDemandPing {
-    /// Bounded by the number of connections, because the swarm drains it immediately.
+    /// Events for the swarm. The queue is bounded by the number of connections, because the swarm drains it
+    /// immediately.
     events: VecDeque<ToSwarm<Pong, PingRequest>>,
 }
 
@@ -106,7 +107,7 @@ enum PingState {
     Requested,
     /// The stream is being opened.
     Opening,
-    /// Sent, and not answered yet.
+    /// A ping was sent and has not been answered yet.
     Pinging(BoxFuture<'static, io::Result<(Stream, Duration)>>),
     /// No ping is requested; the stream is kept for reuse.
     Idle(Stream),
@@ -116,7 +117,7 @@ enum PingState {
 #[derive(Default)]
 pub(super) struct PingHandler {
     outbound: PingState,
-    /// The peer's latest stream.
+    /// Answers pings on the stream that the peer opened most recently.
     inbound: Option<BoxFuture<'static, io::Result<Infallible>>>,
 }
 

@@ -23,7 +23,7 @@ use super::{address, system};
 
 /// Requested lifetime of a mapping.
 const LEASE: Duration = Duration::from_secs(60 * 60);
-/// Renewal interval: the router may have restarted or changed its address.
+/// Interval at which mappings are renewed, in case the router has restarted or changed its address.
 const RENEW_INTERVAL: Duration = Duration::from_secs(15 * 60);
 /// Timeout for each mapping protocol.
 const MAPPING_TIMEOUT: Duration = Duration::from_secs(6);
@@ -45,7 +45,7 @@ pub(super) struct PortMappings {
 
 /// Requests and renews port mappings.
 pub(super) struct PortMapper {
-    /// External port to try if another machine behind the router has the first choice.
+    /// External port to try if another machine behind the router has already mapped the preferred port.
     fallback_port: NonZeroU16,
     /// Whether the gateway search may use multicast.
     multicast: bool,

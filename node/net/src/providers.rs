@@ -1,7 +1,8 @@
-//! Bounded Kademlia store that holds only provider records.
+//! A bounded Kademlia record store that holds only provider records.
 //!
-//! libp2p's memory store preallocates twenty providers per key and stops at 1,024 keys; this store allocates on demand.
-//! Value records are refused, because chunks and publications are never stored in the DHT.
+//! libp2p's `MemoryStore` preallocates twenty providers per key and accepts at most 1,024 keys, whereas this store
+//! allocates on demand. Value records (`PUT_VALUE`) are refused, because chunks and publications are never stored in
+//! the DHT.
 
 use std::{
     borrow::Cow,
@@ -80,7 +81,8 @@ impl RecordStore for ProviderStore {
         }
         record.addresses = address::within_budget(address::usable(record.addresses, true), ROUTING_BUDGET);
         if record.provider == self.local {
-            // libp2p would fill an empty list with all of this node's addresses. The requester is already connected.
+            // This node's own record gets a placeholder address, because libp2p would fill an empty list with all of
+            // its addresses. A peer that requests the record is already connected, and needs none.
             record.addresses = vec![Protocol::P2p(self.local).into()];
         }
         if let Some(known) = self.records.get_mut(&record.key) {
@@ -167,7 +169,7 @@ mod tests {
         for key in 0..10_u32 {
             store.remove_provider(&RecordKey::new(&key.to_be_bytes()), &local);
         }
-        // No behaviour shows this memory bound.
+        // The private counters are inspected, because the public interface does not reveal this memory bound.
         assert_eq!((store.total, store.provided().count(), store.counts.len()), (0, 0, 0));
     }
 

@@ -53,8 +53,8 @@ use tokio::{runtime::Handle, time::sleep};
 use self::{connection::QuicConnection, tasks::QuinnRuntime};
 use super::{address, listen, tls::Tls};
 
-/// Keeps NAT mappings open. UDP mappings should last two minutes (RFC 4787, 4.3), but many last only thirty seconds
-/// (RFC 9000, 10.1.2).
+/// Interval of keep-alive packets, which keep NAT mappings open. UDP mappings should last two minutes (RFC 4787, 4.3),
+/// but many last only thirty seconds (RFC 9000, 10.1.2).
 const KEEP_ALIVE: Duration = Duration::from_secs(18);
 /// Idle timeout: tolerates two lost keep-alives, and detects a dead machine within a minute.
 const IDLE_TIMEOUT_MS: u32 = 56_000;
@@ -63,11 +63,13 @@ const MAX_INBOUND_STREAMS: u32 = 256;
 /// Receive window per stream. quinn closes a connection if a stream has over 1,024 gaps; this size allows about 900,
 /// even if every second 1,200-byte datagram is lost.
 const STREAM_WINDOW_BYTES: u32 = 2 << 20;
-/// Enough for a LAN, whose connections get the same window as those with a limited rate.
+/// Minimum receive window per stream under a download limit. It must be enough for a LAN, because LAN connections get
+/// the same window as rate-limited connections.
 const MIN_STREAM_WINDOW_BYTES: u32 = 128 << 10;
 /// Receive window per connection.
 const CONNECTION_WINDOW_BYTES: u32 = 15_000_000;
-/// Limits for connections not yet accepted: count, bytes each, and bytes in total. The swarm takes at most 128.
+/// Limits for inbound connections that are not yet accepted: their number, buffered bytes per connection, and buffered
+/// bytes in total. The swarm handles at most 128 pending connections.
 const MAX_INCOMING: usize = 256;
 const INCOMING_BUFFER_BYTES: u64 = 64 * 1024;
 const INCOMING_TOTAL_BYTES: u64 = 4 << 20;
@@ -91,7 +93,7 @@ pub(super) struct QuicTransport {
     dial_endpoints: [Option<Endpoint>; 2],
     /// Pending hole punches, by the address that the peer will connect from.
     hole_punches: HashMap<SocketAddr, oneshot::Sender<Incoming>>,
-    /// Counter: each pending inbound handshake holds a clone.
+    /// Counts the pending inbound handshakes through its reference count: each handshake holds a clone.
     pending_handshakes: Arc<()>,
     /// The task to wake when a listener is added.
     waker: Option<Waker>,
@@ -112,7 +114,8 @@ impl QuicTransport {
     /// # Errors
     /// Fails if the certificate cannot be generated.
     pub fn new(keypair: &Keypair, download_rate: Option<std::num::NonZeroU64>) -> io::Result<Self> {
-        // A whole window arrives at the link's speed, whatever the limit. Half a second's bytes outlast a round trip.
+        // A whole receive window arrives at the link's full speed regardless of the download limit, so the window
+        // shrinks with the limit. It holds half a second of data, which is longer than a round trip.
         let window = download_rate.and_then(|rate| u32::try_from(rate.get() / 2).ok()).unwrap_or(u32::MAX);
         let window = window.clamp(MIN_STREAM_WINDOW_BYTES, STREAM_WINDOW_BYTES);
         let tls = Tls::new(keypair)?;
@@ -135,7 +138,7 @@ impl QuicTransport {
         let mut server = ServerConfig::with_crypto(Arc::new(crypto));
         server
             .transport_config(transport)
-            // libp2p's swarm identifies a connection by its initial address.
+            // Migration is disabled, because libp2p's swarm identifies a connection by its initial address.
             .migration(false)
             .max_incoming(MAX_INCOMING)
             .incoming_buffer_size(INCOMING_BUFFER_BYTES)

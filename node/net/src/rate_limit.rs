@@ -265,7 +265,7 @@ mod tests {
         });
         let dial = dial.expect("it is dialled");
         assert_eq!(dial.get_peer_id(), Some(peer));
-        // `DialOpts` has no public getter for the port use.
+        // The debug output is checked, because `DialOpts` has no public getter for `port_use`.
         assert!(format!("{dial:?}").contains("port_use: New"), "{dial:?}");
     }
 }

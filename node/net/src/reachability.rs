@@ -39,7 +39,8 @@ const TEN_YEARS: Duration = Duration::from_secs(10 * 365 * 24 * 60 * 60);
 /// Lifetime of a reservation, which also ends with its connection. The expiry is sent as wall-clock time, so a peer
 /// whose clock is days off would renew a short reservation too late, or reject it.
 const RESERVATION_DURATION: Duration = TEN_YEARS;
-/// libp2p's time and byte limits are meant for public relays; a member's transfer may take any time.
+/// Maximum duration of a relayed connection, effectively unlimited. libp2p's time and byte limits are meant for public
+/// relays, whereas a transfer between members may take any time.
 const MAX_CIRCUIT_DURATION: Duration = TEN_YEARS;
 
 /// Creates the relay server. It limits the number and rate of circuits, but not their duration or bytes.
@@ -59,7 +60,8 @@ pub(super) fn relay_server(local: PeerId) -> relay::Behaviour {
     };
     let config = config.circuit_src_per_peer(NonZeroU32::new(burst).unwrap_or(NonZeroU32::MIN), period / burst);
     let mut server = relay::Behaviour::new(local, config);
-    // Automatic mode would mistake an address at another relay for public reachability.
+    // The server starts disabled and is enabled explicitly, because libp2p's automatic mode would mistake this node's
+    // address at another relay for public reachability.
     server.set_status(Some(relay::Status::Disable));
     server
 }
@@ -74,8 +76,8 @@ pub(super) struct ReachabilityDriver {
 }
 
 impl ReachabilityDriver {
-    /// Creates the driver. If `relay_enabled` is `None`, relaying starts once this node is reached from outside, or in
-    /// a private network over a VPN.
+    /// Creates the driver. If `relay_enabled` is `None`, relaying starts once this node has been reached from outside
+    /// its local network or, in a private network, over a VPN.
     pub fn new(local: &PeerId, relay_enabled: Option<bool>, is_private: bool) -> Self {
         Self { runner: Runner::new(Reachability::new(local)), reservations: HashMap::new(), relay_enabled, is_private }
     }
@@ -129,7 +131,8 @@ impl ReachabilityDriver {
         }
     }
 
-    /// A listen address that a member has `observed`, and that is neither public nor local, belongs to a VPN.
+    /// Detects that this node is reachable over a VPN. That is the case if the address that a member has `observed`
+    /// matches a listen address that is neither public nor on the local network.
     fn detect_vpn(&mut self, swarm: &Swarm<Behaviour>, observed: &Multiaddr) {
         let Some(local_ip) = address::ip(observed).filter(|ip| !is_global(ip)) else { return };
         let listener = swarm.listeners().find(|own| address::ip(own) == Some(local_ip) && !address::is_relayed(own));
@@ -223,7 +226,8 @@ impl ReachabilityDriver {
                     swarm.add_external_address(address);
                 }
                 ReachabilityOutput::Withdraw(address) => {
-                    // Listener events manage the addresses of local interfaces.
+                    // The address stays listed if a local interface has it, because listener events manage those
+                    // addresses.
                     if !swarm.listeners().any(|own| *own == address) {
                         peers.on_listen(&address, false);
                     }
@@ -234,8 +238,8 @@ impl ReachabilityDriver {
     }
 }
 
-/// Dials a public relay over QUIC too, if TCP won the first dial. Hole punching needs the address that the relay sees,
-/// and fails if one side knows only its TCP address and the other only its QUIC address.
+/// Dials a public relay over QUIC if this node has so far dialled it only over TCP. Hole punching needs the address
+/// that the relay observes, and fails if one side knows only its TCP address and the other only its QUIC address.
 fn ensure_quic(swarm: &mut Swarm<Behaviour>, peers: &PeerTracker, relay: PeerId) {
     let is_quic = |address: &Multiaddr| address::is_udp(address) && !address::is_relayed(address);
     let mut addresses = peers.addresses(&relay);

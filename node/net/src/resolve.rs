@@ -1,7 +1,8 @@
 //! Resolves the host name in an address with the system's resolver, at each dial.
 //!
-//! libp2p's DNS transport reads `/etc/resolv.conf` once. A daemon that started before the Wi-Fi, or on another network,
-//! would never resolve a name again. The system's resolver also knows `/etc/hosts`, mDNS and a VPN's split DNS.
+//! libp2p's DNS transport reads `/etc/resolv.conf` only once, so a daemon that started before the Wi-Fi connected, or
+//! on another network, would never resolve a name again. The system's resolver also knows `/etc/hosts`, mDNS and a
+//! VPN's split DNS.
 
 use std::{
     io,
@@ -27,16 +28,17 @@ use libp2p::{
 use p2p_node_util::lock;
 use tokio::sync::{Semaphore, oneshot};
 
-/// A lookup blocks a thread and cannot be cancelled, and peers can advertise any number of names.
+/// Maximum concurrent DNS lookups. Each blocks a thread and cannot be cancelled, and peers can advertise any number of
+/// host names.
 const MAX_LOOKUPS: usize = 8;
-/// The most IP addresses of one name that are dialled.
+/// Maximum number of IP addresses that are dialled for one host name.
 const MAX_ADDRESSES: usize = 8;
-/// The head start of each IP address over the next (RFC 8305, section 5).
+/// Delay between the dials of a host name's successive IP addresses (RFC 8305, section 5).
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
 /// Adds `/dns`, `/dns4` and `/dns6` addresses to a transport that dials IP addresses.
 pub(super) struct ResolvingTransport<T> {
-    /// Shared with the dials, which need it again after their lookup.
+    /// The underlying transport. It is shared with pending dials, which use it once their DNS lookup has finished.
     inner: Arc<Mutex<Boxed<T>>>,
     lookups: Arc<Semaphore>,
 }
@@ -68,7 +70,8 @@ impl HostName {
         let permit = lookups.acquire_owned().await.map_err(io::Error::other)?;
         let (sender, result) = oneshot::channel();
         let name = self.name.clone();
-        // The runtime would wait for one of its own threads at shutdown, for as long as a name server is silent.
+        // A plain thread is used instead of `spawn_blocking`, because the runtime waits for its blocking threads at
+        // shutdown, and would hang for as long as a name server does not answer.
         std::thread::Builder::new().name("resolver".into()).spawn(move || {
             let _dial_is_cancelled = sender.send((name, 0).to_socket_addrs());
             drop(permit);
@@ -138,7 +141,7 @@ mod tests {
         let listener = std::net::TcpListener::bind("127.0.0.1:0")?;
         let port = listener.local_addr()?.port();
         let mut transport = ResolvingTransport::new(tcp::tokio::Transport::default().boxed());
-        // A name that is an IP address needs no name server.
+        // A host name that is an IP address literal resolves without a name server.
         for (host, connects) in
             [("ip4/127.0.0.1", true), ("dns/localhost", true), ("dns4/localhost", true), ("dns6/127.0.0.1", false)]
         {

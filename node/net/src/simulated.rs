@@ -1,9 +1,9 @@
-//! Simulated network. It serves every node's command channel, so that the real services of dozens of nodes run in one
-//! process on tokio's paused clock, with latency, bandwidth and partitions, from a seed.
+//! A simulated network for tests, with latency, bandwidth and partitions, reproducible from a seed.
 //!
-//! It must behave like the libp2p driver; one contract suite in the tests package runs against both. Simplifications:
-//! lookups use global knowledge, gossip floods every link, identify takes only the link's latency, and links fail in
-//! both directions. It is compiled only for tests (feature `simulated`), so its tables have no bounds.
+//! It serves every node's command channel, so that the real services of dozens of nodes run in one process on tokio's
+//! paused clock. It must behave like the libp2p driver; one contract suite in the tests package runs against both.
+//! Simplifications: lookups use global knowledge, gossip floods every link, identify takes only the link's latency, and
+//! links fail in both directions. It is compiled only for tests (feature `simulated`), so its tables have no bounds.
 
 mod panics;
 mod pipe;
@@ -55,7 +55,7 @@ struct SimulatedState {
     link: LinkProfile,
     rng: StdRng,
     nodes: BTreeMap<PeerId, SimulatedNode>,
-    /// The keys of the whole nodes.
+    /// The keyrings of the nodes that were added with `start`, used to simulate admission.
     keyrings: BTreeMap<PeerId, Keyring>,
     /// Connected pairs, smaller id first, with the token that cancels their streams.
     links: BTreeMap<(PeerId, PeerId), CancellationToken>,
@@ -184,7 +184,8 @@ impl SimulatedNetwork {
         Network::new(local, commands, peers)
     }
 
-    /// Like [`join`](Self::join), but in the form of [`start`](crate::start). Stopping the driver removes the node.
+    /// Like [`join`](Self::join), but returns a driver too, as [`start`](crate::start) does. Stopping the driver
+    /// removes the node.
     pub fn start(&self, local: PeerId, keyring: Keyring) -> (Network, NetDriver) {
         self.lock().keyrings.insert(local, keyring);
         let (network, handle) = (self.clone(), self.join(local));
@@ -206,7 +207,8 @@ impl SimulatedNetwork {
         }
     }
 
-    /// Gives all links another profile. If it differs, they break and come back, because a stream keeps its own.
+    /// Sets the profile of all links. If the profile changes, every link is cut and reconnected, because an open stream
+    /// keeps the profile that it was created with.
     pub fn set_link(&self, link: LinkProfile) {
         if std::mem::replace(&mut self.lock().link, link) == link {
             return;
@@ -254,7 +256,7 @@ impl SimulatedNetwork {
         }
     }
 
-    /// Keeps a node connected until it is killed, while its streams deliver nothing. Gossip still reaches it.
+    /// Freezes a node until it is killed: it stays connected, but its streams deliver nothing. Gossip still reaches it.
     pub fn freeze(&self, peer: PeerId) {
         if let Some(node) = self.lock().nodes.get(&peer) {
             node.frozen.send_replace(true);
@@ -393,7 +395,7 @@ impl SimulatedNetwork {
             NetCommand::Ban { peer, duration, reason } => {
                 self.lock().ban(BanRecord { by: local, peer, reason }, duration)
             }
-            // Simulated addresses are always known.
+            // There is nothing to resend, because simulated nodes always know each other's addresses.
             NetCommand::Rejoin => {}
             NetCommand::KeepDialling(members) => {
                 if let Some(node) = self.lock().nodes.get_mut(&local) {
@@ -593,7 +595,8 @@ pub async fn eventually(what: &str, limit: Duration, mut condition: impl FnMut()
     let began = Instant::now();
     while !condition() {
         assert!(began.elapsed() < limit, "not within {limit:?} of simulated time: {what}");
-        // Checks become rarer, because those of a wait of hours would otherwise take minutes.
+        // The polling interval grows with the elapsed time. Otherwise waiting for hours of simulated time would take
+        // minutes of real time.
         let interval = (began.elapsed() / 100).clamp(Duration::from_millis(50), Duration::from_secs(2));
         sleep_until(Instant::now() + interval).await;
     }

@@ -1,8 +1,8 @@
 //! Opens streams with retries, and accepts them without silent loss.
 //!
-//! libp2p-stream drops an inbound stream if its acceptor lags (the queue holds one), and the opener notices only on
-//! reading. The acceptor therefore sends one byte, [`STREAM_ACCEPTED`], once it has a slot for the stream. The opener
-//! waits for that byte and otherwise retries. No other module sees it.
+//! libp2p-stream drops an inbound stream if its acceptor lags, because its queue holds only one stream, and the opener
+//! notices only on reading. The acceptor therefore sends one byte, [`STREAM_ACCEPTED`], once it has a slot for the
+//! stream. The opener waits for that byte and otherwise retries. No other module sees the byte.
 
 use std::time::{Duration, Instant};
 
@@ -21,13 +21,13 @@ use super::{InboundStream, Liveness, NetError, Stream, behaviour::stream_protoco
 pub const STREAM_ACCEPTED: u8 = 1;
 /// Maximum streams being opened. Only a safeguard, since services keep one session per peer (a guess).
 const MAX_OPENING: usize = 1024;
-/// Attempts to open a stream that the acceptor drops: about three seconds with backoff.
+/// Maximum attempts to open a stream while the acceptor keeps dropping it. With backoff they take about three seconds.
 const MAX_ATTEMPTS: u32 = 10;
 /// Initial retry delay. It doubles up to [`MAX_BACKOFF`].
 const MIN_BACKOFF: Duration = Duration::from_millis(10);
 /// The longest wait between two attempts.
 const MAX_BACKOFF: Duration = Duration::from_millis(640);
-/// Timeout for the negotiation, and for the first byte, on a busy link.
+/// Timeout for protocol negotiation, and again for the acceptor's first byte. It allows for a busy link.
 const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Streams that are being opened, and the protocols that are accepted.

@@ -22,8 +22,8 @@ impl Default for SuspendDetector {
 }
 
 impl SuspendDetector {
-    /// Returns how long the machine was suspended since the last call, if at all. Setting the clock forward has the
-    /// same effect, which only costs a few pings and renewals.
+    /// Returns how long the machine was suspended since the last call, if at all. Setting the clock forward is mistaken
+    /// for a suspend, which only causes a few unnecessary pings and renewals.
     pub fn suspended_for(&mut self, wall: SystemTime, monotonic: Instant) -> Option<Duration> {
         let monotonic = running(monotonic);
         let ran = monotonic.saturating_duration_since(self.monotonic);

@@ -44,8 +44,8 @@ pub(super) fn preferred_cipher() -> &'static str {
     if system::has_aes() { "AES-128-GCM" } else { "ChaCha20-Poly1305" }
 }
 
-/// Returns the cipher suites of the faster library, AES first. Only ring uses VAES without AVX-512 (7.5 GB/s against
-/// 4.0); with AVX-512, aws-lc is faster.
+/// Returns the cipher suites of the crypto library that is faster on this CPU, AES first. On a CPU with VAES but
+/// without AVX-512, only ring uses VAES (7.5 GB/s against 4.0 GB/s for aws-lc). With AVX-512, aws-lc is faster.
 fn ciphers() -> Vec<SupportedCipherSuite> {
     if system::has_vaes_without_avx512() {
         use futures_rustls::rustls::crypto::ring::cipher_suite::{
@@ -93,7 +93,7 @@ impl Tls {
             .with_custom_certificate_verifier(Arc::new(CertificateVerifier(verified.clone())))
             .with_client_cert_resolver(stock_config.client_auth_cert_resolver);
         client.alpn_protocols = stock_config.alpn_protocols;
-        // Sessions are cached by server name, and peers have none.
+        // Resumption is disabled, because rustls caches sessions by server name, and peers have no server name.
         client.resumption = Resumption::disabled();
         let stock_config = make_server_config(keypair).map_err(io::Error::other)?;
         let mut server = ServerConfig::builder_with_provider(provider)
@@ -103,7 +103,7 @@ impl Tls {
             .with_cert_resolver(stock_config.cert_resolver);
         server.alpn_protocols = stock_config.alpn_protocols;
         server.send_tls13_tickets = 0;
-        // The dialler's order applies, unless this CPU lacks AES instructions.
+        // The dialler's cipher preference applies, unless this CPU lacks AES instructions.
         server.ignore_client_order = !aes;
         Ok(Self { client: Arc::new(client), server: Arc::new(server), verified })
     }
@@ -361,7 +361,7 @@ mod tests {
         Ok(())
     }
 
-    /// The library has TLS 1.2 for the sake of old phones and backup servers.
+    /// rustls is built with TLS 1.2 for old phones and backup servers, but peers must not negotiate it.
     #[tokio::test]
     async fn peers_refuse_tls_1_2_in_both_directions() -> io::Result<()> {
         let peer = || Tls::new(&Keypair::generate_ed25519());
@@ -381,7 +381,7 @@ mod tests {
         Ok(())
     }
 
-    /// quinn does not show a connection's cipher, so its handshake is run without it.
+    /// quinn does not expose a connection's cipher, so this test runs the QUIC TLS handshake without quinn.
     #[test]
     fn quic_negotiates_chacha_if_either_side_lacks_aes() -> Result<(), Box<dyn std::error::Error>> {
         for (dialler, listener, expected) in [

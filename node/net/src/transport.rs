@@ -53,8 +53,8 @@ const READ_BUFFER_BYTES: usize = 128 * 1024;
 /// packets that wake no process.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(40);
 const KEEPALIVE_PROBES: (u32, Duration) = (3, Duration::from_secs(5));
-/// Connections beyond so many have the longer idle time: among a hundred machines, probes are most of the traffic at
-/// rest. A peer that owes an answer is still found dead within 18 s.
+/// Once this many peers are connected, new connections use `LONG_KEEPALIVE_IDLE`, because keep-alive probes are most of
+/// the idle traffic among a hundred machines. A dead peer with an outstanding reply is still detected within 18 s.
 const CLOSELY_PROBED_PEERS: usize = 16;
 const LONG_KEEPALIVE_IDLE: Duration = Duration::from_secs(120);
 
@@ -130,7 +130,7 @@ pub fn build_transport(
                 (peer, bandwidth.wrap(connection, point.get_remote_address()))
             });
             let inner = paced.boxed();
-            // The limits apply below the resolver, because a name can resolve to any host.
+            // The dial limits apply after DNS resolution, because a host name can resolve to any IP address.
             let limited = DialLimitTransport { inner, limiter: limiter.clone() }.boxed();
             ResolvingTransport::new(limited).boxed()
         }
@@ -145,7 +145,7 @@ fn with_keepalive(socket: tcp::tokio::TcpStream, peers: usize) -> tcp::tokio::Tc
     let (probes, interval) = KEEPALIVE_PROBES;
     let keepalive = TcpKeepalive::new().with_time(idle).with_interval(interval).with_retries(probes);
     if let Err(error) = SockRef::from(&socket.0).set_tcp_keepalive(&keepalive) {
-        // The driver still pings after ten minutes of silence.
+        // Without keep-alive, the driver still detects a dead peer by pinging it after ten minutes of silence.
         tracing::debug!(%error, "cannot enable TCP keep-alive");
     }
     socket

@@ -1,7 +1,7 @@
-//! Detects unsolicited inbound connections from public addresses.
+//! Detects unsolicited inbound connections from public addresses, which prove that this node is publicly reachable.
 //!
-//! A NAT admits traffic from recently contacted hosts, so only a connection from another host proves that this node is
-//! reachable.
+//! A NAT admits traffic from hosts that this node has recently contacted, so only a connection from any other host
+//! counts as proof.
 
 use std::{
     collections::{HashMap, VecDeque},

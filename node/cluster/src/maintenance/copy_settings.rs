@@ -1,5 +1,7 @@
-//! Applies the number of copies that users have set for each name. A reduction requested by another machine takes
-//! effect only after the trash period, so this runs on a timer as well as after each change.
+//! Applies the replica count that users have set for each name.
+//!
+//! A reduction requested by another machine takes effect only after the trash period, so the worker runs on a timer as
+//! well as after each change.
 
 use std::time::Duration;
 

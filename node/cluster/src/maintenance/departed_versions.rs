@@ -1,7 +1,9 @@
-//! Thins the *estates*: the versions of machines that have left (`docs/dev/roster.md`).
+//! Prunes the old versions of machines that have left the network (`docs/dev/membership.md`).
 //!
-//! Any storing machine signs the removal of what has been surplus for the longest trash period in the network. Every
-//! other accepts it only by its own judgement and its own timer, so that no machine can erase history by signing early.
+//! A version is *surplus* if its publisher would have dropped it, had it stayed. Any storing machine may sign the
+//! removal of a version that has been surplus for the longest trash period in the network. Every other machine accepts
+//! the removal only once it has itself found the version surplus and its own timer has expired, so that no machine can
+//! erase history by signing early.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -31,23 +33,27 @@ use crate::{
     },
 };
 
-/// Seconds for which the tombstone of a container stays: twice as long as an unwatched machine stays on the roster.
+/// Seconds for which the tombstones of an ephemeral machine, such as a container, are kept. This is twice as long as
+/// such a machine stays on the member list after it falls silent.
 const TOMBSTONE_LIFE: u64 = 60 * 86_400;
-/// Tombstones go at the turn of a week, on all machines at once. Catalogues that differ cannot be audited.
+/// One week in seconds. Tombstones expire at week boundaries so that all machines delete them at the same time, because
+/// catalogues that differ cannot be audited.
 const WEEK: u64 = 7 * 86_400;
-/// The storing machines that must have accepted a removal, before the time of this one's absence counts towards it.
+/// Number of storing machines that must have accepted a removal before this node counts its own offline time towards
+/// the removal's waiting period.
 const WITNESSES: usize = 2;
 
-/// The surplus versions of one entry, lowest first, each with the key of its timers.
+/// The surplus versions of one catalogue entry, lowest first, each with the key under which its timers are saved.
 type SurplusEntry = Vec<(SurplusVersion, Bytes)>;
 
-/// How far this node agrees to the removal of a version.
+/// Whether this node agrees to the removal of a version.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum RemovalConsent {
     None,
-    /// Its period is over if that began while this node was away, or before it joined.
+    /// The waiting period is over only if it began while this node was offline or before it joined. The removal is
+    /// accepted if enough other machines have accepted it.
     IfWitnessed,
-    /// Its period is over.
+    /// The waiting period is over by this node's own timer.
     Full,
 }
 
@@ -55,16 +61,18 @@ struct DepartedVersionPruner {
     repair: RepairService,
     catalogue: Catalogue,
     period: Duration,
-    /// When each version was found to be surplus; the earliest that it can have become so; when it fell due.
+    /// Three timers per version: when this node found it to be surplus (`starts`), the earliest time at which it can
+    /// have become surplus (`earliest_starts`), and when its removal became due (`ends`).
     starts: SavedTimers,
     earliest_starts: SavedTimers,
     ends: SavedTimers,
-    /// Dates of two rounds in contact with the network. All that was surplus at the earlier has been found: the later
-    /// may have come just before a catch-up.
+    /// Unix times of the last two recorded rounds in which this node was in contact with the network, earlier first.
+    /// Every version that was surplus at the earlier time has been found. The later time gives no such guarantee,
+    /// because that round may have run just before a catalogue sync.
     contacts: [u64; 2],
 }
 
-/// Looks after the estates until the node stops.
+/// Starts the worker that prunes departed machines' versions. It runs until the node stops.
 pub fn start(repair: RepairService, period: Duration, tasks: &TaskGroup) {
     let keeper = DepartedVersionPruner {
         catalogue: repair.deps().catalogue.clone(),
@@ -127,7 +135,8 @@ impl DepartedVersionPruner {
         }
     }
 
-    /// Lets the tombstones go that every watched machine has had. One that lacked them would bring their versions back.
+    /// Updates the time before which tombstones may be deleted. A tombstone must first have reached every machine that
+    /// the member list watches, because a machine that missed it would bring the removed versions back.
     fn update_tombstone_limit(&self) {
         let shared = self.catalogue.member_list();
         let member_list = shared.current();
@@ -138,8 +147,10 @@ impl DepartedVersionPruner {
         self.catalogue.ledger().deferred.spent_before.store(limit - limit % WEEK, Ordering::Relaxed);
     }
 
-    /// Reads the catalogue, if a machine with a note has published, and purges the spent tombstones on the way.
-    /// Machines that are back count too: removals from before their return must still be accepted.
+    /// Finds the surplus versions of publishers that have a membership note, and deletes expired tombstones along the
+    /// way. The catalogue is scanned only if such a publisher exists.
+    ///
+    /// Machines that have returned are included, because removals signed before their return must still be accepted.
     async fn find_surplus(&self) -> Result<Vec<SurplusEntry>, StoreError> {
         let ledger = self.catalogue.ledger();
         let mut noted = BTreeSet::from_iter(ledger.member_list.lock().notes().map(|signed| signed.note().machine));
@@ -168,7 +179,8 @@ impl DepartedVersionPruner {
             }
             tokio::task::coop::consume_budget().await;
         }
-        // A lower version may be continued by a higher one alone, which can then go only after it.
+        // Lower versions are removed first. A higher version may be the only one that supersedes a lower version, and
+        // can then be removed only after it.
         found.sort_by_key(|entry| entry.last().map(|(surplus, _)| surplus.version.version));
         Ok(found)
     }
@@ -184,7 +196,7 @@ impl DepartedVersionPruner {
             let least = live.map(|old| consents.get(&old.version_key()).copied().unwrap_or(RemovalConsent::None)).min();
             let mut consent = match dropped.first() {
                 None => RemovalConsent::Full,
-                // Without content there is no timer.
+                // If the removal drops no live version, there is no timer to consult, so it needs witnesses.
                 Some(last) if least != Some(RemovalConsent::None) && self.catalogue.can_spare(last) => {
                     least.unwrap_or(RemovalConsent::IfWitnessed)
                 }
@@ -196,9 +208,11 @@ impl DepartedVersionPruner {
                 .departure(&removal.signed.publication().publisher)
                 .is_some_and(Departure::is_ephemeral)
             {
-                // Two servers would otherwise disagree about the builds for as long as one had been off.
+                // For an ephemeral publisher, fewer witnesses suffice in a small network. Otherwise two servers would
+                // disagree about its versions for as long as one of them had been offline.
                 needed = members.len().clamp(1, WITNESSES);
-                // The builds that replaced the last one known here may have gone too, so that it looks like a head.
+                // After a long absence, the versions that superseded the last one known here may have been removed too.
+                // That version then looks like a head and never becomes surplus, so the witnesses decide.
                 if has_missed_a_period {
                     consent = consent.max(RemovalConsent::IfWitnessed);
                 }
@@ -219,10 +233,12 @@ impl DepartedVersionPruner {
         now: TrashClock,
     ) -> Result<(), Setback> {
         let member_list = self.catalogue.member_list();
-        // `status` names the machines that are too old.
+        // Nothing is signed while a machine runs a release that is too old to accept these removals. `status` lists
+        // those machines.
         let Ok(longest) = member_list.current().longest_trash_seconds() else { return Ok(()) };
         let longest = self.period.max(Duration::from_secs(longest));
-        // The others may have found a version one check later, and their seconds are rounded.
+        // The margin allows for other machines having found the version one check later, and for timers being rounded
+        // to seconds.
         let margin = 2 * check_interval(longest);
         let is_overdue = |(surplus, key): &&(SurplusVersion, Bytes)| {
             let publisher = &surplus.version.publisher;
@@ -240,13 +256,14 @@ impl DepartedVersionPruner {
             return if is_waiting { Err(Setback::no_quorum()) } else { Ok(()) };
         }
         let mut worst = WorstSetback::default();
-        // The catch-ups of the barrier may have brought a restoration, or a policy that retains more.
+        // The surplus is computed again, because the catalogue syncs that `past_barrier` waited for may have brought a
+        // restored version, or a policy that retains more.
         for entry in self.find_surplus().await? {
             let Some((last, _)) = entry.into_iter().take_while(|(_, key)| ended.contains(key)).last() else { continue };
             if member_list.is_gone(&last.version.publisher) && self.catalogue.can_spare(&last.version) {
                 let dated = Publication { time_milliseconds: now_milliseconds(), ..last.version };
                 match self.catalogue.drop_on_behalf(dated).await {
-                    // Another machine was first.
+                    // Another machine has already signed this removal.
                     Err(PublishError::NotFound) => {}
                     outcome => worst.note(outcome),
                 }

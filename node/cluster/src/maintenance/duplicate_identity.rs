@@ -1,8 +1,8 @@
 //! Detects another running machine with this node's identity, which happens when a data directory is copied.
 //!
-//! The two cannot connect directly, so they find each other through any member connected to both
+//! Two machines with one peer id cannot connect directly, so they find each other through any member connected to both
 //! ([`p2p_protocol::wire::duplicate_identity`]). For this, each node keeps a normally idle stream open to every
-//! connected peer. One of the two then stops publishing, even across restarts, until it gets a new identity.
+//! connected peer. One of the two machines then stops publishing, even across restarts, until it gets a new identity.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -49,7 +49,7 @@ const MAX_STREAMS_PER_PEER: usize = 4;
 const SEND_QUEUE_LEN: usize = 16;
 /// Timeout for a peer's first frame.
 const FIRST_FRAME_TIMEOUT: Duration = Duration::from_secs(20);
-/// Delay before reopening a closed stream, and interval between catch-ups while a duplicate runs.
+/// Delay before reopening a closed stream, and interval between catalogue syncs while a duplicate is running.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Handle to the detector of other machines with this node's identity. Cheap to clone.
@@ -67,7 +67,7 @@ struct DuplicateDetectorState {
     store: Store,
     catalogue: Catalogue,
     catalogue_sync: CatalogueSyncService,
-    /// Run id of the duplicate, while a member is connected to it.
+    /// The random id of the duplicate's process, for as long as some member is connected to the duplicate.
     duplicate: watch::Sender<Option<RunId>>,
     served: Mutex<HashMap<PeerId, Vec<InstanceStream>>>,
 }
@@ -97,7 +97,7 @@ impl DuplicateDetector {
     }
 }
 
-/// Clears the stopped marker after the data directory got a new identity.
+/// Clears the record that stops this machine from publishing, after the data directory got a new identity.
 ///
 /// # Errors
 /// Fails if the store fails.
@@ -201,7 +201,8 @@ async fn run(shared: Arc<DuplicateDetectorState>, mut inbound: mpsc::Receiver<In
                 announced.remove(&peer);
             },
             Ok(()) = other.changed() => {}
-            // Peers send gossip to only one of two machines with one identity.
+            // Peers send gossip to only one of two machines with the same identity, so this node polls them with
+            // catalogue syncs.
             () = sleep(RETRY_INTERVAL), if has_duplicate => announced.iter().for_each(|peer| shared.catalogue_sync.request(*peer)),
             changed = peers.changed() => if changed.is_err() { return },
         }
@@ -235,13 +236,15 @@ async fn announce_to(shared: &DuplicateDetectorState, peer: PeerId) -> io::Resul
                 if proof.proves_duplicate(&shared.keypair.public(), &shared.network_name, &own.run) =>
             {
                 shared.on_duplicate(&proof.instance).await;
-                // A catch-up exchanges both machines' publications, so that displaced versions are republished.
+                // A catalogue sync exchanges both machines' publications, so that a version whose number both have used
+                // is republished under a new number.
                 shared.catalogue_sync.request(peer);
             }
             Some(IdentityFrame::Left(run))
                 if shared.duplicate.send_if_modified(|other| other.take_if(|other| *other == run).is_some()) =>
             {
-                // The duplicate most likely returns with a new identity.
+                // The duplicate has disconnected and will most likely return with a new identity, so discovery is
+                // restarted to find it.
                 shared.network.rejoin().await;
             }
             _ => {}
@@ -267,7 +270,7 @@ impl DuplicateDetectorState {
             return;
         }
         self.catalogue.disable_publishing();
-        // The marker is saved before the message is logged, so that it survives an immediate restart.
+        // The stopped state is saved before the message is logged, so that it survives an immediate restart.
         if let Err(error) = STOPPED.put(&self.store, STOPPED.prefix(), &self.network.local()).await {
             tracing::warn!(
                 %error,

@@ -1,5 +1,5 @@
-//! Propagates key rotations to connected members, bans excluded peers and takes them out of the quorums. Offline
-//! members receive the rotations when they reconnect (`net/admission.rs`).
+//! Propagates rotations of the network key to connected members, bans locked-out peers and removes them from the
+//! quorums. Offline members receive the rotations when they reconnect (`net/admission.rs`).
 
 use std::{collections::HashMap, io, sync::Arc, time::Duration};
 
@@ -21,7 +21,7 @@ use crate::{copies::locate::LocateService, names::catalogue_sync::CatalogueSyncS
 const INBOUND_QUEUE_LEN: usize = 64;
 /// Number of concurrent exchanges at which no more are started. Inbound exchanges are accepted up to twice this.
 const MAX_EXCHANGES: usize = 64;
-/// Timeout of an exchange, which in practice is at most a few hundred KB.
+/// Timeout of an exchange of rotations, which in practice transfers at most a few hundred KB.
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Delay before retrying a failed exchange.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
@@ -69,7 +69,7 @@ impl RotationService {
     async fn run(mut self, mut inbound: mpsc::Receiver<InboundStream>, worker: WorkerHandle) {
         let (mut changes, mut peers) = (self.keyring.changes(), self.network.peers());
         let mut previous_version = changes.borrow().key_version();
-        // The first key excludes no peer.
+        // Key version 1 locks out no peer, so there is nothing to apply for it.
         let mut applied_version = 1;
         loop {
             let membership = Arc::clone(&changes.borrow_and_update());
@@ -87,8 +87,9 @@ impl RotationService {
             }
             self.peer_versions.retain(|peer, _| connected.contains(peer));
             for peer in connected {
-                // A peer admitted with the then-current key is assumed to have its rotations. If this node joined with
-                // a post-rotation code, it lacks them and must ask.
+                // A peer that was admitted with the key current at that time is assumed to have the rotations up to
+                // that key. If this node joined with a join code issued after a rotation, it lacks the rotations itself
+                // and must ask for them.
                 let assumed_version = if membership.lacks_rotations() { 0 } else { previous_version };
                 let peer_version = self.peer_versions.entry(peer).or_insert(assumed_version);
                 if *peer_version < membership.key_version() && self.exchanges.len() < MAX_EXCHANGES {

@@ -1,4 +1,5 @@
-//! Signs the notes by which machines leave, and keeps this node's own note true (`docs/dev/roster.md`).
+//! Signs the membership notes that record a machine's departure from the network, and keeps the note about this node up
+//! to date (`docs/dev/membership.md`).
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -20,15 +21,16 @@ use tokio::{
 
 use crate::{copies::repair::RepairDeps, peers::member_list::SharedMemberList};
 
-/// What an ephemeral machine's stop may add to its 10 s. If no peer hears it, its silence has the same effect.
+/// Time that an ephemeral machine may spend announcing its departure, on top of the 10 s that a stop may take. If no
+/// peer receives the announcement, the machine counts as departed once it has been silent for long enough.
 const FAREWELL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Lets machines leave a private network. Cheap to clone.
+/// Service through which machines leave a private network. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct LeavingService {
     deps: RepairDeps,
     keypair: Keypair,
-    /// Held while this node's own standing changes.
+    /// Held while this node's own membership state changes.
     standing: Arc<Mutex<()>>,
 }
 
@@ -38,7 +40,8 @@ impl LeavingService {
         Self { deps, keypair, standing: Arc::default() }
     }
 
-    /// Begins to follow the roster, which must be filled. An ephemeral machine's note is on disk when this returns.
+    /// Starts the worker that applies changes of the member list, which must already be populated. On an ephemeral
+    /// machine, its own membership note is on disk when this returns.
     ///
     /// # Errors
     /// Fails if that note cannot be saved.
@@ -68,15 +71,16 @@ impl LeavingService {
         let ledger = self.deps.catalogue.ledger();
         match self.next_note(ledger.local(), departure).sign(&self.keypair, ledger.network_name()) {
             Some(note) => ledger.publish_membership_note(note).await,
-            // Only an ed25519 key passes admission, and that always signs.
+            // Not reached in practice: only an ed25519 key passes admission, and signing with it cannot fail.
             None => Ok(()),
         }
     }
 
-    /// Replaces a note about this node that no longer holds: it was forgotten and is back, or its drain is cancelled.
+    /// Replaces an outdated membership note about this node, for example if the node was forgotten and has returned, or
+    /// its drain was cancelled.
     ///
     /// # Errors
-    /// Fails if the store does.
+    /// Fails if the store fails.
     #[boxed]
     pub async fn correct_own_note(&self) -> Result<(), StoreError> {
         let _standing = self.standing.lock().await;
@@ -89,18 +93,20 @@ impl LeavingService {
                 Ok(())
             }
             Some(_) => {
-                // In this order, no crash leaves a node that counts again and takes itself for complete.
+                // The node rejoins the quorums as an incomplete member before it cancels its departure. In the other
+                // order, a crash could leave it counting in quorums while wrongly believing that it has every committed
+                // write.
                 self.deps.catalogue_sync.rejoin_quorums().await?;
                 self.sign(Departure::Cancelled).await
             }
         }
     }
 
-    /// Leaves the quorums, once the copies are handed over. If too few members answer, this node stays one, and the
-    /// silent ones are returned. Cancel-safe.
+    /// Finishes a drain by leaving the quorums, after this node's chunks have been handed over. If too few members
+    /// answer, this node remains a member, and the members that did not answer are returned. Cancel-safe.
     ///
     /// # Errors
-    /// Fails if the store does.
+    /// Fails if the store fails.
     #[boxed]
     pub async fn finish_drain(&self) -> Result<BTreeSet<PeerId>, StoreError> {
         let RepairDeps { catalogue, catalogue_sync, locate, .. } = &self.deps;
@@ -120,16 +126,17 @@ impl LeavingService {
         Ok(BTreeSet::new())
     }
 
-    /// Returns whether `code` is this network's.
+    /// Returns whether `code` is this network's recovery code.
     pub fn accepts(&self, code: &RecoveryCode) -> bool {
         let ledger = self.deps.catalogue.ledger();
         self.next_note(ledger.local(), Departure::Forgotten).sign_with_code(code, ledger.network_name()).is_some()
     }
 
-    /// Declares machines gone, with a code that this network [accepts](Self::accepts), and tells the connected ones.
+    /// Declares that `machines` have left for good, and notifies the connected peers. `code` must be a recovery code
+    /// that this network [accepts](Self::accepts).
     ///
     /// # Errors
-    /// Fails if the store does.
+    /// Fails if the store fails.
     #[boxed]
     pub async fn forget(&self, code: &RecoveryCode, machines: BTreeSet<PeerId>) -> Result<(), StoreError> {
         let ledger = self.deps.catalogue.ledger();
@@ -145,7 +152,8 @@ impl LeavingService {
         Ok(())
     }
 
-    /// Says that an ephemeral machine has ended. Call it when the workers have stopped, which would take that back.
+    /// Announces that this node has stopped, if it is an ephemeral machine. Call this only after the workers have
+    /// stopped, because a running worker would replace the note again.
     #[boxed]
     pub async fn say_farewell(&self) {
         let RepairDeps { store, locate, catalogue_sync, .. } = &self.deps;

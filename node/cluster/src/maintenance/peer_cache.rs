@@ -1,8 +1,8 @@
 //! Saves the peers seen in this run, so that the next start can dial them.
 //!
-//! It also records which are storing peers: those seen within the last hour still count as such after a restart. The
-//! data is in the index tree `peers`; losing it only requires a bootstrap address. Only identified members are saved,
-//! for as long as the roster has them.
+//! It also records which peers store chunks: a storing peer seen within the last hour still counts as one after a
+//! restart. The data is in the index tree `peers`; if it is lost, the node only needs a bootstrap address again. Only
+//! identified members are saved, and only while they are on the member list.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,14 +27,15 @@ use crate::{
 const TREE: &str = "peers";
 /// Delay between writes, so that a burst of table changes needs only one.
 const DEBOUNCE: Duration = Duration::from_secs(1);
-/// Interval at which the members are handed to discovery again.
+/// Interval at which the list of storing members is sent to discovery again, even if it is unchanged.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(300);
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 struct PeerCacheRow {
     addresses: Vec<Multiaddr>,
     met_unix_seconds: u64,
-    /// Whether the connection went on after this row was written, for up to [`REST_INTERVAL`].
+    /// Whether the peer was still connected when this row was written. It may then have been seen for up to
+    /// [`REST_INTERVAL`] longer than the row says.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     stayed_connected: bool,
     /// The network in which it was a storing peer, if any.
@@ -64,8 +65,9 @@ pub struct CachedPeer {
     pub addresses: Vec<Multiaddr>,
     /// How long ago it was last seen.
     pub last_seen_ago: Duration,
-    /// How long ago it may last have been seen, if it was then a storing peer of this network. After a crash that is
-    /// uncertain, and waiting for a peer costs less than copying its share.
+    /// The shortest time that may have passed since the peer was last seen, if it was then a storing peer of this
+    /// network. After a crash the exact time is unknown, and waiting for a peer costs less than re-replicating its
+    /// chunks.
     pub last_storing_ago: Option<Duration>,
     /// How long ago it was first seen as a storing peer.
     pub first_storing_ago: Option<Duration>,
@@ -99,7 +101,7 @@ pub fn load(store: &Store, network: &str) -> Result<Vec<CachedPeer>, StoreError>
     Ok(known)
 }
 
-/// Puts the peers of earlier runs on the roster.
+/// Adds the peers saved by earlier runs to the member list.
 pub fn fill_member_list(member_list: &SharedMemberList, saved: &[CachedPeer]) {
     let now = member_list.now();
     for known in saved {
@@ -108,14 +110,15 @@ pub fn fill_member_list(member_list: &SharedMemberList, saved: &[CachedPeer]) {
     }
 }
 
-/// Tells the roster of the latest greetings, and returns the machines that are on it.
+/// Updates the member list with the latest transfer handshakes, and returns the machines that are on it.
 fn update_member_list(shared: &SharedMemberList, locate: &LocateService) -> BTreeSet<PeerId> {
     let storing = locate.last_seen();
     let not_storing = locate.not_storing();
     let now = shared.now();
     let mut member_list = shared.current();
     for (peer, ago) in storing {
-        // Running time leaves out this machine's own sleep, so it only dates a connection that no look has caught.
+        // `ago` is measured on a clock that stops while this machine is suspended. It is therefore used only for a peer
+        // whose connection the member list has never observed.
         let seen = if member_list.get(&peer).is_some() { 0 } else { now.saturating_sub(ago.as_secs()) };
         member_list.on_handshake(now, peer, seen, true);
     }
@@ -167,7 +170,7 @@ pub async fn run(
                 is_refresh = true;
             }
         }
-        // One reading serves all steps: a change that comes during them causes another round.
+        // All steps of this round use one snapshot of the peer table. A change during the round triggers another round.
         let peers = Arc::clone(&table.borrow_and_update());
         let known = update_member_list(&member_list, &locate);
         for (peer, row) in peers.peers.iter().filter(|(peer, row)| known.contains(peer) && !row.addresses.is_empty()) {
@@ -180,7 +183,8 @@ pub async fn run(
         }
         let with_addresses = |peer| (peer, addresses.get(&peer).cloned().unwrap_or_default());
         let members = Vec::from_iter(member_list.lock().dialled().map(with_addresses));
-        // Discovery forgets a banned peer and a wrong address, so the same list is worth repeating.
+        // Discovery forgets banned peers and wrong addresses, so the list is resent periodically even if it is
+        // unchanged.
         if members != dialled || is_refresh {
             dialled = members;
             network.keep_dialling(dialled.clone()).await;
@@ -192,15 +196,17 @@ pub async fn run(
         };
         written = done;
         if !written.is_empty() {
-            // Peers that have already disconnected are not urgent.
+            // Only a connected storing peer that is not saved yet counts as new. A peer that has already disconnected
+            // can wait for the next write.
             let is_new = |(peer, ago): (&PeerId, &Duration)| {
                 ago.is_zero() && !written.get(peer).is_some_and(|(_, stores, _)| *stores)
             };
-            // A clone, so that the loop still sees the changes that come during the delay.
+            // The receiver is cloned, so that the outer loop still sees changes that arrive during the delay.
             let mut storing = storing.clone();
             let new_storing_peer =
                 async { while storing.changed().await.is_ok() && !locate.last_seen().iter().any(is_new) {} };
-            // Only a new storing peer ends the delay: without it, a restarted node would fetch that peer's share.
+            // Only a new storing peer cuts the delay short. If it were not saved, a restarted node would fetch the
+            // chunks assigned to that peer.
             let _ = timeout(DEBOUNCE, new_storing_peer).await;
         }
     }
@@ -230,8 +236,8 @@ pub fn clear(store: &Store) -> Result<(), StoreError> {
     store.meta(TREE)?.iter().try_for_each(|(peer, _)| store.remove_meta(TREE, peer))
 }
 
-/// Saves the peers and syncs them to disk. Otherwise a node killed early would restart with too few peers, and fetch
-/// more than its share.
+/// Saves the peers and syncs them to disk. Otherwise a node killed early would restart knowing too few peers, and fetch
+/// chunks that are assigned to the others.
 async fn write_now(
     now: Arc<PeerTable>,
     dropped: Vec<PeerId>,
@@ -258,14 +264,14 @@ async fn write_now(
     Some(written)
 }
 
-/// What the peers have said of themselves.
+/// What peers have reported about themselves in the transfer handshake.
 #[derive(Default)]
 struct PeerHandshakes {
-    /// With the time since each was seen.
+    /// The storing peers, each with the time since it was last seen.
     storing: BTreeMap<PeerId, Duration>,
     not_storing: BTreeSet<PeerId>,
     labels: BTreeMap<PeerId, String>,
-    /// Whether this node is about to end all connections.
+    /// Whether this node is shutting down and about to close all connections.
     is_stopping: bool,
 }
 
@@ -298,7 +304,8 @@ fn write(
     let is_present = |(peer, state): &(&PeerId, &Arc<PeerInfo>)| state.connected || storing.contains_key(peer);
     for (peer, state) in table.peers.iter().filter(is_present) {
         let saved = before.get(&peer.to_bytes()[..]);
-        // By running time a peer is still recent after this machine has slept for days. Its saved date is the true one.
+        // The monotonic clock stops during a suspend, so a peer can look recent after this machine has slept for days.
+        // The saved wall-clock time is used instead.
         let silent_seconds = saved.map_or(0, |saved| unix_seconds().saturating_sub(saved.met_unix_seconds));
         if !state.connected && silent_seconds > SEEN_WINDOW.as_secs() {
             continue;
@@ -307,7 +314,8 @@ fn write(
         // Sorting keeps a reordering from counting as a change.
         addresses.sort_by_key(ToString::to_string);
         let stored = storing.get(peer);
-        // A connection may end before its greeting, and must not make a storing peer a light one.
+        // A connection may close before its transfer handshake. The saved row is then kept, so that a storing peer is
+        // not recorded as a light machine.
         let has_greeted = stored.is_some() || not_storing.contains(peer);
         if !has_greeted && saved.is_some_and(|saved| saved.stores_in.as_deref() == Some(name)) {
             continue;

@@ -1,9 +1,10 @@
-//! Decides when a network that may have older programs begins to use prefix-tree manifests.
+//! Decides when a network that may contain older releases switches from flat manifests to prefix-tree manifests.
 //!
-//! An older program skips a publication with a prefix tree, so it keeps no copies for it. Manifests therefore stay flat
-//! until every peer that matters has offered the feature in a greeting. The first such publication that a node retains
-//! ends the wait, whichever node made it. From then on a peer without the feature is *outdated*: `locate` treats it as
-//! draining, and `catalogue_sync` withholds what could make it delete chunks.
+//! An older release skips a publication with a prefix tree, and so stores no replicas of its chunks. Manifests
+//! therefore stay flat until every relevant peer has offered the feature in its transfer handshake. The wait also ends
+//! as soon as this node retains a publication with a prefix tree, whichever node made it. From then on a peer without
+//! the feature is *outdated*: `locate` treats it as draining, and `catalogue_sync` withholds publications that could
+//! make it delete chunks.
 
 use std::{
     collections::BTreeSet,
@@ -31,12 +32,13 @@ use crate::{
     },
 };
 
-/// By the network tag and the peer id.
+/// The features that each peer has offered, keyed by network tag and peer id.
 const ABILITIES: RecordTable<(PeerId, PeerAbilities)> =
     RecordTable::new(RecordKind::Abilities, |(_, known)| encode_abilities(known), decode_abilities);
 pub(crate) const FORMATS: StoredFormats = &[&ABILITIES];
 
-/// How long one add per run waits for peers that have just joined to greet. Exceeds the greeter's tie-break delay.
+/// How long an add waits for the handshakes of peers that have just connected. Only one add per run waits. The timeout
+/// exceeds the tie-break delay before a peer starts its handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Delay before a failed write is repeated.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
@@ -58,7 +60,7 @@ pub struct ManifestRollout {
     ledger: Arc<Ledger>,
     locate: LocateService,
     catalogue_sync: CatalogueSyncService,
-    /// Whether an add has waited for greetings.
+    /// Whether an add in this run has already waited for handshakes.
     has_waited: Arc<AtomicBool>,
 }
 
@@ -76,7 +78,8 @@ impl ManifestRollout {
         let rollout = Self { ledger: catalogue.ledger().clone(), locate, catalogue_sync, has_waited: Arc::default() };
         let records = ABILITIES.list_readable(rollout.ledger.store(), &rollout.prefix())?;
         let saved: AbilitiesByPeer = records.into_iter().map(|(_, record)| record).collect();
-        // Members expire and these records do not, so a founder that slept for a month does not believe itself alone.
+        // Saved members without a record are assumed to run an older release. The member records expire but the ability
+        // records do not, so a founder that was offline for a month does not believe that it is alone.
         let unheard = PeerAbilities { storing: true, prefix_trees: false, copy_settings: false };
         let members = rollout.catalogue_sync.members_at_start().iter().map(|peer| (*peer, unheard));
         rollout.locate.restore_abilities(members.chain(saved.clone()).collect());
@@ -93,14 +96,15 @@ impl ManifestRollout {
         *self.ledger.prefix_trees.borrow()
     }
 
-    /// Returns the form of the next manifest. Waits for peers only if nothing known prevents the first prefix tree.
+    /// Returns the form of the next manifest. Waits for peers' handshakes only if no known peer already rules out
+    /// prefix trees.
     #[boxed]
     pub async fn form(&self) -> ManifestForm {
         if self.has_begun() || self.may_begin().await { ManifestForm::PrefixTree } else { ManifestForm::Flat }
     }
 
-    /// Returns the peers to upgrade: those that prefix trees wait for, or once they have begun, the connected peers
-    /// that cannot read them.
+    /// Returns the peers that need an upgrade. Before the switch to prefix trees, these are the peers that delay it.
+    /// Afterwards, they are the connected peers that cannot read prefix trees.
     pub fn peers_to_upgrade(&self) -> Vec<PeerId> {
         let connected = self.locate.connected();
         if self.has_begun() {
@@ -110,7 +114,8 @@ impl ManifestRollout {
         self.awaited().into_iter().filter(|peer| !is_about_to_greet(peer)).collect()
     }
 
-    /// Returns the storing machines that are not known to obey a setting of copies. They would not make theirs.
+    /// Returns the storing machines that are not known to support per-name replica settings. They would not make the
+    /// additional replicas that a setting assigns to them.
     #[boxed]
     pub async fn peers_without_copy_settings(&self) -> Vec<PeerId> {
         self.catalogue_sync.learn_members().await;
@@ -124,7 +129,8 @@ impl ManifestRollout {
         peers.into_iter().collect()
     }
 
-    /// Tells the catalogue whether all machines read prefix trees. A network of small folders never publishes one.
+    /// Tells the catalogue whether all machines can read prefix trees. It cannot infer this from publications, because
+    /// a network with only small folders never publishes a prefix tree.
     pub(crate) fn check_readers(&self) {
         self.ledger.all_read_trees.send_replace(self.ledger.reads_prefix_trees() && self.awaited().is_empty());
     }
@@ -134,7 +140,7 @@ impl ManifestRollout {
             return false;
         }
         if self.is_lone_founder() {
-            // An open network may yet be found nearby.
+            // Wait for the first discovery round, because peers of an open network may still be found on the LAN.
             self.locate.discovered().await;
         }
         self.all_have_offered().await
@@ -146,7 +152,8 @@ impl ManifestRollout {
         self.catalogue_sync.is_founder() && !self.locate.abilities().borrow().values().any(|peer| peer.storing)
     }
 
-    /// Returns whether no peer is awaited.
+    /// Returns whether every relevant peer has offered prefix trees. Once per run, it waits briefly for missing
+    /// handshakes.
     async fn all_have_offered(&self) -> bool {
         let awaited = self.awaited();
         if awaited.is_empty() {
@@ -167,8 +174,8 @@ impl ManifestRollout {
         self.relevant_peers().into_iter().filter(|peer| self.reads_trees(peer) != Some(true)).collect()
     }
 
-    /// Returns the storing peers that any node saw within 30 days, and connected readers. An absent reader holds no
-    /// copies, so it delays nothing.
+    /// Returns the peers whose support for prefix trees matters: the storing peers that any node saw within 30 days,
+    /// and all connected peers. An offline peer that stores nothing holds no replicas, so it does not delay the switch.
     fn relevant_peers(&self) -> BTreeSet<PeerId> {
         let oldest = self.ledger.member_list.now().saturating_sub(MEMBER_TTL.as_secs());
         let remembered: Vec<_> = {
@@ -191,7 +198,7 @@ impl ManifestRollout {
         [ABILITIES.prefix(), &self.ledger.network_tag()].concat()
     }
 
-    /// Keeps the records equal to the known abilities, and tells `locate` when prefix trees begin.
+    /// Saves each change of the peers' known abilities, and tells `locate` when the network switches to prefix trees.
     async fn run(self, mut saved: AbilitiesByPeer, _work: WorkerHandle) {
         let (mut abilities, mut begun) = (self.locate.abilities(), self.ledger.prefix_trees.subscribe());
         let prefix = self.prefix();
@@ -215,7 +222,7 @@ impl ManifestRollout {
                 Ok(()) => saved = known,
                 Err(error) => tracing::debug!(%error, "cannot save which peers are upgraded"),
             }
-            // `self` keeps both senders alive.
+            // `changed` cannot fail, because `self` keeps both senders alive.
             tokio::select! {
                 biased;
                 _ = begun.changed() => {}

@@ -1,4 +1,4 @@
-//! Moments that outlast a restart: when a period began, and when it fell due.
+//! Persistent timers that survive a restart. They record when a waiting period began, and when its action became due.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -16,7 +16,7 @@ impl TrashClock {
     }
 }
 
-/// One group of timers in the log.
+/// A group of timers that are saved in the store's log under a common key prefix.
 pub(super) struct SavedTimers {
     repair: RepairService,
     prefix: Vec<u8>,
@@ -28,7 +28,8 @@ impl SavedTimers {
         Self { repair: repair.clone(), prefix }
     }
 
-    /// Returns the starts of the `wanted` timers, of which the new ones get `start`. All others end.
+    /// Returns the start times of the `wanted` timers. A timer that does not exist yet is created with the time
+    /// `start`, and all other timers of the group are deleted.
     pub(super) async fn keep(
         &self,
         wanted: Vec<Bytes>,
@@ -53,7 +54,8 @@ impl SavedTimers {
         Ok(starts)
     }
 
-    /// Notes when each of the `overdue` fell due, and returns those that the barrier has passed since.
+    /// Records when each `overdue` item became due, and returns the items that have since passed the barrier: every
+    /// storing machine has completed a catalogue sync, or has been awaited for seven grace periods.
     pub(super) async fn past_barrier(&self, overdue: Vec<Bytes>) -> Result<HashSet<Bytes>, StoreError> {
         let due = self.keep(overdue, TrashClock::now(&self.repair)).await?;
         let Some(first) = due.values().map(|due| due.running).min() else { return Ok(HashSet::new()) };

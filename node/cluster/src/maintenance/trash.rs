@@ -1,8 +1,9 @@
-//! Empties the trash: withdraws this node's versions of what was removed a trash period ago, and drops the versions of
-//! excluded machines that have been surplus for as long.
+//! Empties the trash: withdraws this node's versions of names that were removed a trash period ago. It also drops the
+//! versions of locked-out machines that have been surplus for a trash period.
 //!
-//! The period begins when this node finds the mark, and the mark's own time is ignored. Neither a wrong date on the
-//! remover nor a long absence can therefore undo a restoration that this node has yet to hear of.
+//! The period begins when this node first sees the trash marker, and the marker's own timestamp is ignored. Otherwise a
+//! wrong clock on the removing machine, or a long time offline, could make this node delete content before it learns
+//! that the content was restored.
 
 use std::{collections::HashMap, time::Duration};
 
@@ -25,29 +26,30 @@ use crate::{
 /// How long removed content can be restored, unless configured otherwise.
 pub const DEFAULT_TRASH_PERIOD: Duration = Duration::from_secs(30 * 86_400);
 
-/// By the network tag, this node's entry key and the mark's time. For a surplus version these are its entry key and
-/// number. An unreadable timer starts again.
+/// The start of each timer, keyed by network tag, this node's entry key and the trash marker's timestamp. A surplus
+/// version uses its own entry key and version number instead. A timer whose record is unreadable starts again.
 pub(super) const TIMERS: RecordTable<TrashClock> =
     RecordTable::new(RecordKind::TrashTimer, |clock| clock.encode(), |_, value| TrashClock::decode(value));
 pub(crate) const FORMATS: StoredFormats = &[&TIMERS];
 
-/// How long every edit stays.
+/// Minimum time for which every edit is kept.
 pub(super) const DAY: Duration = Duration::from_secs(25 * 3600);
 
-/// The trash is checked this often per period, within the two bounds below.
+/// Number of trash checks per trash period. The resulting interval is clamped to `MIN_INTERVAL..=MAX_INTERVAL`.
 const CHECKS_PER_PERIOD: u32 = 24;
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_INTERVAL: Duration = Duration::from_secs(3600);
 
-/// Returns the time between two checks of a period.
+/// Returns the interval between checks for a trash period of length `period`.
 pub(super) fn check_interval(period: Duration) -> Duration {
     (period / CHECKS_PER_PERIOD).clamp(MIN_INTERVAL, MAX_INTERVAL)
 }
 
-/// The surplus versions of excluded machines, by entry. Finding them reads the whole catalogue.
+/// Caches the surplus versions of locked-out machines, grouped by entry, because finding them scans the whole
+/// catalogue.
 #[derive(Default)]
 struct ExcludedSurplus {
-    /// The catalogue and the number of excluded machines that they were found in.
+    /// The catalogue fingerprint and the number of locked-out machines for which `entries` was computed.
     found_in: Option<(Fingerprint, usize)>,
     entries: Vec<Vec<SurplusVersion>>,
 }
@@ -71,7 +73,8 @@ struct TrashEmptier {
     surplus: ExcludedSurplus,
     starts: SavedTimers,
     ends: SavedTimers,
-    /// The periods of what other machines keep in the trash. They free nothing.
+    /// Timers for trashed content that other machines have published. They are used only to report overdue trash, and
+    /// never delete anything.
     watched: SavedTimers,
 }
 
@@ -100,7 +103,8 @@ impl TrashEmptier {
         let catalogue = self.repair.deps().catalogue.clone();
         let local = catalogue.ledger().local();
         let mut trashed = catalogue.trashed().await;
-        // A disk that cannot note these periods must still empty its own trash.
+        // An error is ignored here, so that the node still empties its own trash if it cannot save the timers for other
+        // machines' trash.
         if let Ok(overdue) = self.find_overdue(&trashed).await {
             catalogue.set_overdue_trash(overdue);
         }
@@ -121,7 +125,8 @@ impl TrashEmptier {
         }
         let mut worst = WorstSetback::default();
 
-        // The catch-ups of the barrier may have brought a policy that retains more.
+        // The surplus is computed again, because the catalogue syncs that `past_barrier` waited for may have brought a
+        // policy that retains more.
         self.surplus.update(&catalogue).await?;
         for entry in &self.surplus.entries {
             let last = entry.iter().take_while(|surplus| ended.contains(&surplus_key(surplus))).last();

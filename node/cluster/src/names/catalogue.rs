@@ -1,8 +1,12 @@
-//! The catalogue service: gossips and stores the network's publications.
+//! The catalogue service: stores the network's publications (signed versions of names), and spreads them by gossip.
 //!
-//! This file has the handle and the gossip task. [`ledger`] is the state shared by gossip and catch-up, and [`writer`]
-//! persists every change in the store's log. Memory holds only the data needed for merging and comparing; the signed
-//! bytes are read from the log ([`lookup`], [`list`]).
+//! Every node keeps the whole catalogue. This file has the handle and the task that validates incoming gossip.
+//! [`ledger`] is the state shared by gossip and catalogue sync (anti-entropy), and [`writer`] persists every change in
+//! the store's log. Memory holds only the data needed for merging and comparing; the signed bytes are read from the log
+//! ([`lookup`], [`list`]).
+//!
+//! An *entry* is one publisher's series of versions of a name, or of an unnamed root. Its *floor* is the lowest version
+//! number that is retained.
 
 pub mod adoption;
 mod buried;
@@ -75,10 +79,10 @@ pub use self::{
 };
 use crate::{names::trash_clock::OverdueTrash, peers::member_list::SharedMemberList};
 
-/// Capacity of the gossip queue. A message is under a kilobyte and takes about 50 µs to verify. Catch-up recovers any
-/// that overflow.
+/// Capacity of the queue of incoming gossip. A message is under a kilobyte and takes about 50 µs to verify. Catalogue
+/// sync recovers any messages that overflow the queue.
 const GOSSIP_QUEUE_LEN: usize = 256;
-/// Maximum wait for the first catch-up with the connected peers.
+/// Maximum wait for the first catalogue sync with the connected peers.
 const CATALOGUE_SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// An error from starting the catalogue.
@@ -107,8 +111,10 @@ pub struct Catalogue {
     overdue_trash: Arc<Mutex<OverdueTrash>>,
 }
 
-/// The catalogue, with the right to make and drop versions. Law 1: only [`Catalogue::start`] hands one out, and the node
-/// gives it to the file system alone. Cheap to clone.
+/// A catalogue handle that can also publish and drop versions. Cheap to clone.
+///
+/// Only [`Catalogue::start`] returns this type, and the node gives it only to the file system, so that every change of
+/// a name goes through the file system's commit.
 #[derive(Clone, Debug)]
 pub struct CataloguePublisher(Catalogue);
 
@@ -131,21 +137,21 @@ pub struct GossipCounts {
     pub rejected: AtomicU64,
 }
 
-/// How far this run has come in comparing its catalogue with a peer's.
+/// The progress of the first catalogue sync since startup.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum FirstCatalogueSync {
-    /// It has met no peer.
+    /// No peer has connected yet.
     NoPeer,
-    /// Each comparison is still running, or has broken off.
+    /// Every sync so far is still running or was interrupted.
     Begun,
-    /// It has received all that one peer had.
+    /// This node has received all publications of at least one peer.
     Finished,
 }
 
 impl Catalogue {
     /// Loads the stored catalogue and joins the gossip topic.
     ///
-    /// `keyring` identifies the excluded members of a private network. Records of other networks in which this data
+    /// `keyring` identifies the locked-out members of a private network. Records of other networks in which this data
     /// directory was used are skipped.
     #[boxed]
     pub async fn start(
@@ -161,7 +167,8 @@ impl Catalogue {
         let ledger = Arc::new(
             Ledger::load(network.clone(), store, keypair, (network_name, keyring), &name, limits, progress).await?,
         );
-        // The writer runs in a lower task group, because the other tasks wait for it.
+        // The writer gets its own task group, which stops later than the others, because the other tasks wait for its
+        // writes.
         let writer_ledger = ledger.clone();
         workers.group().spawn("catalogue records", |work| writer::run(writer_ledger, done, work));
         let workers = workers.group();
@@ -188,30 +195,32 @@ impl Catalogue {
         &self.gossip_counts
     }
 
-    /// Returns the state shared with catch-up.
+    /// Returns the state shared with catalogue sync.
     pub fn ledger(&self) -> &Arc<Ledger> {
         &self.ledger
     }
 
-    /// Waits until this node has compared its catalogue with each peer that is connected (10 s at the most).
+    /// Waits until this node has synced its catalogue with every connected peer, for at most 10 s.
     pub async fn caught_up(&self) {
         self.caught_up_within(CATALOGUE_SYNC_TIMEOUT).await;
     }
 
-    /// As [`caught_up`](Self::caught_up), with another limit.
+    /// Like [`caught_up`](Self::caught_up), but waits for at most `limit`.
     pub async fn caught_up_within(&self, limit: Duration) {
         // After a timeout the caller proceeds with the catalogue as it is.
         let _ = timeout(limit, self.ledger.caught_up().wait_for(|caught_up| *caught_up)).await;
     }
 
-    /// Returns the stage of this run's first catch-up. It waits 10 s for one that has begun.
+    /// Returns the progress of the first catalogue sync since startup. If a sync has begun, waits up to 10 s for it to
+    /// finish.
     pub async fn first_catalogue_sync(&self) -> FirstCatalogueSync {
         let mut stage = self.ledger.first_catalogue_sync();
         let _ = timeout(CATALOGUE_SYNC_TIMEOUT, stage.wait_for(|stage| *stage != FirstCatalogueSync::Begun)).await;
         *stage.borrow()
     }
 
-    /// Returns whether [`caught_up`](Self::caught_up) has nothing to wait for.
+    /// Returns whether the catalogue has been synced with every connected peer, so that [`caught_up`](Self::caught_up)
+    /// would return immediately.
     pub fn is_caught_up(&self) -> bool {
         *self.ledger.caught_up().borrow()
     }
@@ -221,7 +230,8 @@ impl Catalogue {
         self.own_first(self.all_with_root(root), |entry| !entry.removed)
     }
 
-    /// Returns the current versions that a name (not a label) stands for: this node's first, then newest first.
+    /// Returns the current versions to which a name resolves: this node's first, then newest first. Labels are not
+    /// matched.
     pub fn by_name(&self, name: &str) -> Vec<Publication> {
         self.own_first(self.named(name).offered().iter().map(|line| line.current().clone()).collect(), |_| true)
     }
@@ -246,17 +256,17 @@ impl Catalogue {
         entries
     }
 
-    /// Returns the machines of the network, whose notes travel with the publications.
+    /// Returns the network's member list. It is kept here because membership notes spread together with publications.
     pub fn member_list(&self) -> &Arc<SharedMemberList> {
         &self.ledger.member_list
     }
 
-    /// Returns whether anything of this publisher is retained.
+    /// Returns whether any publication of this publisher is retained.
     pub fn has_publisher(&self, publisher: &PeerId) -> bool {
         self.ledger.map().has_publisher(publisher)
     }
 
-    /// Returns whether a publisher was excluded from the network.
+    /// Returns whether a publisher was locked out of the network.
     pub fn is_excluded(&self, publisher: &PeerId) -> bool {
         self.ledger.is_excluded(publisher)
     }
@@ -273,7 +283,8 @@ impl Catalogue {
         Some(self.ledger.copy_rules.apply(signed))
     }
 
-    /// Returns whether it has this version. One that cannot be read counts as withdrawn.
+    /// Returns whether `version` is retained and has not been removed. A version that cannot be read from disk counts
+    /// as withdrawn.
     pub fn is_live(&self, version: &Publication) -> bool {
         let live = self.version(&version.publisher, &version.key(), version.version);
         live.is_some_and(|live| !live.removed && live.root == version.root)
@@ -296,7 +307,8 @@ impl Catalogue {
         self.ledger.fingerprint()
     }
 
-    /// Returns whether it shows versions that the indexer has not been told of. On a full disk that can last for days.
+    /// Returns whether the catalogue has versions that are not on disk yet, and of which the chunk indexer has
+    /// therefore not been notified. On a full disk this can last for days.
     pub(crate) fn has_unsaved(&self) -> bool {
         writer::has_unsaved(&self.ledger)
     }
@@ -311,16 +323,17 @@ impl Catalogue {
         self.ledger.map().has_overflowed()
     }
 
-    /// Marks storing peers as known, so that strangers' publications cannot evict theirs.
+    /// Marks storing peers as known, so that publications of unknown publishers cannot evict theirs from a full
+    /// catalogue.
     pub fn add_known_publishers(&self, peers: impl IntoIterator<Item = PeerId>) {
         self.ledger.add_known_publishers(peers);
     }
 }
 
-/// Validates gossip until the network stops.
+/// Validates and merges incoming gossip until the network stops.
 ///
-/// The validity of a known format is the same on every node at any time, and honest peers forward only valid
-/// publications, so the sender of an invalid publication is refused. Unknown formats are ignored.
+/// A publication in a known format is equally valid on every node and at any time, and honest peers forward only valid
+/// publications, so the sender of an invalid publication is banned. Unknown formats are ignored.
 async fn receive_gossip(
     ledger: Arc<Ledger>,
     gossip_counts: Arc<GossipCounts>,
@@ -336,7 +349,7 @@ async fn receive_gossip(
             GossipVerdict::Reject => &gossip_counts.rejected,
         };
         count.fetch_add(1, Ordering::Relaxed);
-        // The driver may have given up waiting.
+        // The swarm driver may have stopped waiting for the verdict.
         let _ = message.verdict.send(verdict);
     }
 }
@@ -371,7 +384,8 @@ fn gossip_payload(signed: &SignedPublication) -> bytes::Bytes {
     announce::encode(signed).into()
 }
 
-/// Returns the name by which a user knows a publication. That of a snapshot is `NAME@SERIES`.
+/// Returns the name by which a user knows a publication. For a snapshot, which is published as `NAME@SERIES`, this is
+/// `NAME`.
 pub fn owner_name(publication: &Publication) -> Option<&str> {
     let name = publication.name.as_deref()?;
     match name.rsplit_once('@') {

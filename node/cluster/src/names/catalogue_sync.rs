@@ -1,8 +1,8 @@
-//! Catch-up: exchanges the publications that gossip missed.
+//! Catalogue sync (anti-entropy): exchanges the publications that gossip missed.
 //!
 //! One session makes two catalogues equal: the opener finds the difference by set reconciliation, then pulls and pushes
-//! the missing publications. [`p2p_protocol::catalogue_sync`] schedules the sessions, and [`session`] implements both sides.
-//! A node that was away is up to date within seconds of its first connection.
+//! the missing publications. [`p2p_protocol::catalogue_sync`] schedules the sessions, and [`session`] implements both
+//! sides. A node that was offline is up to date within seconds of its first connection.
 
 mod confirm;
 pub(crate) mod fresh;
@@ -49,12 +49,12 @@ use crate::sessions::{
 
 /// Capacity of the queue that reports served sessions to the scheduler. A dropped report costs one redundant session.
 const SERVED_QUEUE_LEN: usize = 64;
-/// Capacity of the channels for completed and for requested catch-ups.
+/// Capacity of the channels for completed and for requested catalogue syncs.
 const CHANNEL_CAPACITY: usize = 256;
 /// How long a stream may take to open.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(15);
-/// Delays before repeating a session in which the peer withheld publications. A peer that has just started releases its
-/// own publications after its first catch-up, and this node is not caught up without them.
+/// Delays before repeating a session in which the peer withheld publications. A peer that has just started holds back
+/// its own publications until its first catalogue sync, and this node is not up to date without them.
 const WITHHELD_RETRY_DELAYS: [Duration; 3] =
     [Duration::from_millis(50), Duration::from_millis(500), Duration::from_secs(2)];
 
@@ -62,7 +62,7 @@ pub use confirm::Confirmation;
 pub use fresh::{NoQuorum, record_log_origin};
 pub use joining::record_joining;
 
-/// Handle to the catch-up service. Cheap to clone.
+/// Handle to the catalogue sync service. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct CatalogueSyncService {
     ledger: Arc<Ledger>,
@@ -78,7 +78,7 @@ pub struct CatalogueSyncService {
     joining: watch::Sender<bool>,
 }
 
-/// A completed catch-up: both sides have every publication that either had at its start.
+/// A completed catalogue sync: both sides have every publication that either had at its start.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CompletedCatalogueSync {
     /// The other side.
@@ -88,7 +88,7 @@ pub struct CompletedCatalogueSync {
 }
 
 impl CatalogueSyncService {
-    /// Schedules a catch-up with `peer`, if it is connected.
+    /// Schedules a catalogue sync with `peer`, if it is connected.
     pub fn request(&self, peer: PeerId) {
         // A request that overflows the queue is repeated later by its caller.
         let _ = self.requests.try_send(peer);
@@ -99,17 +99,17 @@ impl CatalogueSyncService {
         &self.timing
     }
 
-    /// Subscribes to completed catch-ups, opened by either side. A lagging receiver loses the oldest.
+    /// Subscribes to completed catalogue syncs, opened by either side. A lagging receiver loses the oldest.
     pub fn subscribe(&self) -> broadcast::Receiver<CompletedCatalogueSync> {
         self.completed.subscribe()
     }
 }
 
-/// A test of a peer, supplied by a higher layer.
+/// A predicate on peers, supplied by a higher layer.
 pub type PeerPredicate = Box<dyn Fn(&PeerId) -> bool + Send + Sync>;
 
-/// Starts serving and opening catch-up sessions for `catalogue`. `seed` seeds the schedule, and peers
-/// for which `is_established` holds are served before strangers.
+/// Starts serving and opening sync sessions for `catalogue`. `seed` seeds the schedule, and peers for which
+/// `is_established` holds are served before other peers.
 ///
 /// # Errors
 /// Fails if the store cannot be read or the protocol's streams cannot be accepted.
@@ -226,8 +226,8 @@ impl StateMachineIo<CatalogueSyncScheduler> for CatalogueSyncDriver {
                 let again = run_session(&ledger, &refused, &blocking, &network, peer, &protocol).await;
                 outcome = again.map(|summary| summary.combine(before));
             }
-            // A completed catch-up allows garbage collection, so none counts until the peer has republished its
-            // conflicts.
+            // A completed sync permits garbage collection. A session that returned conflicting publications to the peer
+            // therefore does not count as completed, because the peer has yet to republish them.
             let returned = outcome.as_ref().is_ok_and(|summary| summary.returned);
             if outcome.is_ok() && !returned {
                 timing.record_since(started);
@@ -253,7 +253,8 @@ impl StateMachineIo<CatalogueSyncScheduler> for CatalogueSyncDriver {
             }
             () = self.ledger.wait_for_new() => Some(CatalogueSyncInput::NewPublication),
             Some(peer) = self.served_rx.recv() => {
-                // Only the side that opens a session can return publications.
+                // Only the opener of a session can return conflicting publications, so this node opens its own session
+                // if it has any for the peer.
                 Some(if self.ledger.conflicts_of(&peer).is_empty() { CatalogueSyncInput::Served(peer) } else { CatalogueSyncInput::Request(peer) })
             }
             Some(peer) = self.ledger.next_conflict() => Some(CatalogueSyncInput::Request(peer)),
@@ -296,7 +297,7 @@ async fn run_session(
     Ok(summary)
 }
 
-/// Returns this node's greeting.
+/// Returns this node's handshake message.
 fn hello(network: &Network) -> Hello {
     let dialect = network.protocol_support();
     Hello { version: dialect.catalogue.newest(), features: dialect.features }
@@ -332,20 +333,22 @@ async fn handle_outcome(
     }
 }
 
-/// Serves inbound catch-up sessions.
+/// Serves inbound catalogue sync sessions.
 struct CatalogueSyncServer {
     ledger: Arc<Ledger>,
-    /// Used to distinguish known peers from strangers.
+    /// Returns whether a peer is an established storing peer, whose sessions have priority.
     is_established: PeerPredicate,
     member_store: Arc<MemberStore>,
     blocking: BlockingPool,
     network: Network,
     /// Reports to the scheduler each peer whose session completed.
     served: mpsc::Sender<PeerId>,
-    /// Asks the scheduler to open a session in place of a declined one.
+    /// Asks the scheduler to open a session with a peer, for example after declining that peer's session.
     requests: mpsc::Sender<PeerId>,
     declined: DeclinedComparisons,
-    /// Whether it has asked for one to confirm the first. Only once, or two failing peers would never pause.
+    /// Whether this node has already requested an outbound session to confirm its first sync, which was inbound. It
+    /// does so only once, because two peers whose sessions keep failing would otherwise trigger each other without
+    /// pause.
     has_asked_back: bool,
     completed: broadcast::Sender<CompletedCatalogueSync>,
 }
@@ -371,7 +374,8 @@ impl SessionHandler for CatalogueSyncServer {
         async move {
             let summary =
                 session::serve_session(&ledger, &member_store, &blocking, own, (peer, stream), &budget).await?;
-            // A session that broke off may have left a difference, and only its opener knows whether it did.
+            // An inbound session counts as a completed sync only if the catalogues were already equal. Otherwise it may
+            // have been interrupted with a difference left, which only its opener knows.
             if summary.was_equal {
                 ledger.on_compared(started).await;
             }
@@ -387,9 +391,10 @@ impl SessionHandler for CatalogueSyncServer {
         {
             request.send(peer);
         }
-        // A session that only pushed a publication or queried a name is not a catch-up.
+        // A session that only pushed a publication or queried a name is not a catalogue sync.
         let reconciled = outcome.as_ref().is_ok_and(|summary| summary.compared);
-        // A stream that breaks ends like one that is closed, so only its opener knows whether a difference is gone.
+        // The acceptor cannot tell a broken stream from a closed one, so it knows that no difference remains only if
+        // the catalogues were equal from the start.
         let was_equal = outcome.as_ref().is_ok_and(|summary| summary.was_equal);
         handle_outcome(&self.ledger, &self.network, peer, outcome).await;
         if was_equal {

@@ -1,4 +1,5 @@
-//! Measures the trash period and similar delays with two clocks, so that a wrong date cannot end one early.
+//! Measures the trash period and similar delays with both the wall clock and the node's running time, so that a wrong
+//! date cannot end a period early.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,13 +10,15 @@ use bytes::Bytes;
 use p2p_protocol::PeerId;
 use serde::{Deserialize, Serialize};
 
-/// Running time that must pass whatever the date says.
+/// Running time that must pass before the wall clock alone can end a period.
 const MIN_RUNNING: Duration = Duration::from_secs(86_400);
 
-/// For each other writer, the names whose trash period is over here, and which only it can withdraw.
+/// For each other publisher, the trashed names whose period has ended by this node's timer, but which only that
+/// publisher can withdraw.
 pub type OverdueTrash = BTreeMap<PeerId, BTreeSet<String>>;
 
-/// A moment on both of this node's clocks, in seconds.
+/// A point in time, in seconds on two clocks: the wall clock (`date`) and the node's accumulated running time
+/// (`running`).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct TrashClock {
     pub(crate) date: u64,
@@ -23,12 +26,15 @@ pub(crate) struct TrashClock {
 }
 
 impl TrashClock {
-    /// Returns whether a period can have begun at this moment. The running clock goes back if the index is rebuilt.
+    /// Returns whether this saved time is plausible as the start of a period at `now`. It may not be, because the
+    /// running time goes backwards if the index is rebuilt.
     pub(crate) fn is_before(self, now: Self) -> bool {
         self.running <= now.running.saturating_add(MIN_RUNNING.as_secs())
     }
 
-    /// Returns whether a period that began at this moment is over. The date serves machines that are mostly off.
+    /// Returns whether a period that began at this time is over. Either the running time has covered the period, or the
+    /// wall clock has and the node has run for at least `MIN_RUNNING`. The second case is for machines that are mostly
+    /// switched off.
     pub(crate) fn has_passed(self, period: Duration, now: Self) -> bool {
         // Both clocks count whole seconds, so a difference can be almost a second too long.
         let since = |now: u64, then: u64| Duration::from_secs(now.saturating_sub(then).saturating_sub(1));

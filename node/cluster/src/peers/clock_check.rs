@@ -19,7 +19,7 @@ use tokio::{
 
 /// Plausible times in Unix seconds: 2025 to 2075.
 const PLAUSIBLE: Range<u64> = 1_735_689_600..3_313_526_400;
-/// Seconds by which two clocks may differ: more than any wrong time zone.
+/// Seconds by which two clocks may differ. It exceeds the error that any wrong time zone can cause.
 const TOLERANCE: u64 = 2 * 86_400;
 /// Number of peers to query: enough to outvote one wrong clock.
 const SAMPLE_SIZE: usize = 3;
@@ -27,9 +27,9 @@ const SAMPLE_SIZE: usize = 3;
 const MAX_INBOUND: usize = 16;
 /// Timeout of a request or reply.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// The pause between two checks while all is well.
+/// Interval between checks while the clock looks right and all queried peers answer.
 const CHECK_EVERY: Duration = Duration::from_secs(60 * 60);
-/// The pause while a clock is wrong or a peer did not answer.
+/// Interval between checks while the clock looks wrong or a peer did not answer.
 const RECHECK_EVERY: Duration = Duration::from_secs(15);
 
 /// A clock that is far off. Times are Unix seconds.
@@ -37,7 +37,7 @@ const RECHECK_EVERY: Duration = Duration::from_secs(15);
 pub struct WrongClock {
     /// This machine's time.
     pub local: u64,
-    /// A peer that disagrees, and its time. `None`: the local time is impossible by itself.
+    /// A peer that disagrees, and its time. `None` if the local time is implausible even without a comparison.
     pub peer: Option<(PeerId, u64)>,
 }
 

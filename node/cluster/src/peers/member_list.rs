@@ -1,7 +1,8 @@
-//! This node's [`MemberList`], with its notes on disk.
+//! Shares this node's [`MemberList`] between services, and persists its membership notes.
 //!
-//! The entries are in memory, so that a failing disk parts no machines. After a start they come from the peer cache and
-//! the status cards, which in turn keep only the machines that the roster has.
+//! The list's entries are kept only in memory, so that a failing disk cannot drop machines from the network. At startup
+//! they are rebuilt from the peer cache and the saved status reports, which in turn keep only machines that are on the
+//! member list.
 
 use std::{
     collections::BTreeSet,
@@ -20,7 +21,8 @@ use tokio::{sync::watch, time::Instant};
 
 use super::clock_check::unix_seconds;
 
-/// By the network tag and the machine. An unreadable one comes back with the next catch-up.
+/// The latest membership note about each machine, keyed by network tag and peer id. An unreadable note is received
+/// again in the next catalogue sync.
 const NOTES: RecordTable<SignedMembershipNote> = RecordTable::new(
     RecordKind::MembershipNote,
     |note| note.bytes().clone(),
@@ -28,28 +30,28 @@ const NOTES: RecordTable<SignedMembershipNote> = RecordTable::new(
 );
 pub(crate) const FORMATS: StoredFormats = &[&NOTES];
 
-/// Returns whether this store's own machine, `local`, has last run as an ephemeral one.
+/// Returns whether the machine `local`, which owns this store, last ran as an ephemeral machine.
 ///
 /// # Errors
-/// Fails if the store does.
+/// Fails if the store fails.
 pub fn was_ephemeral(store: &Store, local: &PeerId) -> Result<bool, StoreError> {
     let notes = NOTES.list_readable(store, NOTES.prefix())?;
     Ok(notes.iter().any(|(_, signed)| signed.note().machine == *local && signed.note().departure.is_ephemeral()))
 }
 
-/// The roster, for all services.
+/// The member list that all services share.
 #[derive(Debug)]
 pub struct SharedMemberList {
     member_list: Mutex<MemberList>,
     network: Network,
     store: Store,
     keyring: Option<Keyring>,
-    /// The key version whose exclusions the roster has.
+    /// The version of the network key whose lock-outs have been applied to the member list.
     key_version: Mutex<usize>,
     prefix: Vec<u8>,
     started_at: Instant,
     start_date: u64,
-    /// Keeps the records in the order of the merges.
+    /// Held while notes are saved or deleted, so that records are written in the same order as the notes are merged.
     writing: tokio::sync::Mutex<()>,
     changes: watch::Sender<()>,
 }
@@ -80,12 +82,13 @@ impl SharedMemberList {
         })
     }
 
-    /// Returns the date, which counts a sleep, in Unix seconds. It runs on if the clock is set back.
+    /// Returns the current time in Unix seconds. Unlike the monotonic clock it includes time spent suspended, and it
+    /// keeps advancing if the wall clock is set back.
     pub fn now(&self) -> u64 {
         unix_seconds().max(self.start_date + self.started_at.elapsed().as_secs())
     }
 
-    /// Locks the roster. Take no other lock while the guard lives.
+    /// Locks the member list. Do not take any other lock while holding the guard.
     pub fn lock(&self) -> MutexGuard<'_, MemberList> {
         let membership = self.keyring.as_ref().map(Keyring::current);
         let mut member_list = lock(&self.member_list);
@@ -99,7 +102,7 @@ impl SharedMemberList {
         member_list
     }
 
-    /// Like [`lock`](Self::lock), after a look at the connections.
+    /// Like [`lock`](Self::lock), but first updates the list with the peers that are currently connected.
     pub fn current(&self) -> MutexGuard<'_, MemberList> {
         let table = self.network.peers().borrow().clone();
         let connected = table.peers.iter().filter(|(_, row)| row.connected).map(|(peer, _)| *peer).collect();
@@ -118,12 +121,12 @@ impl SharedMemberList {
         self.lock().is_given_up(peer)
     }
 
-    /// Returns what the latest note about a machine says.
+    /// Returns a machine's departure state according to its latest membership note.
     pub fn departure(&self, peer: &PeerId) -> Option<Departure> {
         self.lock().departure(peer)
     }
 
-    /// Subscribes to new notes and cards.
+    /// Subscribes to changes caused by new membership notes and status reports.
     pub fn changes(&self) -> watch::Receiver<()> {
         self.changes.subscribe()
     }
@@ -133,7 +136,7 @@ impl SharedMemberList {
         self.changes.send_replace(());
     }
 
-    /// Saves and applies a note. Returns whether it was news.
+    /// Saves and applies a membership note. Returns whether it was new.
     pub(crate) async fn merge(&self, note: SignedMembershipNote) -> Result<bool, StoreError> {
         let _in_order = self.writing.lock().await;
         if !self.lock().is_news(&note) {
@@ -145,7 +148,7 @@ impl SharedMemberList {
         Ok(true)
     }
 
-    /// Deletes the notes that are `spent`.
+    /// Deletes the notes about the machines that `spent` returns, which are no longer needed.
     pub(crate) async fn remove_notes(&self, spent: impl FnOnce() -> BTreeSet<PeerId>) -> Result<(), StoreError> {
         let _in_order = self.writing.lock().await;
         let spent = spent();

@@ -1,5 +1,7 @@
-//! Admits inbound sessions, with a global limit, a per-peer limit and a per-peer budget. Identities are free, so an
-//! attacker can fill every slot open to strangers; known peers therefore have priority and reserved slots.
+//! Admits inbound sessions, with a global limit, a per-peer limit and a per-peer budget.
+//!
+//! Creating a peer id costs nothing, so an attacker can fill every slot that is open to unknown peers. Known peers
+//! therefore have priority and reserved slots.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -20,30 +22,31 @@ use super::SessionError;
 
 /// Maximum number of inbound streams waiting to be accepted.
 pub(crate) const ACCEPT_BACKLOG: usize = 16;
-/// Maximum number of sessions queued before the greeting. Strangers are queued so that a burst of honest newcomers is
-/// not rejected.
+/// Maximum number of sessions queued before their handshake. Unknown peers are queued too, so that a burst of honest
+/// newcomers is not rejected.
 const MAX_QUEUED: usize = 64;
 /// Number of sessions served concurrently. Each holds its handler's state and at most two 64 KiB frames: 3 MiB in total
 /// with the reserved slots.
 const MAX_CONCURRENT: usize = 16;
 /// Additional slots reserved for known peers.
 const RESERVED_FOR_KNOWN: usize = 8;
-/// Maximum number of tracked budgets. A full budget can be dropped, so only busy peers count.
+/// Maximum number of tracked budgets. A fully refilled budget can be dropped, so only busy peers count towards this
+/// limit.
 const MAX_BUDGETS: usize = 1024;
 /// Timeout for a whole session.
 pub(crate) const SESSION_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// A protocol's handler for inbound sessions.
 pub(crate) trait SessionHandler: Send + 'static {
-    /// Maximum served or queued sessions per peer. The default allows two purposes at once, or one session and an
-    /// abandoned predecessor.
+    /// Maximum served or queued sessions per peer. The default allows two concurrent sessions, or one session plus an
+    /// earlier one that the peer has abandoned.
     const MAX_PER_PEER: usize = 2;
     /// The per-peer request budget, created full on first use.
     type Budget: SessionBudget;
     /// The result of a completed session.
     type Done: Send + 'static;
 
-    /// Returns whether a peer is known rather than a stranger.
+    /// Returns whether a peer is known, and so gets priority and reserved slots.
     fn is_known(&self, peer: &PeerId) -> bool;
 
     /// Serves one session until its opener closes it. The future is dropped after [`SESSION_TIMEOUT`].
@@ -170,7 +173,8 @@ mod tests {
         assert_eq!(next_index(MAX_CONCURRENT + RESERVED_FOR_KNOWN, &[stranger, known]), None);
     }
 
-    /// A budget is full when its peer owes nothing. Forgetting a spent or busy one would give the peer a new one.
+    /// Only a fully refilled, unused budget may be evicted. Evicting a budget that is partly spent or in use would give
+    /// its peer a fresh one.
     #[test]
     fn budget_table_is_bounded_and_evicts_only_full_unused_budgets() {
         let mut budgets: HashMap<PeerId, Arc<StubBudget>> = HashMap::new();

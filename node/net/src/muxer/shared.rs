@@ -69,7 +69,7 @@ struct BufferedSocket<C> {
 struct SocketWakers {
     /// The connection's task.
     driver: AtomicWaker,
-    /// Streams waiting to write, each with the number of its last frame.
+    /// Streams waiting to write, each with the sequence number of the last frame that it wrote.
     streams: Mutex<Vec<(u64, Waker)>>,
     /// Number of frames written.
     written: AtomicU64,
@@ -232,8 +232,8 @@ impl<C: AsyncRead + AsyncWrite + Unpin> SharedConnection<C> {
         let mut wire = lock(&self.wire);
         let mut context = Context::from_waker(&self.waker);
         match self.drain(&mut wire, &mut context) {
-            // Only control frames count: two peers that both stopped reading because of queued stream data would
-            // deadlock.
+            // Only queued control frames pause reading. Two peers that both stopped reading because of queued stream
+            // data would deadlock.
             Poll::Pending => return Ok(lock(&self.control_frames).len() < MAX_CONTROL_BYTES),
             Poll::Ready(drained) => drained?,
         }
@@ -382,7 +382,7 @@ mod tests {
         for _ in 0..10_000 {
             wire.enqueue(&[0; HEADER_BYTES], &[0; 88]);
             wire.offset += 100;
-            // No behaviour shows this memory bound.
+            // The private buffer is inspected, because the public interface does not reveal this memory bound.
             assert!(wire.pending_bytes() == 1000 && wire.out.len() < 4000, "{} bytes", wire.out.len());
         }
     }

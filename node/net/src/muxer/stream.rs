@@ -23,9 +23,10 @@ use super::{
 
 /// The window of each side of a new stream.
 pub(super) const INITIAL_WINDOW: u32 = 256 * 1024;
-/// Maximum window: 1 Gbit/s at a round-trip time of 125 ms.
+/// Maximum receive window, which sustains 1 Gbit/s at a round-trip time of 125 ms.
 const MAX_WINDOW: u32 = 16 << 20;
-/// A window update is sent once 1/n of the window is read. The rest keeps the peer busy for a round trip.
+/// A window update is sent once `1 / WINDOW_UPDATE_DIVISOR` of the window has been read. The rest of the window keeps
+/// the peer sending until the update arrives.
 const WINDOW_UPDATE_DIVISOR: u32 = 8;
 /// Maximum size of a sent body. With its header it fills four TLS records, the most that TLS accepts per write.
 const MAX_SENT_BODY_BYTES: usize = 4 * 16 * 1024 - super::HEADER_BYTES;
@@ -108,7 +109,7 @@ impl StreamEntry {
     /// Fails if `body` exceeds the receive window.
     pub(super) fn receive(&self, body: Buffer) -> io::Result<()> {
         let mut state = lock(&self.state);
-        // A frame's length field has 32 bits.
+        // The cast cannot truncate, because a frame's length field has 32 bits.
         let length = body.len() as u32;
         state.window =
             state.window.checked_sub(length).ok_or_else(|| protocol_error("the peer exceeded the receive window"))?;
@@ -134,7 +135,7 @@ impl StreamEntry {
         self.wake();
     }
 
-    /// Returns the number of unread buffers: a memory bound that reads do not show.
+    /// Returns the number of unread buffers, so that tests can check a memory bound that reading does not reveal.
     #[cfg(test)]
     pub(super) fn buffer_count(&self) -> usize {
         lock(&self.state).received.len()
@@ -307,7 +308,7 @@ impl<C> Drop for YamuxStream<C> {
             _ if state.reset || state.flag & SYN != 0 => 0,
             (false, false) => RST,
             (false, true) => FIN,
-            // The peer would wait forever for a window update.
+            // The receive window is exhausted, so without a reset the peer would wait forever for a window update.
             (true, false) if state.window == 0 => RST,
             (true, _) => 0,
         };

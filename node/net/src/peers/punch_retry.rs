@@ -1,8 +1,8 @@
-//! Decides when hole punching gets another chance.
+//! Decides when to retry hole punching with a peer that is connected only through a relay.
 //!
-//! libp2p's DCUtR tries only when a relayed connection opens, and only with the addresses known at that moment. A late
-//! address or a short outage would leave two machines on the relay for as long as they run. A retry is therefore a new
-//! relayed connection, which the machine with the lesser peer id opens.
+//! libp2p's DCUtR tries only when a relayed connection opens, and only with the addresses known at that moment. An
+//! address learnt late or a short outage would leave two machines on the relay for as long as they run. A retry
+//! therefore opens a new relayed connection. The machine with the smaller peer id opens it.
 
 use std::time::{Duration, Instant};
 
@@ -10,11 +10,13 @@ use libp2p::{PeerId, swarm::ConnectionId};
 
 use super::PeerTracker;
 
-/// DCUtR has given up on a connection of this age: it makes three attempts of ten seconds.
+/// Age of a relayed connection by which DCUtR has given up. It makes three attempts of ten seconds each.
 const ATTEMPTS_TIME: Duration = Duration::from_secs(35);
-/// Times of the retries, from when the peer connected. They are few, because some routers never allow a direct path.
+/// Times of the retries, measured from when the peer connected. There are only two, because some routers never allow a
+/// direct path.
 const RETRY_TIMES: [Duration; 2] = [ATTEMPTS_TIME, Duration::from_secs(10 * 60)];
-/// Each step waits for this much silence, because closing a connection interrupts its transfers.
+/// Time for which the peer must have been silent before each step of a retry, because closing a connection interrupts
+/// its transfers.
 const QUIET_TIME: Duration = Duration::from_secs(2);
 
 /// A step of a retry.
@@ -62,7 +64,8 @@ mod tests {
         ConnectedPoint::Dialer { address, role_override: Endpoint::Dialer, port_use: PortUse::New }
     }
 
-    /// Returns the steps of an hour with their seconds. The peer sends data for `busy_seconds`, and all retries fail.
+    /// Simulates an hour, and returns each retry step with the second at which it was taken. The peer sends data for
+    /// `busy_seconds`, and all retries fail.
     fn steps(first: &ConnectedPoint, local: PeerId, peer: PeerId, busy_seconds: u64) -> Vec<(u64, PunchRetry)> {
         let ((mut peers, _watch), start, mut taken) = (table(), Instant::now(), Vec::new());
         peers.on_established(peer, ConnectionId::new_unchecked(0), first, start);

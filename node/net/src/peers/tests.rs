@@ -51,7 +51,7 @@ fn a_peer_that_comes_back_has_a_new_epoch_and_keeps_its_source() {
         let seen = watch.borrow().peers[&peer].clone();
         assert_eq!((seen.epoch, seen.source, seen.connected), (round as u64, PeerSource::Manual, true));
         assert_eq!(seen.agent.as_deref(), Some("p2p-node/test"));
-        // Loopback addresses of another machine are left out; the one that was dialled is in.
+        // Another machine's loopback addresses are omitted, and the dialled address is included.
         assert_eq!(seen.addresses, vec!["/ip4/10.0.0.2/tcp/4242".parse().expect("a multiaddr")]);
         assert!(!peers.on_closed(peer, a, now));
         assert!(peers.on_closed(peer, b, now));

@@ -1,7 +1,7 @@
-//! What QUIC needs from a UDP socket, and whether this system provides it.
+//! Checks whether this system's UDP sockets support QUIC, and works around a receive error on Windows.
 //!
-//! quinn ends an endpoint at any receive error but `ECONNRESET`, and Windows has a second one for a single lost
-//! datagram. [`TolerantUdpSocket`] can go when quinn ignores that one too.
+//! quinn closes an endpoint on any receive error except `ECONNRESET`, but Windows reports a different error when a
+//! single datagram has expired in transit. [`TolerantUdpSocket`] can be removed once quinn ignores that error too.
 
 use std::{
     io::{self, IoSliceMut},
@@ -24,7 +24,7 @@ pub(crate) fn unavailable() -> Option<&'static io::Error> {
     static REASON: LazyLock<Option<io::Error>> = LazyLock::new(|| {
         let hosts = [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)];
         hosts.into_iter().find_map(|host| {
-            // A missing address family says nothing about QUIC.
+            // A failed bind is skipped, because a missing address family does not mean that QUIC is unsupported.
             let socket = listen::bind(SocketAddr::new(host, 0), Type::DGRAM).ok()?;
             UdpSocketState::new((&socket).into()).err()
         })
@@ -32,7 +32,7 @@ pub(crate) fn unavailable() -> Option<&'static io::Error> {
     REASON.as_ref()
 }
 
-/// A socket that goes on receiving after a router has reported an expired datagram.
+/// A UDP socket that keeps receiving after a router has reported that a datagram expired in transit.
 #[derive(Debug)]
 pub(super) struct TolerantUdpSocket(pub Arc<dyn AsyncUdpSocket>);
 

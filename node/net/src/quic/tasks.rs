@@ -40,7 +40,8 @@ fn capture_tasks<T>(work: impl FnOnce() -> T) -> (T, HandshakeEffects) {
     BEGUN.sync_scope(RefCell::default(), || (work(), BEGUN.with(RefCell::take)))
 }
 
-/// Tasks polled by their owner. On drop they move to the main runtime, because each still has packets to send.
+/// quinn tasks that are polled inline by the owner of this value. On drop they move to the main runtime, because each
+/// still has packets to send.
 struct InlineTasks {
     running: Vec<QuinnTask>,
     main_runtime: Handle,

@@ -1,7 +1,8 @@
-//! Law 16: a folder moves into another network whole, whichever machines have written it.
+//! Migrates a folder into another network with its whole history, whichever machines have written it.
 //!
-//! A node signs only as itself, so the versions and snapshots of all writers become one entry and one set of series.
-//! They keep their origins and what they continue, so a writer that follows with its own entries joins the same folder.
+//! A node can sign only as itself, so the versions of all writers become one entry of this node, and their snapshots
+//! one set of series. The versions keep their origins and the record of which versions they continue. If another writer
+//! later migrates its own entries, they therefore join the same folder.
 
 use std::collections::BTreeSet;
 
@@ -13,10 +14,11 @@ use p2p_protocol::{
 pub use super::copy_settings::name_of_setting;
 use super::{notes::NoteKind, snapshots::SnapshotSeries, trash_trees::newest_trees};
 
-/// Timelines that get one name in the new network.
+/// A group of timelines that share one name in the new network.
 #[derive(Debug)]
 pub struct AdoptedFolder<'a> {
-    /// Those in the trash come first, because the floor that empties it passes the lowest numbers. Never empty.
+    /// The timelines, never empty. Trashed timelines come first so that they get the lowest version numbers, because
+    /// emptying the trash raises the floor, which drops the lowest numbers.
     lines: Vec<&'a Timeline>,
     local: PeerId,
 }
@@ -27,7 +29,8 @@ pub fn series_names(name: &str) -> [String; 4] {
 }
 
 impl<'a> AdoptedFolder<'a> {
-    /// Splits a name into folders. The first keeps the name, and each other one is a namesake from other machines.
+    /// Splits a name's timelines into folders. The first folder keeps the name. Each further folder is an unrelated
+    /// timeline that other machines published under the same name.
     pub fn split(shared: &'a SharedName, local: PeerId) -> Vec<Self> {
         let (mut first, mut namesakes): (Vec<_>, Vec<_>) =
             shared.active().partition(|line| line.newest_by(&local).is_some());
@@ -40,7 +43,7 @@ impl<'a> AdoptedFolder<'a> {
         groups.filter(|lines| !lines.is_empty()).map(|lines| Self { lines, local }).collect()
     }
 
-    /// Returns the version that the folder's name stood for.
+    /// Returns the version to which the folder's name resolved in the old network.
     pub fn current(&self) -> &Publication {
         self.last_line().current()
     }
@@ -49,22 +52,23 @@ impl<'a> AdoptedFolder<'a> {
         self.lines[self.lines.len() - 1]
     }
 
-    /// Returns the names of the notes that may set the folder's number of copies.
+    /// Returns the entry names of the notes that may set the folder's replica count.
     pub fn copy_note_names(&self) -> Vec<String> {
         NoteKind::Copies.entry_names(self.last_line())
     }
 
-    /// Returns the latest of these `notes` as this node's own, for the folder under `name`.
+    /// Returns the latest of `notes`, rewritten as this node's own note for the folder under its new `name`.
     pub fn copy_note(&self, name: &str, notes: Vec<Publication>) -> Option<Publication> {
         let latest = notes.into_iter().max_by_key(|note| (note.version, note.lineage.snapshot_of))?;
         let entry = NoteKind::Copies.entry_name(name, self.current().origins().first()?);
         Some(Publication { publisher: self.local, name: Some(entry), label: name.to_owned(), ..latest })
     }
 
-    /// Returns the folder's entries under `name`, each oldest first: its versions, and then its series. `series` has
-    /// the versions of all publishers for each of [`series_names`].
+    /// Returns the folder's entries under its new `name`, each oldest first: the entry with its versions, and then one
+    /// per snapshot series. `series` holds the versions of all publishers for each of [`series_names`].
     pub fn entries(&self, name: &str, mut series: [Vec<Publication>; 4]) -> Vec<Vec<Publication>> {
-        // This node's records of running periods name numbers in its series, which must not mean other snapshots now.
+        // New snapshots are numbered above all old ones, because this node's saved retention timers refer to snapshots
+        // by number and must not match different snapshots.
         let last_used = series.iter().flatten().map(|snapshot| snapshot.version).max().unwrap_or(0);
         let writers = BTreeSet::from_iter(self.lines.iter().flat_map(|line| line.keepers()));
         for snapshots in &mut series {
@@ -77,7 +81,8 @@ impl<'a> AdoptedFolder<'a> {
         displaced.extend(versions.drain(..versions.len().saturating_sub(MAX_VERSIONS)));
         for mut version in displaced {
             version.lineage.snapshot_of = Some(version.version);
-            // Edits would be thinned within a day.
+            // Edits would be pruned within a day anyway, so they join the expiring `deleted` series rather than the
+            // monthly one.
             let is_edit = version.terms().is_edit || version.lineage.writer.is_some();
             if is_edit { deleted.push(version) } else { months.push(version) }
         }
@@ -86,8 +91,11 @@ impl<'a> AdoptedFolder<'a> {
         std::iter::once(versions).chain(series).collect()
     }
 
-    /// Returns the versions of all timelines as one entry, and the earlier ones whose numbers are taken there. A head
-    /// gets another number only beside another head, since a writer that follows knows it by its number.
+    /// Merges the versions of all timelines into one entry. Returns that entry, and the older versions that were left
+    /// out because their numbers were taken.
+    ///
+    /// A head is renumbered only if it collides with another head, because a writer that migrates later recognises the
+    /// head by its number.
     fn number_versions(&self, name: &str) -> (Vec<Publication>, Vec<Publication>) {
         let mut versions = Vec::new();
         let mut displaced = Vec::new();
@@ -98,7 +106,7 @@ impl<'a> AdoptedFolder<'a> {
             for old in line.versions().iter().rev().filter(|old| old.is_content() && **old != last) {
                 let is_head = line.others().any(|head| head == old);
                 if !is_head && !(next..last.version).contains(&old.version) {
-                    // A snapshot counts only below the newest version.
+                    // A snapshot is valid only if its number is below that of the newest version.
                     let version = old.version.min(last.version - 1).max(1);
                     displaced.push(Publication { version, ..old.clone() });
                     continue;
@@ -117,7 +125,8 @@ impl<'a> AdoptedFolder<'a> {
         (versions, displaced)
     }
 
-    /// Returns `old` as this node's version `number`, which leaves the heads in `spares` standing.
+    /// Returns `old` rewritten as this node's version `number`. The new version does not supersede the heads in
+    /// `spares`.
     fn adopt(
         &self,
         old: &Publication,
@@ -129,19 +138,21 @@ impl<'a> AdoptedFolder<'a> {
         if old.publisher != self.local {
             lineage.continues.insert((&old.publisher).into(), old.version);
             lineage.continues.remove(&(&self.local).into());
-            // No claim moves along. The versions of a sole writer are thinned as edits are.
+            // A sole writer's claim is not carried over. Its versions are marked as edits, so that they are still
+            // pruned in the same way.
             if let (Some(_), Some(terms)) = (lineage.writer.take(), &mut lineage.terms) {
                 terms.is_edit = true;
             }
         }
         let name = Some(name.to_owned());
         let mut new = Publication { publisher: self.local, name, version: number, floor: 1, lineage, ..old.clone() };
-        // A full lineage has no room for the additions.
+        // If the additions make the lineage too large to encode, entries of `continues` are dropped until it fits.
         while new.to_unsigned_bytes().is_err() && new.lineage.continues.pop_first().is_some() {}
         new
     }
 
-    /// Numbers the trees of other machines apart from this node's own, into which its next change merges them.
+    /// Returns the newest trash trees, renumbering those of other machines so that they stay distinct from this node's
+    /// own (number 0). This node's next change merges them into its own tree.
     fn trash_trees(&self, mut trees: Vec<Publication>) -> Vec<Publication> {
         trees.sort_by_key(|tree| tree.version);
         let mut trees = newest_trees(trees.iter().rev());
@@ -167,13 +178,14 @@ impl<'a> AdoptedFolder<'a> {
     }
 }
 
-/// Returns the current version of a timeline, or a mark for one in the trash.
+/// Returns the current version of a timeline, or a trash marker if the timeline is in the trash.
 fn last_version(line: &Timeline) -> Publication {
     let current = line.current();
     if line.is_active() {
         return current.clone();
     }
-    // The machine that removed it may have emptied its trash, and freed what its mark describes.
+    // The marker is rebuilt from a version that is still live, because the machine that removed the name may have
+    // emptied its trash and freed the content that the original marker refers to.
     let mut mark = line.versions().iter().find(|version| !version.removed).unwrap_or(current).clone();
     mark.publisher = current.publisher;
     mark.lineage.origins = current.origins();

@@ -1,8 +1,10 @@
-//! Gets a publisher's versions out from under one of its timelines that leaves the trash.
+//! Preserves versions that would otherwise be dropped when another timeline of the same entry is emptied from the
+//! trash.
 //!
-//! An entry has one floor. If `docs` is removed, added anew, removed again, and the first one is restored, then the
-//! second can go only together with the lower numbers of the first. Those are *buried*. They become snapshots, under
-//! which `docs@1` reads as before, and a buried head is published again with the next number.
+//! An entry has a single floor, so dropping a version drops all lower numbers too. Suppose that `docs` is removed,
+//! added anew and removed again, and that the first `docs` is then restored. Emptying the second from the trash would
+//! also drop the lower-numbered versions of the first, which are called *buried*. They are turned into snapshots, so
+//! that `docs@1` reads as before, and a buried head is published again with the next number.
 
 use std::collections::HashSet;
 
@@ -14,14 +16,16 @@ use p2p_protocol::{
 use super::{Catalogue, PublishError, ledger::PublishDecision, shared::unless_gone};
 
 impl Catalogue {
-    /// Makes this node's buried versions unnecessary, and returns the roots that snapshots keep.
+    /// Republishes this node's buried heads and saves its other buried versions as snapshots, so that the floor can be
+    /// raised past them. Returns the roots that the snapshots keep.
     pub(super) async fn save_buried(
         &self,
         subject: &EntrySubject,
         ended: impl Fn(&Timeline) -> bool + Clone + Send + 'static,
     ) -> Result<HashSet<Cid>, PublishError> {
         let (local, read) = (self.ledger.local(), || self.ledger.read_writable(subject));
-        // Each step lifts one head or one timeline, and there is a buried version for each.
+        // Each step republishes one head or one timeline, each of which has a buried version, so the number of buried
+        // versions bounds the loop.
         for _ in 0..read().buried(local, &ended).len() {
             let ended = ended.clone();
             let lift = move |name: &SharedName, local| name.lift(local, ended).map(PublishDecision::Publish);
@@ -30,7 +34,7 @@ impl Catalogue {
         let (name, mut saved) = (read(), HashSet::new());
         let buried = name.buried(local, &ended);
         for version in buried.iter().filter(|version| version.is_content()) {
-            // A snapshot counts only below a version of its publisher.
+            // A snapshot is valid only if its publisher keeps a higher version in the same timeline.
             let newest = name.timeline_of(version).and_then(|line| line.newest_by(&local));
             if newest.is_some_and(|newest| !buried.contains(&newest)) && self.keep_as_snapshot(version).await? {
                 saved.insert(version.root);

@@ -1,8 +1,9 @@
 //! Saves other machines' publications whose version number was used twice, until their publisher has seen them.
 //!
-//! A restored data directory reuses a number if its first peer is out of date. The catalogue retains one of the two
-//! publications, and only the publisher can renumber the other ([`recovery`](super::recovery)). The two can collide on
-//! any node, so each node saves the publication it had and returns it in its next catch-up with the publisher.
+//! A data directory restored from a backup reuses a version number if the first peer that it syncs with is out of date.
+//! The catalogue retains only one of the two publications, and only the publisher can renumber the other
+//! ([`recovery`](super::recovery)). The two can collide on any node, so each node saves the publication that it had,
+//! and returns it in its next catalogue sync with the publisher.
 
 use std::{collections::BTreeMap, sync::Mutex};
 
@@ -63,7 +64,8 @@ impl Ledger {
         self.conflicts.found.notify_one();
     }
 
-    /// Waits for a conflict and returns its publisher. A missed conflict waits for a routine catch-up. Cancel-safe.
+    /// Waits for a conflict and returns its publisher. A conflict that is missed here is returned in the next routine
+    /// catalogue sync. Cancel-safe.
     pub(crate) async fn next_conflict(&self) -> Option<PeerId> {
         self.conflicts.found.notified().await;
         *lock(&self.conflicts.latest)

@@ -1,7 +1,9 @@
-//! Law 16: the number of copies that this node applies to a timeline, in place of those in its versions.
+//! Tracks the replica count that this node applies to each timeline, which overrides the counts signed into its
+//! versions.
 //!
-//! The rules follow the [settings](super::copy_settings), but another machine's lowering waits for this node's trash
-//! period. Every version that leaves the catalogue's handle has passed [`CopyRules::apply`].
+//! The rules follow the users' [settings](super::copy_settings), except that a reduction by another machine takes
+//! effect only after this node's trash period. Every version that the catalogue's handle returns has passed through
+//! [`CopyRules::apply`].
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -18,22 +20,23 @@ use tokio::sync::{Notify, watch};
 use super::{copy_settings::name_of_setting, records::NetworkTag};
 use crate::names::trash_clock::TrashClock;
 
-/// By the network tag and the name's [tag](tag_of).
+/// The saved rules of each name, keyed by network tag and the name's [tag](tag_of).
 const RULES: RecordTable<RuledName> = RecordTable::json(RecordKind::CopyRule);
 pub(crate) const FORMATS: StoredFormats = &[&RULES];
 
-/// The copies of one timeline.
+/// The rule that determines the replica count of one timeline.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct CopyRule {
-    /// The latest setting, or 0 for the number in each version.
+    /// The replica count of the latest setting, or 0 to use the count signed into each version.
     asked: u8,
-    /// The highest setting since the last that was obeyed.
+    /// The count that is applied for now: the highest setting since the last one that took full effect.
     at_least: u8,
-    /// Whether a version that was signed with more copies still gets them.
+    /// Whether a version that was signed with a higher count than `at_least` keeps that count.
     keeps_signed: bool,
-    /// When the wait for `asked` began.
+    /// When the waiting period for applying `asked` began.
     since: Option<TrashClock>,
-    /// An excluded machine may have been stolen, so the wait for its setting never ends.
+    /// Whether a locked-out machine made the setting. Such a machine may have been stolen, so the waiting period never
+    /// ends.
     is_by_excluded: bool,
 }
 
@@ -42,7 +45,8 @@ impl CopyRule {
         Self { asked, at_least: asked, keeps_signed: asked == 0, since: None, is_by_excluded: false }
     }
 
-    /// Returns the rule after another machine has `asked` for a number. No version has fewer copies by it.
+    /// Returns the rule that applies after another machine has set the count to `asked`. It does not yet reduce any
+    /// version's replica count.
     pub(super) fn asked_by_other(self, asked: u8, is_by_excluded: bool) -> Self {
         Self {
             asked,
@@ -67,12 +71,13 @@ impl CopyRule {
     }
 }
 
-/// A rule, and the versions that it is for.
+/// A rule, and the timeline whose versions it applies to.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct RuledTimeline {
-    /// Founders and generations.
+    /// The timeline's origins, each as its founding publisher and generation.
     pub(super) origins: BTreeSet<([u8; 8], u64)>,
-    /// The machines whose snapshots of the name belong to this timeline. A snapshot does not have its origins.
+    /// The machines whose snapshots of the name belong to this timeline. Snapshots are matched by publisher, because
+    /// they do not carry the timeline's origins.
     pub(super) publishers: BTreeSet<[u8; 8]>,
     pub(super) rule: CopyRule,
 }
@@ -92,28 +97,29 @@ struct RuledName {
     timelines: Vec<RuledTimeline>,
 }
 
-/// The catalogue's settings bound all three.
+/// The rules of all names. Each collection is bounded by the number of replica settings in the catalogue.
 #[derive(Default, Debug)]
 struct CopyRuleTable {
     by_tag: HashMap<String, RuledName>,
-    /// The names whose settings or timelines have changed.
+    /// The names whose rules must be recomputed, because their settings or timelines have changed.
     unreviewed: BTreeSet<String>,
-    /// The tags whose records are outdated.
+    /// The tags of the names whose rules have changed since they were last saved.
     unsaved: BTreeSet<String>,
 }
 
 #[derive(Debug)]
 pub(crate) struct CopyRules {
-    /// Locked after the ledger's state where both are needed.
+    /// Where both locks are needed, this lock is taken after the ledger's state lock.
     table: Mutex<CopyRuleTable>,
-    /// Held from reading a name's settings until its rules are replaced, so that no older reading wins.
+    /// Held from reading a name's settings until its rules are replaced, so that rules computed from older settings
+    /// cannot overwrite newer rules.
     pub(super) reviewing: Mutex<()>,
     pub(super) has_work: Notify,
     changes: watch::Sender<()>,
     prefix: Vec<u8>,
 }
 
-/// Returns the digits with which the names of a name's snapshots end.
+/// Returns a name's tag: the hex digits of its hash, with which the entry names of its snapshots end.
 fn tag_of(name: &str) -> String {
     blake3::hash(name.as_bytes()).to_hex()[..16].to_owned()
 }
@@ -132,7 +138,7 @@ impl CopyRuleTable {
 }
 
 impl CopyRules {
-    /// Loads the rules. A lost record only makes a lowering wait again.
+    /// Loads the saved rules. A lost record only restarts the waiting period of a reduction.
     pub(super) fn load(store: &Store, network: NetworkTag, unreviewed: BTreeSet<String>) -> Result<Self, StoreError> {
         let prefix = [RULES.prefix(), &network].concat();
         let mut table = CopyRuleTable { unreviewed, ..CopyRuleTable::default() };
@@ -148,7 +154,7 @@ impl CopyRules {
         })
     }
 
-    /// Returns the number of copies that a version or snapshot gets.
+    /// Returns the replica count that applies to a version or snapshot.
     pub(crate) fn copies_of(&self, version: &Publication) -> u8 {
         let table = lock(&self.table);
         let timelines = table.name_of(version).into_iter().flat_map(|ruled| &ruled.timelines);
@@ -164,12 +170,12 @@ impl CopyRules {
         versions.into_iter().map(|version| self.apply(version)).collect()
     }
 
-    /// Subscribes to changes that may give versions another number of copies.
+    /// Subscribes to rule changes that may alter the replica count of versions.
     pub(crate) fn subscribe(&self) -> watch::Receiver<()> {
         self.changes.subscribe()
     }
 
-    /// Has a name reviewed if a newly merged publication may change its rules.
+    /// Queues a name for recomputing its rules if the newly merged publication may change them.
     pub(super) fn on_merged(&self, new: &Publication) {
         let mut table = lock(&self.table);
         let name = match (name_of_setting(new), table.name_of(new)) {
@@ -192,15 +198,15 @@ impl CopyRules {
         lock(&self.table).unreviewed.pop_first()
     }
 
-    /// Returns the names with a rule whose wait would end `now`.
+    /// Returns the names that have a rule whose waiting period is over at `now`.
     pub(super) fn ending_waits(&self, now: TrashClock, period: Duration) -> Vec<String> {
         let ends = |line: &RuledTimeline| line.rule.since.is_some() && line.rule.at(now, period).since.is_none();
         let table = lock(&self.table);
         table.by_tag.values().filter(|ruled| ruled.timelines.iter().any(ends)).map(|ruled| ruled.name.clone()).collect()
     }
 
-    /// Returns the names for which another machine has asked for a number that this one does not apply yet, with that
-    /// number. It may be no lower than those in their versions.
+    /// Returns the names for which another machine has set a replica count that this node does not fully apply yet,
+    /// each with that count. The count is not necessarily lower than the counts in the name's versions.
     pub(super) fn awaited_settings(&self) -> BTreeMap<String, u8> {
         let mut found = BTreeMap::new();
         for ruled in lock(&self.table).by_tag.values() {
@@ -217,7 +223,8 @@ impl CopyRules {
         lock(&self.table).by_tag.get(&tag_of(name)).map(|ruled| ruled.timelines.clone()).unwrap_or_default()
     }
 
-    /// Replaces the rules of a name. One without any stays in the table, because its versions may be on their way.
+    /// Replaces the rules of a name. A name without rules stays in the table, because its versions may not have arrived
+    /// yet.
     pub(super) fn replace(&self, name: &str, timelines: Vec<RuledTimeline>) {
         let mut table = lock(&self.table);
         let ruled = table.by_tag.entry(tag_of(name)).or_default();
@@ -230,7 +237,7 @@ impl CopyRules {
         }
     }
 
-    /// Starts and ends the waits for other machines' settings.
+    /// Starts the waiting periods for other machines' settings, and applies the settings whose period is over.
     pub(super) fn advance(&self, now: TrashClock, period: Duration) {
         let CopyRuleTable { by_tag, unsaved, .. } = &mut *lock(&self.table);
         for (tag, ruled) in by_tag {

@@ -1,5 +1,5 @@
-//! Publishes the number of copies that a user sets for a timeline, and turns the settings of all machines into
-//! [rules](super::copy_rules) (`SPEC.md`, "Notes").
+//! Publishes the replica count that a user sets for a timeline, and derives this node's [rules](super::copy_rules) from
+//! the settings of all machines (`SPEC.md`, "Notes").
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,7 +20,7 @@ use super::{
 };
 use crate::names::trash_clock::TrashClock;
 
-/// Returns the name that a publication may be a setting for.
+/// If `note` looks like a replica-count setting, returns the name that it applies to.
 pub fn name_of_setting(note: &Publication) -> Option<String> {
     let is_setting = note.removed && note.lineage.snapshot_of.is_some() && note.name.as_ref()?.contains("@copies-");
     is_setting.then(|| note.label.clone())
@@ -31,22 +31,23 @@ fn count_in(note: &Publication) -> u8 {
 }
 
 impl Catalogue {
-    /// Returns the number of copies that a user has last set for a timeline. This node may still keep more.
+    /// Returns the replica count that a user last set for a timeline. This node may still apply a higher count.
     pub fn copy_setting(&self, line: &Timeline) -> Option<u8> {
         self.latest_note(NoteKind::Copies, line).as_ref().map(count_in).filter(|count| *count > 0)
     }
 
-    /// Returns, by name, the settings of other machines that wait for this one's trash period.
+    /// Returns, by name, the replica counts set by other machines that take effect only after this node's trash period.
     pub fn awaited_copy_settings(&self) -> BTreeMap<String, u8> {
         self.ledger.copy_rules.awaited_settings()
     }
 
-    /// Returns the names of the entries that hold a timeline's setting, for a fresh read.
+    /// Returns the names of the entries that hold a timeline's replica setting, so that a caller can fetch them with a
+    /// fresh (quorum) read.
     pub fn copy_setting_entries(&self, line: &Timeline) -> Vec<String> {
         NoteKind::Copies.entry_names(line)
     }
 
-    /// Brings the rules in line with the settings, and saves them.
+    /// Updates the rules to match the settings, and saves them.
     pub(crate) async fn apply_copy_settings(
         &self,
         clock: impl Fn() -> TrashClock,
@@ -58,7 +59,8 @@ impl Catalogue {
             tokio::task::coop::consume_budget().await;
         }
         let now = clock();
-        // The machine that asked may have been excluded during the wait, which merges nothing.
+        // Names are reviewed again before their waiting period ends. The machine that made the setting may have been
+        // locked out meanwhile, and a lock-out triggers no review by itself.
         for name in rules.ending_waits(now, trash_period) {
             self.review_copies(&name);
         }
@@ -90,7 +92,7 @@ impl Catalogue {
                     let earlier = earlier.unwrap_or(CopyRule::obeying(0));
                     earlier.asked_by_other(count_in(&note), self.is_excluded(&note.publisher))
                 }
-                // A note that cannot be read lowers nothing.
+                // The earlier rule is kept, so that an unreadable note cannot lower the replica count.
                 (None, Some(earlier)) => earlier,
                 (None, None) => continue,
             };
@@ -104,8 +106,8 @@ impl Catalogue {
 }
 
 impl CataloguePublisher {
-    /// Sets the copies of all versions and snapshots of a timeline, or with `None` leaves that to each version again.
-    /// This node obeys at once. Returns the note.
+    /// Sets the replica count of all versions and snapshots of a timeline. With `None`, each version's own count
+    /// applies again. This node applies the setting immediately. Returns the published note.
     ///
     /// # Errors
     /// As [`publish`](Self::publish).

@@ -1,5 +1,5 @@
-//! Holds back the removals that other machines sign for one that has left, until this node
-//! [agrees](crate::maintenance::departed_versions).
+//! Defers the removals that other machines sign on behalf of a departed machine, until this node
+//! [agrees](crate::maintenance::departed_versions) to them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,12 +19,15 @@ use tokio::sync::Notify;
 
 use super::ledger::Ledger;
 
-/// A year of ten containers a day, in about 4 MiB. A further one comes again with a later catch-up.
+/// Maximum number of deferred removals: about 4 MiB, enough for a year of ten ephemeral machines a day. A removal
+/// beyond the limit is received again in a later catalogue sync.
 const MAX_DEFERRED: usize = 4096;
-/// More than are ever needed, since some may be light machines.
+/// Maximum number of peers recorded as having accepted a removal. It exceeds the number of witnesses needed, because
+/// some of the peers may be light machines, which do not count.
 const MAX_HOLDERS: usize = 16;
 
-/// Returns whether this is a bare removal, as one on another machine's behalf is. It says nothing of other entries.
+/// Returns whether `publication` is a tombstone: a removal with an empty lineage, which affects no other entry.
+/// Removals signed on another machine's behalf have this form.
 pub(crate) fn is_tombstone(publication: &Publication) -> bool {
     publication.removed && publication.lineage == Lineage::default()
 }
@@ -32,16 +35,16 @@ pub(crate) fn is_tombstone(publication: &Publication) -> bool {
 #[derive(Clone)]
 pub(crate) struct DeferredRemoval {
     pub(crate) signed: SignedPublication,
-    /// The peers that have accepted it.
+    /// The peers that have accepted the removal.
     pub(crate) holders: BTreeSet<PeerId>,
 }
 
 #[derive(Default)]
 pub(crate) struct DeferredRemovals {
     waiting: Mutex<BTreeMap<PublicationId, DeferredRemoval>>,
-    /// Signals a new removal or holder.
+    /// Notified when a removal is deferred, or when another peer is found to have accepted one.
     pub(crate) news: Notify,
-    /// The tombstones of ephemeral machines from before this time, in Unix seconds, have served their purpose.
+    /// Unix time in seconds before which the tombstones of ephemeral machines are no longer needed.
     pub(crate) spent_before: AtomicU64,
 }
 
@@ -59,7 +62,8 @@ impl DeferredRemovals {
         }
     }
 
-    /// Returns all, the lowest version first: it may be continued by a higher one alone.
+    /// Returns all deferred removals, lowest version first. A higher version may be the only one that supersedes a
+    /// lower version, and can then be removed only after it.
     pub(crate) fn list(&self) -> Vec<DeferredRemoval> {
         let mut all = Vec::from_iter(lock(&self.waiting).values().cloned());
         all.sort_by_key(|removal| removal.signed.publication().version);
@@ -68,10 +72,12 @@ impl DeferredRemovals {
 }
 
 impl Ledger {
-    /// Takes a removal on behalf of a publisher that is not locked out.
+    /// Handles a removal signed on behalf of a publisher that is not locked out. It is merged at once if it drops no
+    /// version here, and is otherwise deferred.
     pub(super) fn receive_for_departed(&self, signed: SignedPublication) -> MergeOutcome {
         let removal = signed.publication();
-        // The note or the exclusion may not have arrived yet. A later catch-up then fetches the removal again.
+        // The publisher's membership note or lock-out may not have arrived yet. A later catalogue sync then fetches the
+        // removal again.
         if self.member_list.departure(&removal.publisher).is_none() || !is_tombstone(removal) {
             return MergeOutcome::Refused;
         }
@@ -86,7 +92,8 @@ impl Ledger {
         MergeOutcome::Refused
     }
 
-    /// Returns what a removal would drop here, apart from earlier tombstones. `None` if a version cannot be read.
+    /// Returns the versions that a removal would drop on this node, excluding earlier tombstones. Returns `None` if a
+    /// version cannot be read.
     pub(crate) fn dropped_by(&self, removal: &Publication) -> Option<Vec<Publication>> {
         let key = removal.key();
         self.with_map(|map, stored| {
@@ -103,7 +110,8 @@ impl Ledger {
         self.merge(signed).0
     }
 
-    /// Returns whether this is a tombstone that every machine has had for long, and that drops nothing here.
+    /// Returns whether `publication` is a *spent* tombstone, which can be deleted: it belongs to an ephemeral machine,
+    /// every machine has had it for a long time, and it drops no version on this node.
     pub(crate) fn is_spent(&self, publication: &Publication) -> bool {
         publication.time_milliseconds / 1000 < self.deferred.spent_before.load(Ordering::Relaxed)
             && is_tombstone(publication)

@@ -1,7 +1,9 @@
-//! Tells the versions that a user has dropped from those that were thinned (`SPEC.md`, "Dropped versions").
+//! Distinguishes versions that a user has dropped from versions that were pruned automatically (`SPEC.md`, "Dropped
+//! versions").
 //!
-//! Both only raise a floor, so after a user's command the publisher *announces* the numbers that went. The announcement
-//! and the new floors arrive in any order. Every node therefore remembers for a while what other publishers dropped.
+//! Both look the same in the catalogue, because both only raise an entry's floor. After a user's command, the publisher
+//! therefore *announces* the version numbers that were dropped. The announcement and the new floors can arrive in any
+//! order, so every node remembers for a while which versions other publishers dropped.
 
 use std::{
     collections::{BTreeSet, HashMap, VecDeque},
@@ -20,14 +22,17 @@ use super::{
 };
 
 const ANNOUNCEMENT: &str = "dropped";
-/// The entries whose numbers an announcement lists, in its order. The first is the name's own.
+/// The kinds of entry whose dropped version numbers an announcement lists, in that order. The first is the name's own
+/// entry, and the others are its snapshot series.
 const ENTRY_KINDS: [&str; 5] = ["", "days", "months", "deleted", "trash"];
-/// How long a drop waits for its announcement. If gossip loses that, the next catch-up brings it.
+/// How long a dropped version is remembered while its announcement is awaited. If gossip loses the announcement, the
+/// next catalogue sync delivers it.
 const PATIENCE: Duration = Duration::from_secs(900);
-/// Drops that wait, in about 1 MiB: the longest history, and as many snapshots.
+/// Maximum number of dropped versions that await an announcement: about 1 MiB, enough for the longest history and as
+/// many snapshots.
 const MAX_WAITING: usize = 2 * MAX_VERSIONS;
 
-/// Where the drop of a publication would be announced.
+/// Identifies the announcement entry, and the range within it, that would list a publication as dropped.
 struct AnnouncedAt {
     name: String,
     /// Index into [`ENTRY_KINDS`].
@@ -59,7 +64,7 @@ struct WaitingDrop {
     since: Instant,
 }
 
-/// What other publishers have dropped lately.
+/// The versions that other publishers have dropped recently.
 #[derive(Default)]
 pub(super) struct RecentDrops {
     waiting: Mutex<VecDeque<WaitingDrop>>,
@@ -67,7 +72,8 @@ pub(super) struct RecentDrops {
 }
 
 impl RecentDrops {
-    /// Notes the `changes` that merging another publisher's `merged` into `map` has made.
+    /// Records the versions that were dropped by merging `merged`, another publisher's publication, into `map`.
+    /// `changes` are the effects of that merge.
     pub(super) fn observe(&self, map: &CatalogueMap, merged: &Publication, changes: &[LiveChange]) {
         let mut waiting = lock(&self.waiting);
         for change in changes {
@@ -103,7 +109,8 @@ impl Catalogue {
         kept
     }
 
-    /// Returns each machine's last announcement about a name, and its requests to forget versions of it.
+    /// Returns each machine's latest drop announcement for a name, and each machine's requests to forget versions of
+    /// the name.
     pub fn notes_of_drops(&self, name: &str) -> Vec<Publication> {
         let mut notes = self.current_with_name(&hidden_name(name, ANNOUNCEMENT));
         for origin in self.writable(name).timelines().iter().flat_map(|line| line.current().origins()) {
@@ -112,7 +119,8 @@ impl Catalogue {
         notes
     }
 
-    /// Returns the entries of all machines that have had content of a subject.
+    /// Returns the keys of all machines' entries that have held content of a name or unnamed root, including snapshot
+    /// series.
     pub(crate) fn entries_of(&self, subject: &EntrySubject) -> Vec<EntryKey> {
         let publications = match subject {
             EntrySubject::Root(root) => self.all_with_root(root).into_iter().filter(|of| of.name.is_none()).collect(),
@@ -124,7 +132,7 @@ impl Catalogue {
         Vec::from_iter(publications.iter().map(Publication::key).collect::<BTreeSet<_>>())
     }
 
-    /// Returns the name that a version, snapshot or trash tree belongs to, if it can be told.
+    /// Returns the name that a version, snapshot or trash tree belongs to, if it can be determined.
     pub(crate) fn name_behind(&self, publication: &Publication) -> Option<String> {
         if publication.lineage.snapshot_of.is_none() {
             return publication.name.clone();
@@ -132,13 +140,14 @@ impl Catalogue {
         self.name_with_hidden(publication, ENTRY_KINDS[AnnouncedAt::of(publication)?.kind])
     }
 
-    /// Waits for publications that the users of other machines have dropped, and returns them by name, possibly none.
-    /// Cancel-safe; supports one waiter.
+    /// Waits until an announcement may have arrived, and returns the publications that users of other machines have
+    /// dropped, by name. The result may be empty. Cancel-safe; supports one waiter.
     #[boxed]
     pub async fn next_announced_drops(&self) -> HashMap<String, Vec<Publication>> {
         let recent = &self.ledger.recent_drops;
         recent.may_be_announced.notified().await;
-        // A merge locks the map first, so the map is not read under this lock.
+        // The `waiting` lock is released before the map is read. A merge takes the two locks in the opposite order, so
+        // holding both could deadlock.
         let mut announcements: HashMap<_, _> =
             lock(&recent.waiting).iter().map(|old| ((old.publication.publisher, old.at.name.clone()), None)).collect();
         for ((publisher, name), found) in &mut announcements {
@@ -166,7 +175,8 @@ impl Catalogue {
         self.name_with_hidden(announcement, ANNOUNCEMENT).filter(|_| announcement.removed)
     }
 
-    /// Returns the name whose hidden entry of this `kind` has a publication. A long name is found by the root.
+    /// Returns the name to which `hidden`, a publication in a hidden entry of this `kind`, belongs. A long name is
+    /// truncated in the entry's name, and is found through the publication's root instead.
     fn name_with_hidden(&self, hidden: &Publication, kind: &str) -> Option<String> {
         let own_name = hidden.name.as_ref()?;
         let is_subject = |name: &str| hidden_name(name, kind) == *own_name;
@@ -179,7 +189,7 @@ impl Catalogue {
 }
 
 impl CataloguePublisher {
-    /// Tells the other machines that a user has made this node drop these publications of a name.
+    /// Announces to the other machines that this node dropped these publications of a name at a user's request.
     ///
     /// # Errors
     /// As [`publish`](Self::publish).
@@ -191,18 +201,20 @@ impl CataloguePublisher {
                 numbers[at.kind].push(own.version);
             }
         }
-        // Its root leads the receivers to a name that is too long for the announcement's own.
+        // The announcement repeats the newest version's root, by which receivers find a name that is too long to fit in
+        // the announcement's entry name.
         let Some(newest) = self.writable(name).versions().next().cloned() else { return Ok(()) };
         let name = hidden_name(name, ANNOUNCEMENT);
         let announcing = self.publish_derived(EntrySubject::Name(name.clone()), move |earlier, local| {
             let last = earlier.versions().filter(|of| of.publisher == local).max_by_key(|own| own.version);
-            // A user may have chosen that name.
+            // If the entry has content, a user has chosen this name for their own data, and it must not be overwritten.
             if last.is_some_and(|last| !last.removed) {
                 return None;
             }
             let mut ranges = Vec::new();
             for (kind, mut numbers) in numbers.into_iter().enumerate() {
-                // A machine that is away sees only the last announcement.
+                // Each range includes the previous announcement's range, because a machine that was offline sees only
+                // the latest announcement.
                 if let Some(before) = last.and_then(|last| announced_numbers(last, kind))
                     && !before.is_empty()
                 {

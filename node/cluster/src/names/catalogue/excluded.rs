@@ -1,7 +1,8 @@
-//! Law 16: finds the versions and snapshots that a machine would have dropped, had it not been excluded or left.
+//! Finds the *surplus* versions and snapshots of a locked-out or departed machine: those that it would have pruned had
+//! it stayed.
 //!
-//! A removal on its behalf takes the number of the last version that goes. Its floor drops those below, and higher ones
-//! stay. So only the lowest versions of an entry can go.
+//! A removal signed on its behalf takes the number of the highest version to drop. The removal's floor drops all lower
+//! versions and leaves the higher ones, so only the lowest versions of an entry can be dropped.
 
 use std::collections::BTreeSet;
 
@@ -15,11 +16,12 @@ use p2p_protocol::{
 
 use super::{Catalogue, PublishError, snapshots::SnapshotSeries};
 
-/// A version or snapshot of such a machine that only a period still protects.
+/// A version or snapshot of a locked-out or departed machine that can be dropped once its waiting period is over.
 #[derive(Clone, Debug)]
 pub(crate) struct SurplusVersion {
     pub(crate) version: Publication,
-    /// Whether it is an edit that no user has asked to forget, which stays for a day whatever the trash period is.
+    /// Whether the version is kept for at least a day, whatever the trash period is. This applies to an edit that no
+    /// user has asked to forget.
     pub(crate) stays_a_day: bool,
 }
 
@@ -35,10 +37,11 @@ impl Catalogue {
         Ok(entries)
     }
 
-    /// Returns the last versions of excluded machines that no member has taken over, and that are not current.
+    /// Returns the newest versions of locked-out machines that are not current and that no other version continues.
+    /// Scans the whole catalogue.
     ///
     /// # Errors
-    /// Fails if the store does. It reads the whole catalogue.
+    /// Fails if the store fails.
     pub async fn set_aside_by_exclusion(&self) -> Result<Vec<Publication>, StoreError> {
         let mut found = Vec::new();
         for (name, writer) in self.names_of_excluded().await? {
@@ -54,7 +57,7 @@ impl Catalogue {
         Ok(found)
     }
 
-    /// Returns the surplus of each entry of the excluded machines, lowest version first.
+    /// Returns the surplus versions of locked-out machines, grouped by entry, lowest version first.
     pub(crate) async fn surplus_of_excluded(&self) -> Result<Vec<Vec<SurplusVersion>>, StoreError> {
         let mut surplus = Vec::new();
         for (name, writer) in self.names_of_excluded().await? {
@@ -67,8 +70,10 @@ impl Catalogue {
         Ok(surplus)
     }
 
-    /// Returns the surplus of `writers` that have left, by entry. What is in the trash is part of it, and comes with
-    /// the time of its mark, so that each removal has a period of its own.
+    /// Returns the surplus versions of the departed `writers`, grouped by entry.
+    ///
+    /// Trashed versions count as surplus. They come with the timestamp of their trash marker, so that each removal of
+    /// the name gets its own waiting period. Other groups come with 0.
     pub(crate) fn surplus_of_departed(
         &self,
         subject: &EntrySubject,
@@ -104,13 +109,13 @@ impl Catalogue {
         surplus
     }
 
-    /// Returns whether the heads stay as they are without `last` and the lower versions of its entry.
+    /// Returns whether dropping `last` and the lower versions of its entry would leave the name's heads unchanged.
     pub(crate) fn can_spare(&self, last: &Publication) -> bool {
         let (shared, is_whole) = self.ledger.read_shared(&last.subject());
         is_whole && (last.lineage.snapshot_of.is_some() || shared.can_spare(&last.publisher, last.version))
     }
 
-    /// Returns those of one entry, lowest first, or none if one cannot be read.
+    /// Returns the live versions of one entry, lowest first. The result is empty if any version cannot be read.
     fn live_versions(&self, writer: &PeerId, entry: &str) -> Vec<Publication> {
         let versions = self.whole_history(writer, &EntryKey::named(writer, entry)).unwrap_or_default();
         versions.into_iter().rev().filter(|version| !version.removed).collect()
@@ -119,7 +124,8 @@ impl Catalogue {
     fn surplus_in(&self, line: &Timeline, name: &str, writer: PeerId) -> Vec<Vec<SurplusVersion>> {
         let forgotten_below = self.forgotten_below(line);
         let live = |entry: &str| self.live_versions(&writer, entry);
-        // Each container's only edit would otherwise stay for ever.
+        // A writer's last edit is normally kept, but not for an ephemeral machine. Otherwise the single edit of every
+        // short-lived container would stay for ever.
         let keeps_last_edit = !self.member_list().departure(&writer).is_some_and(Departure::is_ephemeral);
         let mut surplus = Vec::new();
         let mut has_snapshots = false;
@@ -136,7 +142,8 @@ impl Catalogue {
             surplus.push(going);
         }
 
-        // Only its writer knew the count of a name from before policies were published.
+        // Names from before retention policies were published have no known version count, because only their writer
+        // knew it. All their versions are kept.
         let count = line.policy().map_or(u64::MAX, |policy| policy.versions());
         let numbers: Vec<_> = line.versions().iter().filter(|old| old.is_content()).map(|old| old.version).collect();
         let lowest_head = line.heads().map(|head| head.version).min().unwrap_or(0);
@@ -152,10 +159,11 @@ impl Catalogue {
                 break;
             }
             if Some(version.version) == newest {
-                // A head without terms has its policy from this version.
+                // A head without its own terms inherits its policy from this version, which must then be kept.
                 let has_policy = is_repository || version.terms().policy != NamePolicy::default();
                 let is_inherited = has_policy && line.heads().any(|head| head.lineage.terms.is_none());
-                // Snapshots count only below a version of their publisher, and its last day has got none.
+                // The writer's newest version is also kept if it has snapshots, which are valid only below a version of
+                // their publisher, or if it is an edit, because the writer's last day has no daily snapshot.
                 if is_inherited || has_snapshots || is_timed && !is_forgotten && keeps_last_edit {
                     break;
                 }
@@ -166,7 +174,7 @@ impl Catalogue {
         surplus
     }
 
-    /// Drops the version `last` of a machine that is excluded or has gone, and the lower ones of its entry.
+    /// Drops the version `last` of a locked-out or departed machine, and all lower versions of its entry.
     pub(crate) async fn drop_on_behalf(&self, last: Publication) -> Result<Publication, PublishError> {
         let removal = Publication { floor: last.version, removed: true, ..last };
         let ledger = self.ledger.clone();

@@ -10,7 +10,8 @@ use super::{
 };
 
 impl Catalogue {
-    /// Returns whether anyone has asked to forget versions of the timeline of `current`. It reads no other version.
+    /// Returns whether any machine has asked to forget versions in the timeline of `current`. The check reads no other
+    /// version of the timeline.
     pub fn has_request_to_forget(&self, current: &Publication) -> bool {
         let Some(name) = &current.name else { return false };
         current
@@ -19,21 +20,23 @@ impl Catalogue {
             .any(|origin| !self.current_with_name(&NoteKind::Forget.entry_name(name, origin)).is_empty())
     }
 
-    /// Returns the number under which a member has asked to forget the versions of a timeline, or else 0.
+    /// Returns the version number below which a member has asked to forget a timeline's versions, or 0 if there is no
+    /// request.
     pub fn forgotten_below(&self, line: &Timeline) -> u64 {
         let Some(name) = line.current().name.as_ref().filter(|_| self.shares_names()) else { return 0 };
         let origins = line.current().origins();
         let requests =
             origins.iter().flat_map(|origin| self.current_with_name(&NoteKind::Forget.entry_name(name, origin)));
         let requests = requests.filter(|request| request.removed && !self.is_excluded(&request.publisher));
-        // No request reaches versions that are yet to be made.
+        // A request above the newest version is ignored, so that it cannot affect future versions.
         let possible = requests.filter_map(|request| request.lineage.snapshot_of);
         possible.filter(|below| *below <= line.versions()[0].version).max().unwrap_or(0)
     }
 }
 
 impl CataloguePublisher {
-    /// Asks the other machines to forget the versions of a timeline with a number under `below`. Returns the request.
+    /// Asks the other machines to forget the versions of a timeline whose number is less than `below`. Returns the
+    /// published request.
     ///
     /// # Errors
     /// As [`publish`](Self::publish).
@@ -44,15 +47,16 @@ impl CataloguePublisher {
         self.publish_note(NoteKind::Forget, line, line.current().label.clone(), lineage).await
     }
 
-    /// Drops this node's versions and snapshots of a timeline with a number under `below`, except for heads. For
-    /// snapshots from before deletions the bound is `deleted_below`.
+    /// Drops this node's versions and snapshots of a timeline whose number is less than `below`, except for heads.
+    /// Snapshots taken before deletions use the bound `deleted_below` instead.
     ///
     /// # Errors
     /// As [`publish`](Self::publish).
     #[boxed]
     pub async fn forget(&self, line: &Timeline, below: u64, deleted_below: u64) -> Result<(), PublishError> {
         let current = line.current().clone();
-        // A machine's snapshots are those of the timeline in which it has versions.
+        // A machine's snapshots belong to the timeline in which it has versions, so there is nothing to drop if this
+        // node has no version in `line`.
         let has_part = line.by(self.ledger.local()).next().is_some();
         let Some(name) = current.name.as_ref().filter(|_| has_part) else { return Ok(()) };
         self.forget_snapshots(name, below, deleted_below).await?;

@@ -1,4 +1,5 @@
-//! The catalogue's state: the map, its pending writes and its subscribers.
+//! The catalogue's in-memory state: the map of retained publications, the queue of pending writes and the subscribers.
+//! Every publication is merged here, whether it is this node's own or received from a peer.
 
 use std::{
     collections::HashSet,
@@ -39,21 +40,22 @@ use super::{
 };
 use crate::peers::member_list::SharedMemberList;
 
-/// Number of changes by which a subscriber may lag: a few seconds of catch-up, about 1 MiB.
+/// Number of changes by which a subscriber may lag: about 1 MiB, or a few seconds of catalogue sync.
 const CHANGE_BUFFER_LEN: usize = 1024;
-/// Records read from the log before yielding to other tasks: under a millisecond. This also keeps allocations to a few
-/// tens of KiB; for each larger size the allocator retains a separate area per thread.
+/// Number of records read from the log before yielding to other tasks, which takes under a millisecond. It also keeps
+/// allocations to a few tens of KiB, which matters because the allocator retains a separate area per thread for each
+/// larger size.
 pub(super) const PAGE_RECORDS: usize = 64;
 /// Maximum number of known publishers, equal to the size of the storing peer table.
 const MAX_KNOWN_PUBLISHERS: usize = 8192;
 
-/// State shared by gossip, catch-up and the catalogue handle.
+/// State shared by gossip, catalogue sync and the catalogue handle.
 pub struct Ledger {
     network: Network,
     store: Store,
     keypair: Keypair,
     network_name: String,
-    /// Source of the excluded members. With `None`, no member is ever excluded.
+    /// Source of the locked-out members. With `None`, no member is ever locked out.
     keyring: Option<Keyring>,
     network_tag: NetworkTag,
     topic: String,
@@ -73,12 +75,12 @@ pub struct Ledger {
     changes: broadcast::Sender<CatalogueChange>,
     live: broadcast::Sender<LiveChange>,
     new_publications: Notify,
-    /// Whether catch-up has run with all connected peers.
+    /// Whether the catalogue has been synced with all connected peers.
     caught_up: watch::Sender<bool>,
     first_catalogue_sync: watch::Sender<FirstCatalogueSync>,
-    /// Whether a publication with a prefix tree was retained at startup or since.
+    /// Whether a publication with a prefix-tree manifest was retained at startup or since.
     pub(crate) prefix_trees: watch::Sender<bool>,
-    /// Whether every known machine reads prefix trees, even if none was published yet.
+    /// Whether every known machine can read prefix-tree manifests, even if none was published yet.
     pub(crate) all_read_trees: watch::Sender<bool>,
 }
 
@@ -87,10 +89,11 @@ pub(super) struct LedgerState {
     map: CatalogueMap,
     pub(super) queue: ChangeQueue,
     pending: UnwrittenPublications,
-    /// The last position assigned to a change.
+    /// The last position (this node's sequence number for catalogue changes) that was assigned.
     position: u64,
     known: HashSet<PeerId>,
-    /// Includes every subject that is in the trash. Bounded by the map, and pruned whenever the trash is listed.
+    /// A superset of the names and unnamed roots that are in the trash. Bounded by the map, and pruned whenever the
+    /// trash is listed.
     pub(super) maybe_trashed: HashSet<EntrySubject>,
 }
 
@@ -191,7 +194,7 @@ impl Ledger {
         &self.store
     }
 
-    /// Subscribes to whether catch-up has run with all connected peers.
+    /// Subscribes to whether the catalogue has been synced with all connected peers.
     pub(crate) fn caught_up(&self) -> watch::Receiver<bool> {
         self.caught_up.subscribe()
     }
@@ -254,7 +257,7 @@ impl Ledger {
     }
 
     /// Returns the signed bytes for `id`, normally reading without the lock. A publication that is missing on disk is
-    /// forgotten, so that catch-up fetches it again.
+    /// removed from the map, so that catalogue sync fetches it again.
     pub(crate) fn signed_bytes(&self, id: &PublicationId) -> Option<Bytes> {
         let key = {
             let state = self.state();
@@ -334,7 +337,8 @@ impl Ledger {
         let _ = self.live.send(live);
     }
 
-    /// Marks storing peers as known, so that strangers' publications cannot evict theirs.
+    /// Marks storing peers as known, so that publications of unknown publishers cannot evict theirs from a full
+    /// catalogue.
     pub(super) fn add_known_publishers(&self, peers: impl IntoIterator<Item = PeerId>) {
         let mut state = self.state();
         for peer in peers {
@@ -354,7 +358,7 @@ impl Ledger {
         self.new_publications.notified().await;
     }
 
-    /// Signals that a new publication was made here or arrived by catch-up.
+    /// Signals that a new publication was made here or arrived by catalogue sync.
     pub(crate) fn notify_new(&self) {
         self.new_publications.notify_one();
     }
@@ -364,8 +368,8 @@ impl Ledger {
         writer::flushed(self).await
     }
 
-    /// Merges a publication from gossip or catch-up, first waiting if the write queue is full. It reaches the disk a
-    /// few milliseconds later: see [`flushed`](Self::flushed). Cancel-safe.
+    /// Merges a publication from gossip or catalogue sync, first waiting if the write queue is full. It reaches the
+    /// disk a few milliseconds later: see [`flushed`](Self::flushed). Cancel-safe.
     pub(crate) async fn receive(&self, signed: SignedPublication) -> MergeOutcome {
         writer::wait_for_capacity(self).await;
         if signed.publication().has_prefix_tree() && !self.reads_prefix_trees() {
@@ -386,7 +390,7 @@ impl Ledger {
         self.merge(signed).0
     }
 
-    /// Returns whether a publisher was excluded from the network, so that any member may remove its entries.
+    /// Returns whether a publisher was locked out of the network, in which case any member may remove its entries.
     pub(crate) fn is_excluded(&self, publisher: &PeerId) -> bool {
         self.keyring.as_ref().is_some_and(|keyring| keyring.current().is_excluded(publisher))
     }
@@ -400,13 +404,14 @@ impl Ledger {
         self.keyring.as_ref().is_some_and(|keyring| keyring.current().secret().is_some())
     }
 
-    /// Publishes the removal of the entry `key` of an [excluded](Self::is_excluded) publisher. Not cancel-safe.
+    /// Publishes the removal of the entry `key` of a [locked-out](Self::is_excluded) publisher. Not cancel-safe.
     pub(super) async fn remove_on_behalf(&self, publisher: PeerId, key: EntryKey) -> Result<Publication, PublishError> {
         let current = self.with_map(|map, stored| map.get(&publisher, &key, stored));
         self.publish_on_behalf(removal_of(current)?).await
     }
 
-    /// Signs and publishes a removal for its publisher, which is excluded or has gone. Not cancel-safe.
+    /// Signs and publishes a removal on behalf of its publisher, which is locked out or has left the network. Not
+    /// cancel-safe.
     pub(super) async fn publish_on_behalf(&self, removal: Publication) -> Result<Publication, PublishError> {
         let signed = SignedPublication::sign_on_behalf(&self.keypair, &self.network_name, removal.clone())
             .map_err(|why| PublishError::invalid(&removal, why.to_string()))?;
@@ -454,16 +459,18 @@ impl Ledger {
         Ok(self.copy_rules.apply(published))
     }
 
-    /// Gives a retained version its signed number of copies back. If it were signed again with another, peers would
-    /// take it for the work of a copied data directory.
+    /// If `version` is already retained, restores the replica count that it was signed with, which a copy rule may have
+    /// overridden. If it were signed again with a different count, peers would see two contents under one version
+    /// number and assume a copied data directory.
     fn as_signed(&self, version: Publication) -> Publication {
         let signed =
             self.with_map(|map, stored| map.version(&version.publisher, &version.key(), version.version, stored));
         Publication { replicas: signed.map_or(version.replicas, |signed| signed.replicas), ..version }
     }
 
-    /// Publishes `current`, and then in one write its `past`: lower versions and snapshots, those of each entry in
-    /// ascending order. All must lie above what their entries have. Not cancel-safe.
+    /// Publishes `current`, and then its `past` in one write. `past` holds lower versions and snapshots, in ascending
+    /// order within each entry. Every version number must be higher than those that its entry already has. Not
+    /// cancel-safe.
     pub(super) async fn publish_with_past(
         &self,
         current: Publication,
@@ -487,12 +494,14 @@ impl Ledger {
         for version in written.iter().flatten() {
             unconfirmed.record(version, 0, self.position());
         }
-        // A position of its own keeps its confirmation from counting for the past too.
+        // `current` is recorded under its own position, so that a peer's confirmation of it does not also confirm the
+        // `past` versions.
         unconfirmed.record(&current, 0, position);
         written.into_iter().find_map(Result::err).map_or(Ok(current), Err)
     }
 
-    /// Signs, writes, merges and announces a publication. The caller must hold the `publishing` lock.
+    /// Signs a publication, writes it to disk, merges it and gossips it. Gossip is skipped until the first catalogue
+    /// sync. The caller must hold the `publishing` lock.
     pub(super) async fn sign_and_commit(&self, publication: Publication) -> Result<Publication, PublishError> {
         let signed = SignedPublication::sign(&self.keypair, &self.network_name, publication.clone())
             .map_err(|why| PublishError::invalid(&publication, why.to_string()))?;
@@ -531,7 +540,7 @@ impl Ledger {
     /// Gossips a publication.
     pub(super) async fn gossip(&self, payload: Bytes) {
         if let Err(error) = self.network.publish(&self.topic, payload).await {
-            // Catch-up delivers the publication instead.
+            // Catalogue sync delivers the publication instead.
             tracing::debug!(%error, "could not gossip a publication");
         }
     }
@@ -543,7 +552,7 @@ impl Ledger {
         publication
     }
 
-    /// Deletes a [spent](Self::is_spent) tombstone.
+    /// Deletes a [spent](Self::is_spent) tombstone, which no machine needs any more.
     pub(crate) fn purge(&self, tombstone: &Publication) {
         let mut state = self.state();
         state.map.forget(&tombstone.publisher, &tombstone.key(), tombstone.version);
@@ -613,7 +622,8 @@ impl Ledger {
         (outcome, previous)
     }
 
-    /// Returns what a publication that is not merged yet means to watchers. `previous` is its entry's current version.
+    /// Returns the event, if any, that watchers see when `new` is merged. Call it before the merge. `previous` is the
+    /// current version of its entry.
     fn event_of(&self, state: &LedgerState, new: &Publication, previous: Option<&Publication>) -> Option<ChangeKind> {
         if previous.into_iter().filter(|old| !old.removed).chain([new]).any(|of| of.lineage.snapshot_of.is_some()) {
             return None;
@@ -621,7 +631,8 @@ impl Ledger {
         if previous.is_some_and(|previous| previous.version > new.version) {
             return None;
         }
-        // Such a removal takes the place of the last version that an excluded machine is relieved of.
+        // This removal only prunes a locked-out machine's old versions, and reuses the number of the highest one that
+        // it drops. Watchers see no event.
         if new.removed && previous.is_some_and(|last| last.version == new.version) && self.is_excluded(&new.publisher) {
             return None;
         }
@@ -642,7 +653,7 @@ impl Ledger {
         };
         let related = all.iter().flatten().chain(previous).filter(|old| !old.origins().is_disjoint(&new.origins()));
         let last = related.max_by_key(|old| old.version);
-        // Emptying the trash removes nothing that watchers still know of.
+        // Emptying the trash is not reported, because watchers already saw the removal when the name was trashed.
         let is_repeated = new.removed && last.is_some_and(|last| last.lineage.trash);
         (!is_repeated).then(|| ChangeKind::between(last.is_some_and(Publication::is_content), new.is_content()))
     }

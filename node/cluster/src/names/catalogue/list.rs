@@ -49,15 +49,16 @@ impl Catalogue {
     }
 
     /// Streams all live publications in pages, in no order. A publication that becomes live after
-    /// [`subscribe_live`](Self::subscribe_live) was called may appear in both.
+    /// [`subscribe_live`](Self::subscribe_live) was called may appear both here and in that subscription.
     pub fn live_pages(&self) -> BoxStream<'static, Result<Vec<Publication>, StoreError>> {
         let ledger = self.ledger.clone();
         self.signed_live_pages().map(move |page| page.map(|page| ledger.copy_rules.apply_all(page))).boxed()
     }
 
-    /// Streams the highest version of each entry, which may be a removal. The entries of a subject are in one page.
+    /// Streams the highest version of each entry, which may be a removal. All entries of one name or unnamed root are
+    /// in the same page.
     ///
-    /// It follows the map, because the log lacks what is merged but not yet written.
+    /// It iterates over the in-memory map, because the log lacks publications that are merged but not yet written.
     pub(crate) fn highest_pages(&self) -> BoxStream<'static, Result<Vec<Publication>, StoreError>> {
         let start = (self.ledger.clone(), Some(SubjectCursor::default()));
         let pages = stream::try_unfold(start, |(ledger, cursor)| async move {
@@ -73,13 +74,15 @@ impl Catalogue {
         pages.boxed()
     }
 
-    /// Like [`live_pages`](Self::live_pages), with the numbers of copies that were signed.
+    /// Like [`live_pages`](Self::live_pages), but with each version's signed replica count instead of the count that
+    /// the copy rules apply.
     pub(crate) fn signed_live_pages(&self) -> BoxStream<'static, Result<Vec<Publication>, StoreError>> {
         log_pages(self.ledger.clone()).boxed()
     }
 }
 
-/// Returns the versions that are current in their timelines, given the highest of all entries of some subjects.
+/// Returns the current version of each timeline. `highest` must contain the highest version of every entry of the names
+/// concerned.
 fn current_versions(ledger: &Ledger, mut highest: Vec<Publication>) -> Vec<Publication> {
     highest.retain(|entry| !entry.removed && entry.lineage.snapshot_of.is_none());
     let (shared, single): (Vec<_>, Vec<_>) = {

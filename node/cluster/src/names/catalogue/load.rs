@@ -16,7 +16,7 @@ use super::{
     records::{self, NetworkTag},
 };
 
-/// What the log says besides its publications.
+/// State that is derived from the log while its publications are loaded.
 pub(super) struct LoadedLog {
     /// The last assigned position.
     pub(super) position: u64,
@@ -24,9 +24,9 @@ pub(super) struct LoadedLog {
     pub(super) last_own: u64,
     /// Whether any publication has a prefix tree.
     pub(super) prefix_trees: bool,
-    /// The subjects that have a mark.
+    /// The names and unnamed roots that have a trash marker.
     pub(super) marked: HashSet<EntrySubject>,
-    /// The names that have a setting of copies.
+    /// The names that have a replica-count setting.
     pub(super) with_copies: BTreeSet<String>,
 }
 

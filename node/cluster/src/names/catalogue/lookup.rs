@@ -43,7 +43,8 @@ pub(crate) struct PublicationLookup<'a> {
 }
 
 impl PublicationLookup<'_> {
-    /// Reads a publication for a listing, which must fail with the disk rather than be short.
+    /// Reads a publication for a listing. A disk error is returned rather than logged, so that the listing fails
+    /// instead of being silently incomplete.
     pub(super) fn publication(&self, key: &VersionKey) -> Result<Option<Publication>, StoreError> {
         let signed = match self.pending.get(key) {
             Some(bytes) => SignedPublication::decode_trusted(&bytes).ok(),

@@ -1,4 +1,4 @@
-//! Carries the roster's notes the way that publications go: by gossip, pushes and catch-ups.
+//! Spreads membership notes in the same way as publications: by gossip, direct pushes and catalogue sync.
 
 use std::collections::BTreeSet;
 
@@ -22,8 +22,8 @@ impl Ledger {
             .spent_notes(self.member_list.now(), |peer| *peer == self.local() || map.has_publisher(peer))
     }
 
-    /// Returns the notes that a catch-up compares. Spent ones are left out, or the machines would keep handing them
-    /// back to each other.
+    /// Returns the ids of the membership notes that a catalogue sync compares. Spent notes, which are about to be
+    /// deleted, are omitted. Otherwise machines would keep sending them back to each other.
     pub(crate) fn note_ids(&self) -> IdSet {
         let spent = self.spent_notes();
         let member_list = self.member_list.lock();
@@ -38,13 +38,13 @@ impl Ledger {
         self.member_list.lock().notes().find(|note| note.id() == *id).map(|note| note.bytes().clone())
     }
 
-    /// Returns whether a note was news, or `None` if it is void or cannot be saved. A void one may be a later
-    /// release's.
+    /// Merges a received membership note, and returns whether it was new. Returns `None` if it is invalid or cannot be
+    /// saved. A note that is invalid here may come from a later release.
     pub(crate) async fn receive_note(&self, bytes: &[u8]) -> Option<bool> {
         self.member_list.merge(SignedMembershipNote::decode(self.network_name(), bytes)?).await.ok()
     }
 
-    /// Saves a note that was signed here, and gossips it.
+    /// Saves a membership note that this node has signed, and gossips it.
     pub(crate) async fn publish_membership_note(&self, note: SignedMembershipNote) -> Result<(), StoreError> {
         let payload = announce::encode_bytes(note.bytes());
         if self.member_list.merge(note).await? {

@@ -33,7 +33,7 @@ impl Catalogue {
         }
     }
 
-    /// Waits until the migrated publications are on disk, and schedules a catch-up to spread them.
+    /// Waits until the migrated publications are on disk, and schedules a catalogue sync to spread them.
     ///
     /// # Errors
     /// Fails if the store fails.
@@ -55,7 +55,8 @@ fn sign(keypair: &Keypair, network: &str, publication: &Publication) -> Result<S
 pub struct StoredNetwork(NetworkTag);
 
 impl StoredNetwork {
-    /// Returns the `expected` network, unless the store has publications and all of them are another's. Blocks.
+    /// Returns the `expected` network, unless the store has publications and none of them belongs to that network. Then
+    /// it returns their network. Blocks.
     ///
     /// # Errors
     /// Fails if the store fails.
@@ -71,7 +72,7 @@ impl StoredNetwork {
         Ok(Self(found))
     }
 
-    /// Returns whether it is the network with this id.
+    /// Returns whether this is the network with the id `network`.
     pub fn is(self, network: &str) -> bool {
         self.0 == records::network_tag(network)
     }
@@ -117,7 +118,8 @@ fn entries_under<'a>(
     })
 }
 
-/// Reads the displaced publications that this node acknowledged in `network` and has yet to republish. Blocks.
+/// Reads this node's publications in `network` that were acknowledged, then lost their version number in a conflict,
+/// and have yet to be republished. Blocks.
 pub fn stored_displaced<'a>(
     store: &'a Store,
     StoredNetwork(network): StoredNetwork,
@@ -135,7 +137,7 @@ pub fn entry_prefix(key: &EntryKey) -> Vec<u8> {
     [records::PREFIX, &key.prefix()].concat()
 }
 
-/// Returns whether the entry named `entry` is `name`, or a hidden one of that name, such as its snapshots.
+/// Returns whether `entry` is `name` itself or one of its hidden entries, such as a snapshot series.
 pub fn belongs_to(entry: &str, name: &str) -> bool {
     let kind = entry.rsplit_once('@').and_then(|(_, ending)| ending.rsplit_once('-'));
     entry == name || kind.is_some_and(|(kind, _)| hidden_name(name, kind) == entry)

@@ -1,13 +1,15 @@
-//! Notes say something about a timeline without making a version of it (`SPEC.md`, "Notes").
+//! Publishes and reads *notes*, which attach metadata to a timeline without creating a version (`SPEC.md`, "Notes"). A
+//! note records a request to forget versions, a replica count or a rename.
 //!
-//! A note is the removal of an entry of its own. So it keeps no content, reaches machines that are away, and is passed
-//! on by programs that do not know its kind.
+//! A note is encoded as a removal in a separate entry. It therefore keeps no content alive, reaches machines that were
+//! offline, and is passed on by releases that do not know its kind.
 
 use p2p_protocol::catalogue::{EntrySubject, Lineage, Publication, Timeline, TimelineOrigin};
 
 use super::{Catalogue, PublishError, ledger::PublishDecision, now_milliseconds, snapshots::STEM_BYTES};
 
-/// Notes above a larger gap in the numbers do not count, so that no machine can have the last word for ever.
+/// A note is ignored if its version number exceeds that of the previous note by more than this. Otherwise one machine
+/// could take the highest number and prevent all later notes.
 const MAX_GAP: u64 = 1 << 32;
 
 #[derive(Clone, Copy, Debug)]
@@ -18,7 +20,7 @@ pub(super) enum NoteKind {
 }
 
 impl NoteKind {
-    /// Returns the name of these notes for the timeline of `name` with this origin.
+    /// Returns the entry name under which notes of this kind are published for the timeline of `name` with this origin.
     pub(super) fn entry_name(self, name: &str, origin: &TimelineOrigin) -> String {
         let word = match self {
             Self::Forget => "forget",
@@ -29,7 +31,8 @@ impl NoteKind {
         format!("{}@{word}-{}", &name[..name.floor_char_boundary(STEM_BYTES)], &hash.to_hex()[..16])
     }
 
-    /// Returns the names under which a timeline may have these notes. New ones get the first.
+    /// Returns the entry names under which a timeline may have notes of this kind, one per origin. New notes use the
+    /// first name.
     pub(super) fn entry_names(self, line: &Timeline) -> Vec<String> {
         let Some(name) = &line.current().name else { return Vec::new() };
         line.current().origins().iter().map(|origin| self.entry_name(name, origin)).collect()
@@ -37,7 +40,7 @@ impl NoteKind {
 }
 
 impl Catalogue {
-    /// Returns the latest note of a kind. Of two that did not know of each other it is the one with the higher value.
+    /// Returns the latest note of a kind. Of two concurrent notes, the one with the higher value wins.
     pub(super) fn latest_note(&self, kind: NoteKind, line: &Timeline) -> Option<Publication> {
         let mut notes: Vec<_> = kind.entry_names(line).iter().flat_map(|name| self.current_with_name(name)).collect();
         notes.retain(|note| note.removed && note.lineage.snapshot_of.is_some());
@@ -54,7 +57,7 @@ impl Catalogue {
         latest
     }
 
-    /// Publishes a note that follows the latest of its kind. Its value is `lineage.snapshot_of`.
+    /// Publishes a note that supersedes the latest note of its kind. The note's value is `lineage.snapshot_of`.
     pub(super) async fn publish_note(
         &self,
         kind: NoteKind,

@@ -1,4 +1,6 @@
-//! Publishes and removes this node's entries.
+//! Publishes new versions and removals of this node's catalogue entries.
+//!
+//! A publication is signed, written to the local log, merged into the catalogue and then gossiped to peers.
 
 use std::time::Duration;
 
@@ -22,21 +24,21 @@ use super::{
 /// The content and options that an add publishes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PublicationDraft {
-    /// The name, or none. Checked with [`p2p_protocol::catalogue::check_name`].
+    /// The name to publish under, or `None` for unnamed content. Checked with [`p2p_protocol::catalogue::check_name`].
     pub name: Option<String>,
     /// The file name. Characters that are invalid in a label are replaced.
     pub label: String,
     /// Root of the DAG.
     pub root: Cid,
-    /// Root of the attribute tree, if there is one.
+    /// Root of the attribute tree (owners, hard links and extended attributes), if there is one.
     pub attributes: Option<Cid>,
-    /// Whether that tree has a two-way state.
+    /// Whether the attribute tree also holds the state of a two-way folder.
     pub has_state: bool,
     /// Kind of the root.
     pub kind: ContentKind,
     /// Content size in bytes.
     pub size: u64,
-    /// Number of wanted copies.
+    /// The desired number of replicas of each chunk.
     pub replicas: u8,
     /// Number of distinct chunks.
     pub chunks: u64,
@@ -46,7 +48,8 @@ pub struct PublicationDraft {
     pub keep: u64,
     /// The content key, wrapped for the network's members.
     pub wrapped_key: Option<WrappedKey>,
-    /// What the content came from, which decides what it continues.
+    /// The version from which the content was derived. It determines which existing versions the new version
+    /// supersedes.
     pub parent: VersionParent,
 }
 
@@ -67,7 +70,7 @@ pub enum PublishError {
     /// The entry or version does not exist.
     #[error("that name or version no longer exists")]
     NotFound,
-    /// The version that was edited is no longer a head.
+    /// The version that was edited is no longer a head, because it was superseded or removed in the meantime.
     #[error("{0} was changed or removed in the meantime")]
     Outdated(String),
     /// The entry to restore was not removed.
@@ -104,7 +107,8 @@ impl Catalogue {
             return Err(PublishError::DuplicateIdentity);
         }
         let (local, map) = (self.ledger.local(), self.ledger.map());
-        // The root of an unnamed entry is not known yet, so any unused key serves.
+        // The key of an unnamed entry depends on its root, which is not known yet, so any unused key serves for the
+        // check.
         let key = EntryKey::named(&local, name.unwrap_or(""));
         let version = map.current(&local, &key).unwrap_or(0).saturating_add(1);
         if map.fits_quota(&local, &key, version, floor(version, keep, map.floor(&local, &key))) {
@@ -114,11 +118,11 @@ impl Catalogue {
         }
     }
 
-    /// Removes the entry `key` of an excluded machine. Any member may do so.
+    /// Removes the entry `key` of a locked-out machine. Any member may do so.
     ///
     /// # Errors
     ///
-    /// [`PublishError::NotFound`] if the entry does not exist or its publisher is not excluded; otherwise as
+    /// [`PublishError::NotFound`] if the entry does not exist or its publisher is not locked out; otherwise as
     /// [`publish`](CataloguePublisher::publish).
     #[boxed]
     pub(crate) async fn remove_on_behalf(&self, publisher: PeerId, key: EntryKey) -> Result<Publication> {
@@ -126,7 +130,8 @@ impl Catalogue {
         self.run_to_completion(async move { ledger.remove_on_behalf(publisher, key).await }).await
     }
 
-    /// Waits for connected peers to return this node's publications, because the data directory may be an older copy.
+    /// Waits for the first catalogue sync with the connected peers. The data directory may have been restored from an
+    /// older copy, in which case the peers have publications of this node that it lacks.
     pub async fn wait_for_first_catalogue_sync(&self) {
         if !self.ledger.has_compared(Duration::ZERO).await {
             self.caught_up().await;
@@ -144,11 +149,11 @@ impl Catalogue {
 }
 
 impl CataloguePublisher {
-    /// Signs, durably stores and gossips a publication. Unchanged content creates no new version, unless `keep` drops
-    /// an earlier version.
+    /// Signs a publication, stores it durably and gossips it. Unchanged content creates no new version, unless `keep`
+    /// drops an earlier version.
     ///
-    /// The version is one more than the highest known for that name or root, from the log or from peers. Once started,
-    /// the operation completes even if the caller is cancelled.
+    /// The version number is one more than the highest known for that name or root, from the log or from peers. Once
+    /// started, the operation completes even if the caller is cancelled.
     ///
     /// # Errors
     ///
@@ -159,7 +164,8 @@ impl CataloguePublisher {
         self.publish_marked(draft, Lineage::default(), now_milliseconds()).await
     }
 
-    /// Like [`publish`](Self::publish), with the [own part](Lineage::own_part) of `lineage` and a given time.
+    /// Like [`publish`](Self::publish), but with an explicit timestamp and with the [fields](Lineage::own_part) of
+    /// `lineage` that do not refer to other publishers' versions.
     #[boxed]
     pub async fn publish_marked(
         &self,
@@ -196,7 +202,8 @@ impl CataloguePublisher {
 
 fn next_version(ledger: &Ledger, content: Publication, parent: &VersionParent, keep: u64) -> Result<PublishDecision> {
     let mut name = ledger.read_writable(&content.subject());
-    // Machines that add the same unnamed content have nothing to tell each other, until one removes it.
+    // Machines that add the same unnamed content publish independent entries, so only this node's entry is considered.
+    // That changes once one of them removes the content, which gives a version a lineage.
     if content.name.is_none() && name.versions().all(|version| version.lineage.is_empty()) {
         name = ledger.read_own(&content.subject());
     }
@@ -260,7 +267,7 @@ impl PublicationDraft {
     }
 }
 
-/// Returns the removal of `current`, which must exist and not be a removal itself.
+/// Returns the publication that removes `current`, which must exist and must not be a removal itself.
 pub(super) fn removal_of(current: Option<Publication>) -> Result<Publication> {
     let current = current.filter(|current| !current.removed).ok_or(PublishError::NotFound)?;
     let version = version_after(Some(&current), &current)?;

@@ -1,8 +1,8 @@
 //! Rate limits for gossip, per forwarding peer and per publisher.
 //!
-//! Each forwarded message costs every node a signature check and some peers its bandwidth, while rapid versions of one
-//! entry cost their publisher only one catalogue slot. Excess messages are dropped without penalty; catch-up later
-//! delivers the entry's latest version.
+//! Each forwarded message costs every node a signature check, and costs bandwidth. The catalogue's quota does not bound
+//! this load, because any number of rapid versions of one entry take only one of the publisher's slots. Excess messages
+//! are dropped without penalty, and catalogue sync later delivers the entry's latest version.
 
 use std::{collections::HashMap, time::Instant};
 

@@ -11,9 +11,10 @@ use super::ChangeKind;
 
 /// Key prefix of publication records, followed by the entry key's prefix and the version.
 pub(super) const PREFIX: &[u8] = PUBLICATION_PREFIX;
-/// Key of the last assigned position, saved in case the publication that had it is deleted.
+/// Key of the last assigned position (change sequence number). It is saved separately in case the publication that had
+/// it is deleted.
 pub(super) const POSITION: &[u8] = LAST_POSITION.prefix();
-/// Key of the position up to which the network has this node's publications.
+/// Key of the position up to which this node's own publications are known to have reached a peer.
 pub(super) const CONFIRMED: &[u8] = CONFIRMED_POSITION.prefix();
 /// Key prefix of publications to republish, followed by the entry key's prefix, the version and a prefix of the value's
 /// hash.
@@ -24,10 +25,10 @@ pub(super) const CONFLICT: &[u8] = CONFLICTS.prefix();
 /// Length of a value's header: position, event and network.
 const HEAD_BYTES: usize = 8 + 1 + 8;
 
-/// Checks only the header, for readers that do not need the publication decoded.
+/// The publication records with only their header decoded, for readers that do not need the publication itself.
 pub(super) const HEADERS: RecordTable<PublicationRecord> =
     RecordTable::new(RecordKind::Publication, PublicationRecord::encode, |_, value| PublicationRecord::decode(value));
-/// The same records with their publications. Each start reads them all.
+/// The publication records, decoded in full. All of them are read at every start.
 pub(super) const PUBLICATIONS: RecordTable<(PublicationRecord, SignedPublication)> = RecordTable::new(
     RecordKind::Publication,
     |(record, _)| record.encode(),
@@ -48,7 +49,7 @@ pub(super) const DISPLACED_VERSIONS: RecordTable<(NetworkTag, DisplacedPublicati
         Some((network, decode_displaced(network, value)?))
     },
 );
-/// Signed publications.
+/// Signed publications whose version number was used twice, saved to be returned to their publisher.
 pub(super) const CONFLICTS: RecordTable<Bytes> = RecordTable::new(RecordKind::Conflict, Bytes::clone, |_, value| {
     SignedPublication::decode_trusted(value).is_ok().then(|| value.clone())
 });
@@ -70,7 +71,8 @@ pub(crate) fn peer_in_key(kind: RecordKind, key: &[u8]) -> Option<PeerId> {
     PeerId::from_bytes(key.get(kind.prefix().len() + size_of::<NetworkTag>()..)?).ok()
 }
 
-/// Reads the position up to which the network has this node's publications. An unreadable one confirms none.
+/// Reads the position up to which this node's own publications are known to have reached a peer. An unreadable record
+/// yields 0, so that no publication counts as confirmed.
 pub(super) fn confirmed_position(store: &Store) -> Result<Option<u64>, StoreError> {
     match CONFIRMED_POSITION.get(store, CONFIRMED) {
         Err(StoreError::Unreadable(_)) => Ok(Some(0)),

@@ -1,10 +1,12 @@
 //! Recovers this node's own publications after its data directory was restored from a backup or copied.
 //!
 //! Such a directory does not know which versions were published elsewhere, and would reuse their numbers. So until the
-//! first catch-up after startup, new publications are *held back*: retained here but sent to no peer. If the network
-//! turns out to be ahead, they are retracted and republished after its versions. A number is still reused if that peer
-//! is out of date too, or if two duplicates run at once. Peers then return both publications
-//! ([`conflicts`](super::conflicts)), and this node republishes the *displaced* publication ([`republish`]).
+//! first catalogue sync after startup, new publications are *held back*: retained here but sent to no peer. If the
+//! network turns out to have later versions, the held-back publications are retracted and republished after them.
+//!
+//! A number is still reused if the first peer is out of date too, or if two copies of the directory run at once. Peers
+//! then return both publications ([`conflicts`](super::conflicts)). The one that lost its number is *displaced*, and
+//! this node republishes it ([`republish`]).
 //!
 //! A displaced publication is saved to disk before the catalogue changes, and stays there until it is republished.
 
@@ -38,7 +40,7 @@ use super::{
     writer::{AfterWrite, QueuedChange},
 };
 
-/// Maximum number of held-back publications gossiped on release. Catch-up spreads the rest.
+/// Maximum number of held-back publications that are gossiped when they are released. Catalogue sync spreads the rest.
 const MAX_GOSSIPED: usize = 64;
 
 /// State of this node's own publications.
@@ -46,9 +48,9 @@ const MAX_GOSSIPED: usize = 64;
 pub(super) struct OwnPublications {
     /// Held during a publish, from reading the current version until the merge.
     pub(super) publishing: Mutex<UnconfirmedPublications>,
-    /// Whether catalogues were compared with any peer since the start.
+    /// Whether a catalogue sync with any peer has completed since startup.
     compared: watch::Sender<bool>,
-    /// Position up to which the network has all of this node's publications.
+    /// Position up to which all of this node's publications are known to have reached a peer.
     confirmed: AtomicU64,
     /// The last position assigned before this start.
     loaded: u64,
@@ -61,13 +63,13 @@ pub(super) struct OwnPublications {
 /// Publications that other copies of the data directory may not know of.
 #[derive(Debug, Default)]
 pub(super) struct UnconfirmedPublications {
-    /// Entries published since startup. Named entries stay; unnamed entries are dropped at the next catch-up.
+    /// Entries published since startup. Named entries stay; unnamed entries are dropped at the next catalogue sync.
     recent: HashMap<EntryKey, RecentEntry>,
     /// Per entry, the latest add since startup that changed nothing: the matching version and the add's time.
     repeated: HashMap<EntryKey, (u64, u64)>,
     /// Positions of the publications that no peer is known to have.
     positions: BTreeSet<u64>,
-    /// Publications to republish after the next catch-up.
+    /// Publications to republish after the next catalogue sync.
     displaced: BTreeMap<EntryKey, Vec<DisplacedPublication>>,
 }
 
@@ -142,7 +144,7 @@ impl OwnPublications {
         self.last.fetch_max(position, Ordering::Relaxed);
     }
 
-    /// Returns whether a catch-up with any peer has completed since startup.
+    /// Returns whether a catalogue sync with any peer has completed since startup.
     pub(super) fn has_compared(&self) -> bool {
         *self.compared.borrow()
     }
@@ -153,7 +155,7 @@ impl OwnPublications {
     }
 }
 
-/// The versions that conflict with an own publication received from the network.
+/// The local versions that conflict with a publication of this node that was received from the network.
 #[derive(Default)]
 struct Divergence {
     /// Held-back versions to retract before the merge.
@@ -173,13 +175,13 @@ impl Ledger {
         self.own.disabled.load(Ordering::Relaxed)
     }
 
-    /// Waits up to `within` for the first catch-up since startup, and returns whether it has completed.
+    /// Waits up to `within` for the first catalogue sync since startup, and returns whether it has completed.
     pub(crate) async fn has_compared(&self, within: Duration) -> bool {
         let mut compared = self.own.compared.subscribe();
         self.own.has_compared() || timeout(within, compared.wait_for(|compared| *compared)).await.is_ok()
     }
 
-    /// Returns whether a displaced publication of the entry `key` waits for its new number.
+    /// Returns whether a displaced publication of the entry `key` is waiting to be republished under a new number.
     #[boxed]
     pub async fn is_renumbering(&self, key: &EntryKey) -> bool {
         self.own.publishing.lock().await.displaced.get(key).is_some_and(|displaced| !displaced.is_empty())
@@ -201,8 +203,8 @@ impl Ledger {
             .is_some_and(|(value, signed)| value.position > confirmed && signed.publication().publisher == self.local())
     }
 
-    /// Merges an own publication received from the network. This happens if the log was lost or a copy of the data
-    /// directory published it.
+    /// Merges a publication that has this node's identity but was received from the network. This happens if the log
+    /// was lost, or if a copy of the data directory published it.
     pub(super) async fn receive_own(&self, signed: SignedPublication) -> MergeOutcome {
         let mut unconfirmed = self.own.publishing.lock().await;
         let key = signed.publication().key();
@@ -213,7 +215,8 @@ impl Ledger {
             let notes = notes.map(|(key, value)| (key, Some(value))).collect();
             if let Err(error) = self.store().change_records(notes).await {
                 tracing::warn!(%error, "cannot save this machine's conflicting versions, so a version from the network was skipped");
-                // A peer returns a publication only once.
+                // The received publication is still remembered in memory, because a peer returns a conflicting
+                // publication only once.
                 unconfirmed.add_displaced(
                     displaced.into_iter().filter(|displaced| displaced.publication == *signed.publication()),
                 );
@@ -230,7 +233,7 @@ impl Ledger {
         }
         if !displaced.is_empty() {
             unconfirmed.add_displaced(displaced);
-            // The displaced publications are republished after the next catch-up.
+            // The displaced publications are republished after the next catalogue sync, which this schedules.
             self.notify_new();
         }
         outcome
@@ -254,7 +257,8 @@ impl Ledger {
         let mut first = versions.iter().copied().find(|version| replaced(version) && made_here(version));
         let held_back = !self.own.has_compared();
         if held_back && let Some(RecentEntry { first: least, .. }) = recent {
-            // The local version was published before any catch-up, and the network is ahead.
+            // The local version was published before any catalogue sync, and the network already has that number or a
+            // higher one.
             first = first.or((theirs.version >= *least).then_some(*least));
         }
         let is_displaced = |version: &u64| {
@@ -271,7 +275,8 @@ impl Ledger {
             divergence.displaced.extend(ours.map(|publication| DisplacedPublication { publication, order }));
         }
         // Within one history, higher versions have later timestamps. A lower version with a later timestamp than
-        // `theirs` was added after a restore, next to an out-of-date peer. Future timestamps indicate a wrong clock.
+        // `theirs` was therefore added after a restore, while only an out-of-date peer was connected. Timestamps in the
+        // future indicate a wrong clock, and are ignored.
         let later = theirs.time_milliseconds + 1..=now_milliseconds();
         let overtaken =
             versions.iter().rev().filter(|version| **version < theirs.version && !displaced_versions.contains(version));
@@ -363,8 +368,8 @@ impl Ledger {
         }
     }
 
-    /// Republishes displaced publications and stops holding back. Called once this node has all its own publications
-    /// that a peer knows. Returns `true` on the first call.
+    /// Republishes displaced publications and stops holding back new ones. Called once this node has received all of
+    /// its own publications that a peer has. Returns `true` on the first call.
     pub(crate) async fn release_held_back(&self) -> bool {
         let mut unconfirmed = self.own.publishing.lock().await;
         let first = !self.own.compared.send_replace(true);
@@ -375,10 +380,10 @@ impl Ledger {
         first
     }
 
-    /// Handles a completed catch-up that began when this node's last position was `start_position`.
+    /// Handles a completed catalogue sync that began when this node's last position was `start_position`.
     pub(crate) async fn on_compared(&self, start_position: u64) {
         if self.release_held_back().await {
-            // The peer did not receive the held-back publications, so the next catch-up confirms them.
+            // The peer did not receive the held-back publications, so only the next catalogue sync confirms them.
             return;
         }
         let mut unconfirmed = self.own.publishing.lock().await;
@@ -398,7 +403,7 @@ impl Ledger {
         }
     }
 
-    /// Saves the position up to which the network has this node's publications.
+    /// Advances and saves the confirmed position, once every publication of this node has reached a peer.
     async fn advance_confirmed(&self, unconfirmed: &UnconfirmedPublications) {
         let last = self.own.last.load(Ordering::Relaxed);
         if unconfirmed.positions.is_empty() && self.own.confirmed.load(Ordering::Relaxed) < last {
@@ -431,7 +436,7 @@ impl Ledger {
         let local = self.local();
         let mut entries: BTreeMap<EntryKey, Vec<DisplacedPublication>> = BTreeMap::new();
         for DisplacedPublication { publication, order } in unconfirmed.displaced.values().flatten().cloned() {
-            // A publication of this node's former identity is republished only if the catch-up displaced it.
+            // A publication of this node's former identity is republished only if the catalogue sync displaced it.
             let elsewhere = publication.publisher != local
                 && self
                     .with_map(|map, stored| map.history(&publication.publisher, &publication.key(), stored))
@@ -477,7 +482,7 @@ impl Ledger {
 }
 
 /// Records the publications of the former identity `publisher` that peers may lack. They are sent unchanged, and the
-/// next identity republishes any that its first catch-up displaces. No node may be running on `store`.
+/// next identity republishes any that its first catalogue sync displaces. No node may be running on `store`.
 ///
 /// # Errors
 /// Fails if the store fails.

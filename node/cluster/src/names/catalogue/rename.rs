@@ -1,7 +1,8 @@
-//! Law 16: publishes the history of a timeline again under another name, and notes where it went.
+//! Renames a timeline by republishing its history under the new name, and publishes a note that points to the new name.
 //!
-//! Versions keep their times, and their numbers unless the new name has used these. The current one comes first, so
-//! that neither another machine nor a crash ever finds an earlier version current.
+//! Versions keep their timestamps, and keep their numbers unless the new name has already used them. The current
+//! version is published first, so that an earlier version never appears current, either to another machine or after a
+//! crash.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -16,16 +17,18 @@ use p2p_protocol::{
 
 use super::{Catalogue, CataloguePublisher, PublishError, notes::NoteKind, snapshots::SnapshotSeries};
 
-/// The new numbers of earlier versions, by their old number and their root. Two machines may have used one number.
+/// The new number of each earlier version, keyed by its old number and its root. The root is needed because two
+/// machines may have used the same number.
 type Renumbering = BTreeMap<(u64, Vec<u8>), u64>;
 
 fn place_of(number: u64, root: &Cid) -> (u64, Vec<u8>) {
     (number, root.to_bytes().to_vec())
 }
 
-/// Returns `old` as the version `number` of the timeline that `first` would begin.
+/// Returns `old` rewritten as version `number` of the new timeline, whose name and lineage are taken from `first`.
 fn renamed(old: &Publication, first: &Publication, number: u64, policy: NamePolicy) -> Publication {
-    // No claim moves along. The versions of a sole writer are thinned as edits are.
+    // A sole writer's claim is not carried over. Its versions are marked as edits, so that they are still pruned in the
+    // same way.
     let is_edit = old.terms().is_edit || old.lineage.writer.is_some();
     let terms = VersionTerms { policy, is_edit, is_provisional: false, ..old.terms() };
     Publication {
@@ -40,13 +43,14 @@ fn renamed(old: &Publication, first: &Publication, number: u64, policy: NamePoli
 }
 
 impl Catalogue {
-    /// Returns the version that an add of `head` under `name` would make, unless the name is in use.
+    /// Returns the version that adding the content of `head` under `name` would create, or `None` if the name is in
+    /// use.
     fn first_version(&self, head: &Publication, name: &str) -> Option<Publication> {
         let target = self.writable(name);
         if target.active().next().is_some() {
             return None;
         }
-        // A file keeps its original name only for an extension that the new name lacks.
+        // A file keeps its original label only if the new name has no extension, which the label then supplies.
         let keeps_label = head.kind == ContentKind::File && !name.contains('.');
         let content = Publication {
             publisher: self.ledger.local(),
@@ -65,7 +69,8 @@ impl Catalogue {
     fn appended(&self, series: String, mut snapshots: Vec<Publication>) -> Vec<Publication> {
         let local = self.ledger.local();
         let existing = self.history(&local, &EntrySubject::Name(series.clone()).key(&local));
-        // A folder that gets its former name back finds its snapshots there.
+        // Snapshots that the series already has are skipped. This happens when a folder is renamed back to its former
+        // name.
         let identity = |snapshot: &Publication| (snapshot.root, snapshot.time_milliseconds);
         let mut seen: HashSet<_> = existing.iter().filter(|old| !old.removed).map(identity).collect();
         snapshots.retain(|snapshot| seen.insert(identity(snapshot)));
@@ -83,13 +88,14 @@ impl Catalogue {
         snapshots.into_iter().zip(last + 1..).map(append).collect()
     }
 
-    /// Returns the names of the entries that say where a timeline went, for a fresh read.
+    /// Returns the names of the entries that hold a timeline's rename notes, so that a caller can fetch them with a
+    /// fresh (quorum) read.
     pub fn rename_entries(&self, line: &Timeline) -> Vec<String> {
         NoteKind::Renamed.entry_names(line)
     }
 
-    /// Returns the note of the rename that removed `line` last, if one did. It has the new name as its label, and the
-    /// origins of the new timeline.
+    /// Returns the rename note if the last removal of `line` was a rename. The note has the new name as its label, and
+    /// the origins of the new timeline.
     pub fn rename_of(&self, line: &Timeline) -> Option<Publication> {
         let removal = line.versions().iter().find(|version| version.lineage.trash).unwrap_or(line.current());
         if removal.is_content() {
@@ -102,8 +108,8 @@ impl Catalogue {
 }
 
 impl CataloguePublisher {
-    /// Publishes the versions and snapshots of `line`, from all machines, under the unused `name`. Returns the current
-    /// one. The caller keeps other writers of this node away from `name`.
+    /// Publishes all machines' versions and snapshots of `line` under the unused `name`, and returns the current
+    /// version. The caller must prevent other writers on this node from using `name` meanwhile.
     ///
     /// # Errors
     /// [`PublishError::Outdated`] if the name is in use, or a version cannot be read; otherwise as
@@ -152,7 +158,8 @@ impl CataloguePublisher {
         self.run_to_completion(async move { ledger.publish_with_past(current, past).await }).await
     }
 
-    /// Tells machines with unpublished changes of `line` that it goes on as `successor`. Returns the note.
+    /// Publishes a note that `line` was renamed to `successor`, for machines that have unpublished changes to it.
+    /// Returns the note.
     ///
     /// # Errors
     /// As [`publish`](Self::publish).

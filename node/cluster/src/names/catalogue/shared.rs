@@ -1,5 +1,6 @@
-//! Reads the entries of all publishers of a name as one, and removes and restores them. The rules are those of
-//! [`SharedName`]. In an open network each publisher's entry stands alone.
+//! Combines all publishers' entries for a name into one view, and trashes, removes and restores names.
+//!
+//! [`SharedName`] defines the rules. In an open network, the entries of different publishers stay independent.
 
 use std::{collections::HashSet, sync::atomic::Ordering};
 
@@ -31,14 +32,15 @@ impl Ledger {
         (SharedName::new(versions, |publisher| self.is_excluded(publisher)), is_whole)
     }
 
-    /// Reads this node's versions alone.
+    /// Reads only this node's own versions.
     pub(super) fn read_own(&self, subject: &EntrySubject) -> SharedName {
         let local = self.local();
         let versions = self.with_map(|map, stored| map.history(&local, &subject.key(&local), stored));
         SharedName::new(self.copy_rules.apply_all(versions), |_| false)
     }
 
-    /// Reads the versions that a new version of this node can continue.
+    /// Reads the versions that a new version of this node can supersede: those of all publishers in a private network,
+    /// and otherwise only its own.
     pub(super) fn read_writable(&self, subject: &EntrySubject) -> SharedName {
         if self.shares_names() { self.read_shared(subject).0 } else { self.read_own(subject) }
     }
@@ -55,17 +57,17 @@ impl Catalogue {
         self.ledger.read_shared(subject).0
     }
 
-    /// Returns the versions of a name (not a label) from all publishers.
+    /// Returns the versions of a name from all publishers. Labels are not matched.
     pub fn named(&self, name: &str) -> SharedName {
         self.shared(&EntrySubject::Name(name.to_owned()))
     }
 
-    /// Returns the versions of a name that this node can continue.
+    /// Returns the versions of a name that a new version of this node can supersede.
     pub fn writable(&self, name: &str) -> SharedName {
         self.ledger.read_writable(&EntrySubject::Name(name.to_owned()))
     }
 
-    /// Returns the heads that were changed apart from `current`.
+    /// Returns the heads that conflict with `current`: concurrent versions of its timeline with different content.
     pub fn others(&self, current: &Publication) -> Vec<Publication> {
         if !self.shares_names() || !self.ledger.map().is_shared(current) {
             return Vec::new();
@@ -73,7 +75,8 @@ impl Catalogue {
         self.shared(&current.subject()).timeline_of(current).into_iter().flat_map(Timeline::others).cloned().collect()
     }
 
-    /// Returns the timelines in the trash, in no order. The cost is that of the trash and of recently shared names.
+    /// Returns the timelines in the trash, in no order. It reads only trashed and recently shared names, not the whole
+    /// catalogue.
     #[boxed]
     pub async fn trashed(&self) -> Vec<Timeline> {
         let subjects: Vec<_> = self.ledger.state().maybe_trashed.iter().cloned().collect();
@@ -82,7 +85,8 @@ impl Catalogue {
             let fingerprint = self.fingerprint();
             let ((name, is_whole), before) = (self.ledger.read_shared(&subject), trashed.len());
             trashed.extend(name.timelines().iter().filter(|line| line.is_in_trash()).cloned());
-            // A subject with an unused mark stays, because an exclusion can put it into the trash without a merge.
+            // An active name that still has a trash marker stays a candidate, because locking a machine out can put the
+            // name into the trash without any merge.
             let has_mark = name.active().flat_map(Timeline::versions).any(|version| version.lineage.trash);
             if is_whole && !has_mark && trashed.len() == before {
                 self.ledger.state().maybe_trashed.remove(&subject);
@@ -95,7 +99,7 @@ impl Catalogue {
         trashed
     }
 
-    /// Returns what the last check of the trash has left to other machines.
+    /// Returns the trashed names whose period had ended at the last check, but which only other machines can withdraw.
     pub fn overdue_trash(&self) -> OverdueTrash {
         lock(&self.overdue_trash).clone()
     }
@@ -109,16 +113,18 @@ impl Catalogue {
         self.unnamed_skips_trash.store(true, Ordering::Relaxed);
     }
 
-    /// Withdraws what this node and excluded machines have of the timelines that are still in the trash by `marks`.
+    /// Withdraws the versions that this node and locked-out machines have in trashed timelines. Only timelines that are
+    /// still in the trash because of one of the trash markers in `marks` are affected.
     pub(crate) async fn empty_trash(&self, subject: EntrySubject, marks: Vec<Publication>) -> Result<()> {
-        // A removal repeats the time of its mark, whereas a mark after a restoration has another.
+        // Markers are matched by timestamp. A removal repeats the timestamp of its trash marker, whereas a name that
+        // was restored and trashed again has a marker with a different timestamp.
         let is_ended = move |line: &Timeline| {
             let time = line.current().time_milliseconds;
             line.is_in_trash() && marks.iter().any(|mark| line.includes(mark) && mark.time_milliseconds == time)
         };
         let (name, is_whole) = self.ledger.read_shared(&subject);
         if !is_whole {
-            // The version that cannot be read may be a restoration.
+            // Nothing is deleted, because the unreadable version may have restored the name.
             return Ok(());
         }
         for keeper in name.timelines().iter().filter(|line| is_ended(line)).flat_map(Timeline::keepers) {
@@ -126,7 +132,8 @@ impl Catalogue {
                 unless_gone(self.remove_on_behalf(keeper, subject.key(&keeper)).await)?;
             }
         }
-        // Releases without prefix trees unlist a version's chunks if it is signed again with a higher floor.
+        // A version may be signed again with a higher floor only if all machines read prefix trees. Older releases
+        // would stop referencing its chunks.
         let may_trim = *self.ledger.prefix_trees.borrow() || *self.ledger.all_read_trees.borrow();
         let saved = if may_trim { self.save_buried(&subject, is_ended.clone()).await? } else { HashSet::new() };
         let withdrawing = self.publish_derived(subject.clone(), move |name, local| {
@@ -141,7 +148,8 @@ impl Catalogue {
         self.drop_snapshots(&subject).await
     }
 
-    /// Publishes what `next` derives while no other publication of this node is under way. `None` means not found.
+    /// Publishes the version that `next` derives from the name's versions, while no other publication of this node is
+    /// in progress. If `next` returns `None`, this fails with `PublishError::NotFound`.
     pub(super) async fn publish_derived(
         &self,
         subject: EntrySubject,
@@ -158,7 +166,7 @@ impl Catalogue {
 }
 
 impl CataloguePublisher {
-    /// Puts the timeline of `version` into the trash, and returns the mark.
+    /// Moves the timeline of `version` to the trash, and returns the trash marker.
     ///
     /// # Errors
     /// [`PublishError::NotFound`] if it was removed already; otherwise as [`publish`](Self::publish).
@@ -175,8 +183,8 @@ impl CataloguePublisher {
         .await
     }
 
-    /// Removes the timeline of `version`, and at once withdraws what this node and excluded machines have of it. The
-    /// versions of other machines go into the trash. Returns the removal or mark.
+    /// Removes the timeline of `version`, and immediately withdraws the versions that this node and locked-out machines
+    /// have in it. The versions of other machines move to the trash. Returns the removal or trash marker.
     ///
     /// # Errors
     /// As [`move_to_trash`](Self::move_to_trash).
@@ -198,7 +206,7 @@ impl CataloguePublisher {
         Ok(removal)
     }
 
-    /// Makes the content of `version`, which may be a mark or removal, the only head of its timeline.
+    /// Makes the content of `version`, which may be a trash marker or a removal, the only head of its timeline.
     ///
     /// # Errors
     /// [`PublishError::NotFound`] if the version is no longer retained; otherwise as [`publish`](Self::publish).
@@ -219,7 +227,8 @@ impl CataloguePublisher {
         .await
     }
 
-    /// Publishes again the names and removals that `leaving` machines head, which their exclusion would undo.
+    /// Republishes as this node's own the heads and trash markers that `leaving` machines have published, because
+    /// locking those machines out would otherwise undo them.
     ///
     /// # Errors
     /// As [`publish`](Self::publish).
@@ -235,7 +244,8 @@ impl CataloguePublisher {
         heads.extend(marks.filter(|mark| leaving(&mark.publisher) && !mark.lineage.continues.is_empty()));
         for head in heads.into_iter().filter(|head| head.name.is_some() || !head.lineage.is_empty()) {
             let adopting = self.publish_derived(head.subject(), move |name, local| {
-                // A namesake of this node's own stays with its machine, where `PEER/NAME` still finds it.
+                // If this node has an unrelated timeline of the same name, the head is not adopted. It stays with its
+                // publisher, where `PEER/NAME` still finds it.
                 if head.lineage == head.lineage.own_part()
                     && name.timeline_by(&local).is_some_and(|own| !own.includes(&head))
                 {

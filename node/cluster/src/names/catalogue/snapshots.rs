@@ -1,9 +1,10 @@
-//! Snapshots keep the last version of a day and of a month after the name's own floor has passed it, and the
-//! versions from which a command has deleted a path.
+//! Takes and drops snapshots, which keep selected versions of a name after its floor has dropped them.
 //!
-//! Each series is one more entry of the same publisher, whose versions are the snapshots. Its floor drops the oldest,
-//! so there are no removals, and rows reference a whole series once. Snapshots in the name's own history would make
-//! versions go from its middle, and each of those rebuilds the history's rows.
+//! Snapshots keep the last version of each day and month, and the versions from which a command has deleted a path.
+//! Each series of snapshots is an additional entry of the same publisher, with one version per snapshot. Raising that
+//! entry's floor drops the oldest snapshots, so no removals are needed, and a row of the reference table references a
+//! whole series only once. Keeping snapshots in the name's own entry would require dropping versions from the middle of
+//! its history, and each such drop rebuilds the history's rows.
 
 use std::{cmp::Reverse, collections::HashSet};
 
@@ -16,16 +17,17 @@ use super::{
     shared::unless_gone,
 };
 
-/// Bytes of a name that the name of its series repeats.
+/// Maximum number of bytes of a name that are repeated in the names of its hidden entries.
 pub(super) const STEM_BYTES: usize = 200;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum SnapshotSeries {
     Days,
     Months,
-    /// The versions before deletions. Their publisher drops them after its trash period.
+    /// The versions from just before a path was deleted. Their publisher drops them after its trash period.
     Deleted,
-    /// The [trash trees](super::trash_trees). They repeat no version, but end with the snapshots.
+    /// The [trash trees](super::trash_trees). They are not snapshots of a version, but are removed together with the
+    /// snapshots.
     Trash,
 }
 
@@ -37,7 +39,7 @@ impl SnapshotSeries {
         hidden_name(of, ["days", "months", "deleted", "trash"][self as usize])
     }
 
-    /// Returns the number of snapshots that stay (0: all).
+    /// Returns the number of snapshots to keep in this series (0: all).
     fn keep(self) -> u64 {
         [31, 0, 0, 0][self as usize]
     }
@@ -48,8 +50,9 @@ impl SnapshotSeries {
         if matches!(self, Self::Months) { date.first_of_month() } else { date }
     }
 
-    /// Returns whether a version of the time `made` is the last of its period at the time `now`. `newest` is the time
-    /// of the last snapshot. A clock that jumps back and forth must not push the real days out.
+    /// Returns whether a version made at the time `made` needs a snapshot at the time `now`, because it is the last of
+    /// its day or month. `newest` is the time of the series' latest snapshot. It is checked so that a clock that jumps
+    /// back and forth cannot create snapshots that evict those of real days.
     fn is_due(self, made: u64, now: u64, newest: Option<u64>) -> bool {
         let [made, now] = [made, now].map(|time| self.period(time));
         let was_wrong = |newest| newest > made.max(now) && made < now;
@@ -57,8 +60,8 @@ impl SnapshotSeries {
     }
 }
 
-/// Returns the name of an entry that belongs to the name `of`. The hash tells long names apart, and keeps clear of
-/// names that people choose.
+/// Returns the name of the hidden entry of this `kind` that belongs to the name `of`. The hash suffix distinguishes
+/// long names that are truncated, and avoids collisions with names that users choose.
 pub(super) fn hidden_name(of: &str, kind: &str) -> String {
     let stem = &of[..of.floor_char_boundary(STEM_BYTES)];
     format!("{stem}@{kind}-{}", &blake3::hash(of.as_bytes()).to_hex()[..16])
@@ -77,7 +80,8 @@ pub fn local_offset_minutes(time_milliseconds: u64) -> i16 {
 }
 
 impl Catalogue {
-    /// Returns the versions of a timeline that only snapshots keep, newest first, each under its own name and number.
+    /// Returns the versions of a timeline that survive only as snapshots, newest first, each with its original name and
+    /// version number.
     pub fn snapshots(&self, line: &Timeline) -> Vec<Publication> {
         let mut versions =
             if line.is_active() { self.snapshots_in(line, &SnapshotSeries::OF_VERSIONS) } else { Vec::new() };
@@ -86,8 +90,8 @@ impl Catalogue {
         versions
     }
 
-    /// Returns the daily and monthly snapshots of a timeline, and those from before deletions. The timeline may be in
-    /// the trash, and may have these versions itself.
+    /// Returns a timeline's daily and monthly snapshots, and separately its snapshots from before deletions. The
+    /// timeline may be in the trash, and may still retain the snapshotted versions itself.
     pub fn snapshots_by_purpose(&self, line: &Timeline) -> (Vec<Publication>, Vec<Publication>) {
         let periodic = self.snapshots_in(line, &[SnapshotSeries::Days, SnapshotSeries::Months]);
         (periodic, self.snapshots_in(line, &[SnapshotSeries::Deleted]))
@@ -112,8 +116,8 @@ impl Catalogue {
         self.newest_of(SnapshotSeries::Deleted, name).filter(|newest| newest.lineage.snapshot_of.is_some())
     }
 
-    /// Drops this node's snapshots of the versions with a number under `below`. For those from before deletions the
-    /// bound is `deleted_below`.
+    /// Drops this node's snapshots of the versions whose number is less than `below`. Snapshots taken before deletions
+    /// use the bound `deleted_below` instead.
     pub(super) async fn forget_snapshots(
         &self,
         name: &str,
@@ -142,7 +146,8 @@ impl Catalogue {
         unless_gone(self.publish_derived(EntrySubject::Name(series.name(name)), trim).await)
     }
 
-    /// Returns this node's newest version of a series. It is no snapshot if a user has chosen that name.
+    /// Returns this node's newest version in a series' entry. It is not a snapshot if a user has published their own
+    /// data under that entry's name.
     fn newest_of(&self, series: SnapshotSeries, name: &str) -> Option<Publication> {
         let local = self.ledger.local();
         self.current(&local, &EntrySubject::Name(series.name(name)).key(&local)).filter(|newest| !newest.removed)
@@ -170,7 +175,8 @@ impl Catalogue {
         unless_gone(self.publish_derived(subject, removal).await)
     }
 
-    /// Removes the snapshots of this node and of excluded machines, where these have no content of the name left.
+    /// Removes the snapshots that this node or a locked-out machine has of a name, if that publisher has no version
+    /// with content left.
     pub(super) async fn drop_snapshots(&self, subject: &EntrySubject) -> Result<(), PublishError> {
         let EntrySubject::Name(name) = subject else { return Ok(()) };
         let (shared, is_whole) = self.ledger.read_shared(subject);
@@ -190,12 +196,13 @@ impl Catalogue {
         Ok(())
     }
 
-    /// Keeps this node's `version` among the monthly snapshots, and returns whether it is there.
+    /// Adds this node's `version` to the monthly snapshots unless it is already there. Returns whether a snapshot now
+    /// keeps it.
     pub(super) async fn keep_as_snapshot(&self, version: &Publication) -> Result<bool, PublishError> {
         let Some(name) = version.name.as_ref().map(|name| SnapshotSeries::Months.name(name)) else { return Ok(false) };
         let series = self.ledger.read_own(&EntrySubject::Name(name.clone()));
         let kept: Vec<_> = series.versions().filter(|of| of.is_content()).map(|of| of.lineage.snapshot_of).collect();
-        // A user may have chosen the name of the series.
+        // A version that is not a snapshot means that a user has published their own data under the series' name.
         if kept.contains(&None) {
             return Ok(false);
         }
@@ -209,8 +216,8 @@ impl Catalogue {
 }
 
 impl CataloguePublisher {
-    /// Makes a snapshot of each of this node's `versions` of a name, given oldest first, that is the last of a period.
-    /// `now` is the time of the version that follows them.
+    /// Takes a snapshot of each of this node's `versions` of a name that is the last of its day or month. `versions`
+    /// are ordered oldest first, and `now` is the time of the version that follows them.
     ///
     /// # Errors
     /// As [`publish`](Self::publish).
@@ -230,7 +237,8 @@ impl CataloguePublisher {
         Ok(())
     }
 
-    /// Keeps `version`, of any publisher, because a path of it is about to be deleted. Returns the snapshot, if any.
+    /// Takes a snapshot of `version`, which may be any publisher's, because a path in it is about to be deleted.
+    /// Returns the snapshot, if one was taken.
     ///
     /// # Errors
     /// As [`publish`](Self::publish).
@@ -252,7 +260,7 @@ impl CataloguePublisher {
         self.drop_until(SnapshotSeries::Deleted, name, last).await
     }
 
-    /// Drops this node's versions of a name but for `keep`, without a new version.
+    /// Drops all but the newest `keep` of this node's versions of a name, without creating a new version.
     ///
     /// # Errors
     /// As [`publish`](Self::publish).

@@ -1,4 +1,4 @@
-//! Gossip and catch-up between nodes of the simulated network.
+//! Tests of gossip and catalogue sync between nodes of the simulated network.
 
 mod fresh;
 mod hostile;
@@ -139,7 +139,7 @@ fn signed(seed: u8, network: &str, publication: Publication) -> SignedPublicatio
     SignedPublication::sign(&keypair(seed), network, publication).expect("it is valid")
 }
 
-/// Merges a stranger's entries into a node's catalogue, as catch-up does.
+/// Merges an unknown publisher's entries into a node's catalogue, as catalogue sync does.
 async fn fill(node: &CatalogueFixture, seed: u8, names: impl IntoIterator<Item = String>) {
     for name in names {
         let outcome = node.catalogue.ledger.receive(signed(seed, NETWORK, publication(seed, &name, 1))).await;

@@ -1,6 +1,7 @@
 //! Publishes the *trash trees* of a name, which keep its deleted files (`SPEC.md`, "Trash trees").
 //!
-//! A tree has one key, so a publisher has one tree for each key that the name has had within its trash period.
+//! A tree is encrypted with a single content key, so a publisher has one tree for each key that the name has had within
+//! its trash period.
 
 use p2p_node_util::boxed;
 use p2p_protocol::catalogue::{EntryKey, Lineage, Publication, VersionParent};
@@ -12,12 +13,13 @@ pub fn trash_tree_name(name: &str) -> String {
     hidden_name(name, "trash")
 }
 
-/// Returns the trees that count among these `versions`, given newest first.
+/// Returns the current trash trees among `versions`, which are ordered newest first: the newest tree for each
+/// publisher, key and tree number.
 pub(super) fn newest_trees<'a>(versions: impl Iterator<Item = &'a Publication>) -> Vec<Publication> {
     let slot = |tree: &Publication| (tree.publisher, tree.wrapped_key, tree.lineage.snapshot_of);
     let mut trees: Vec<Publication> = Vec::new();
     for tree in versions.filter(|tree| tree.is_content() && tree.lineage.snapshot_of.is_some()) {
-        // A crash can leave a tree beside its successor.
+        // A crash can leave an outdated tree next to its replacement, so only the newest is taken.
         if trees.iter().all(|newer| slot(newer) != slot(tree)) {
             trees.push(tree.clone());
         }
@@ -31,14 +33,15 @@ impl Catalogue {
         newest_trees(self.named(&trash_tree_name(name)).versions())
     }
 
-    /// Returns whether this node has written a tree, as opposed to [adopted](super::adoption) or received it.
+    /// Returns whether this node created the tree itself, as opposed to having [adopted](super::adoption) or received
+    /// it.
     pub fn is_own_trash_tree(&self, tree: &Publication) -> bool {
         tree.publisher == self.ledger.local() && tree.lineage.snapshot_of == Some(0)
     }
 }
 
 impl CataloguePublisher {
-    /// Replaces this node's trash trees of a name. The old ones go with the last publication.
+    /// Replaces this node's trash trees of a name. The old trees are dropped when the last new tree is published.
     ///
     /// # Errors
     /// As [`publish`](Self::publish).
@@ -58,7 +61,8 @@ impl CataloguePublisher {
         for (number, tree) in (1..).zip(trees) {
             let keep = if number == count { count } else { 0 };
             let draft = PublicationDraft { name: Some(name.clone()), keep, parent: VersionParent::Unknown, ..tree };
-            // The flag hides the entry from listings, also those of older programs. No version has the number 0.
+            // Marking the tree as a snapshot hides it from listings, including those of older releases. It is a
+            // snapshot of version 0, which never exists.
             let lineage = Lineage { snapshot_of: Some(0), ..Lineage::default() };
             self.publish_marked(draft, lineage, now_milliseconds()).await?;
         }

@@ -61,7 +61,8 @@ pub(super) enum AfterWrite {
     Nothing,
     /// Notifies the subscribers.
     Notify(Box<CatalogueChange>),
-    /// Merges this node's own publication. Merging only now hides it for as long as a crash could lose it.
+    /// Merges this node's own publication. It is merged only after the write, so that it stays invisible while a crash
+    /// could still lose it.
     Merge(Box<PendingPublish>),
 }
 
@@ -195,12 +196,13 @@ async fn write(ledger: &Ledger, items: &[(u64, QueuedChange)]) -> Result<(), Sto
     if !deleted.is_empty()
         && let Some((_, last)) = items.last()
     {
-        // The position of a deleted record must not be reused.
+        // The last position is saved separately, so that the position of a deleted record is never reused.
         let position = records::LAST_POSITION.encode(&last.position);
         writes.insert(Bytes::from_static(records::POSITION), Some(position));
     }
     if prefix_trees {
-        // An older program would skip the record and delete the chunks that it lists.
+        // The store's format version is raised first, because an older release would skip a record with a prefix tree
+        // and delete the chunks that it lists.
         ledger.store().raise_format().await?;
     }
     ledger.store().change_records(writes.into_iter().collect()).await?;

@@ -1,7 +1,9 @@
 //! Stores a publication on its responsible peers before it is reported as safe.
 //!
-//! Gossip reaches every peer but is not acknowledged, whereas a push is acknowledged once it is on disk. A name is also
-//! *committed*: stored on enough peers that every fresh read finds it ([`p2p_protocol::fresh`]).
+//! Gossip reaches every peer but is not acknowledged, whereas a direct push is acknowledged once it is on the peer's
+//! disk. A named publication is also *committed*: stored on a write quorum, so that every fresh (quorum) read finds it.
+//! Only *complete* members count towards the quorum, which are those that have synced with enough other members
+//! ([`p2p_protocol::fresh`]).
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -24,9 +26,10 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(5);
 const HEDGE_DELAY: Duration = Duration::from_secs(1);
 /// Timeout for all confirmations together.
 const TOTAL_TIMEOUT: Duration = Duration::from_secs(12);
-/// Interval for polling peers that acknowledged but are not complete yet, as happens right after startup.
+/// Interval for polling peers that have acknowledged but do not count towards the quorum yet (are not *complete*), as
+/// happens right after their startup.
 const COMPLETE_POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// Maximum wait for such peers to become complete. Introductions take a few round trips.
+/// Maximum wait for acknowledging peers to become complete, which takes them a few round trips.
 const COMPLETE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of reported failures.
 const MAX_FAILURES: usize = 16;
@@ -36,7 +39,7 @@ const MAX_FAILURES: usize = 16;
 pub struct Confirmation {
     /// Number of peers that have the publication on disk, including this node if it was a candidate.
     pub copies: u8,
-    /// The other machines among them.
+    /// The peers other than this node that have the publication on disk.
     pub witnesses: Vec<PeerId>,
     /// Peers that failed to confirm, with the reason (at most 16).
     pub failures: Vec<(PeerId, String)>,
@@ -45,15 +48,15 @@ pub struct Confirmation {
 }
 
 impl CatalogueSyncService {
-    /// Pushes `publication`, already on the local disk, to the first `copies` of `candidates` (nearest first),
-    /// replacing each failure with the next. A name is pushed to further members until it is committed. Takes at most
-    /// 17 s. Cancel-safe: peers keep a publication that they accepted.
+    /// Pushes `publication`, which is already on the local disk, to the first `copies` of `candidates` (nearest first).
+    /// Each candidate that fails is replaced by the next. A named publication is pushed to further members until a
+    /// write quorum has it. Takes at most 17 s. Cancel-safe: peers keep a publication that they accepted.
     #[boxed]
     pub async fn confirm(&self, publication: &Publication, candidates: Vec<PeerId>, copies: u8) -> Confirmation {
         let deadline = Instant::now() + TOTAL_TIMEOUT;
         let needs_quorum = publication.name.is_some();
         let current = || self.ledger.map().current(&publication.publisher, &publication.key());
-        // The publication is held back until the first catch-up, and may be renumbered.
+        // Wait for the first catalogue sync, because until then the publication is held back and may be renumbered.
         if !capable_peers(&self.network.peers().borrow(), &self.protocol).is_empty() {
             self.ledger.has_compared(PEER_TIMEOUT).await;
         }
@@ -68,14 +71,15 @@ impl CatalogueSyncService {
         };
         let missing = |quorum: &WriteQuorum| match needs_quorum {
             false => 0,
-            // A node that lost its log may have numbered this version below a forgotten version.
+            // A node that lost its log cannot report the version as committed, because it may have numbered it below a
+            // version that it no longer knows of.
             true if !had_own => 1,
             true => quorum.missing(&self.member_store.members()),
         };
         let mut confirmed = Confirmation::default();
         let mut candidates: VecDeque<PeerId> = candidates.into();
         let mut tried = BTreeSet::new();
-        // This node may also become complete shortly.
+        // Members whose acknowledgement may start to count shortly. This node is one of them if it is not complete yet.
         let mut incomplete: BTreeSet<PeerId> = {
             let members = self.member_store.members();
             (members.stores() && !members.is_complete()).then_some(self.ledger.local()).into_iter().collect()
@@ -138,7 +142,8 @@ impl CatalogueSyncService {
         confirmed.copies = confirmed.copies.min(copies);
         confirmed.failures.truncate(MAX_FAILURES);
         let until = deadline.min(Instant::now() + COMPLETE_TIMEOUT);
-        // Where the founder has never run, no member becomes complete for minutes.
+        // Polling is skipped if no member has ever been complete, as when the network's founder has never run, because
+        // then none will be for minutes.
         let may_complete = had_own && self.member_store.members().is_founded();
         while missing(&quorum) > 0 && may_complete && !incomplete.is_empty() && Instant::now() < until {
             sleep_until((Instant::now() + COMPLETE_POLL_INTERVAL).min(until)).await;
@@ -166,8 +171,8 @@ impl CatalogueSyncService {
         available.find(|peer| needs_quorum && !tried.contains(peer))
     }
 
-    /// Pushes a publication to one peer, which may be this node. If `asked` is set, also returns the peer's status and
-    /// members.
+    /// Pushes a publication to one peer, which may be this node. If `asked` is set, also returns the peer's quorum
+    /// status and its list of members.
     pub(super) async fn push_to(
         &self,
         peer: PeerId,

@@ -1,7 +1,11 @@
-//! Fresh reads: tracks the storing members, runs introductions, and queries members for the newest version of a name.
-//! [`p2p_protocol::fresh`] has the rules and their proof.
+//! Implements fresh reads: quorum reads that find the newest committed version of a name.
 //!
-//! Members are saved in the same log as the catalogue that they vouch for, so a node loses both or neither.
+//! This module tracks the quorum members (the storing peers), queries them, and runs introductions. In an
+//! *introduction*, a peer saves this node as a member and then syncs catalogues with it. A node is *complete*, and
+//! counts in quorums, once it has been introduced to enough peers. [`p2p_protocol::fresh`] has the rules and their
+//! proof.
+//!
+//! Members are saved in the same log as the catalogue, so a node loses both or neither.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
@@ -38,7 +42,7 @@ use crate::{
     peers::clock_check::unix_seconds,
 };
 
-/// By the network tag and the peer id.
+/// The saved quorum members, keyed by network tag and peer id.
 const MEMBERS: RecordTable<(PeerId, MemberRecord)> = RecordTable::new(
     RecordKind::Member,
     |(_, row)| encode_row(row),
@@ -59,26 +63,29 @@ pub(crate) const FORMATS: StoredFormats = &[&MEMBERS, &ORIGIN];
 const PEER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for a whole fresh read.
 const READ_TIMEOUT: Duration = Duration::from_secs(12);
-/// Timeout for the fresh read before a change, which goes ahead without it.
+/// Timeout for the fresh read that precedes a change of a name. If it expires, the change proceeds anyway.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Maximum time that a newly started node delays a response while waiting for its first catch-up.
+/// Maximum time that a newly started node delays a response while waiting for its first catalogue sync.
 const FIRST_CATALOGUE_SYNC_TIMEOUT: Duration = Duration::from_secs(3);
 /// Number of peers queried concurrently: enough for a quorum in any personal network.
 const QUERY_CONCURRENCY: usize = 32;
-/// Number of concurrent introductions. Each includes a catch-up.
+/// Number of concurrent introductions. Each includes a catalogue sync.
 const INTRODUCTION_CONCURRENCY: usize = 2;
 /// Initial backoff after an introduction that failed or found an incomplete peer. It doubles with each attempt.
 const MIN_BACKOFF: Duration = Duration::from_secs(1);
-/// Upper bound of that backoff.
+/// Maximum backoff between attempts at an introduction.
 const MAX_BACKOFF: Duration = Duration::from_secs(600);
 /// Time for which a peer's list of members counts as current. Machines join far less often.
 const REPORT_TTL: Duration = Duration::from_secs(600);
-/// Wait for further lists of members after the first, so that a silent peer does not hold up an add.
+/// How long to wait for other peers' member lists after the first has arrived, so that a silent peer does not delay an
+/// add.
 const FURTHER_REPORTS_TIMEOUT: Duration = Duration::from_millis(200);
-/// Up to so many members take less than a packet, and a digest that differs would cost a round trip.
+/// With at most this many members, a request always lists them instead of sending a digest. The list fits in one
+/// packet, whereas a mismatched digest would cost a round trip.
 const ALWAYS_LISTED: usize = 4;
-/// Seconds after which one request lists the members anyway, because a digest says nothing of when each was seen.
+/// Interval in seconds at which a request carries the full member list instead of a digest, because the digest omits
+/// when each member was last seen.
 const LIST_INTERVAL: u64 = 3600;
 
 /// Records that the log starts with the new identity `peer`, which has published nothing, and deletes all member
@@ -92,11 +99,12 @@ pub async fn record_log_origin(store: &Store, peer: &PeerId, founding: bool) -> 
     ORIGIN.put(store, ORIGIN.prefix(), &(*peer, founding)).await
 }
 
-/// A request, and what may stand in for its members.
+/// A fresh-read request, with a digest that can be sent in place of its member list.
 pub(super) struct MemberQuestion {
     pub(super) request: FreshRequest,
     pub(super) digest: Option<StateDigest>,
-    /// What a peer with the same digest would report, and itself.
+    /// The members to assume in the response if the peer's digest matches: this node's list, plus this node if it
+    /// stores.
     pub(super) agreed: Vec<ReportedMember>,
 }
 
@@ -109,13 +117,13 @@ pub(super) struct MemberStore {
     at_start: Vec<PeerId>,
     /// When a storing peer last reported its members, in Unix seconds, which advance while the machine sleeps.
     reported_at: AtomicU64,
-    /// When a request last listed the members whatever their digest, in Unix seconds.
+    /// When a request last carried the full member list because `LIST_INTERVAL` had passed, in Unix seconds.
     listed_at: AtomicU64,
     /// When an earlier run last knew a member to be running, in Unix seconds.
     contact_before_start: u64,
     /// Set when a machine leaves or returns, after which the outcomes of earlier introductions no longer hold.
     must_introduce_anew: AtomicBool,
-    /// Held while rows are written, so that a response also waits for concurrent writes.
+    /// Held while member records are written, so that a response also waits for other tasks' writes.
     writing: AsyncMutex<()>,
     /// Signals a change that may require an introduction.
     changed: Notify,
@@ -133,7 +141,8 @@ impl MemberStore {
         let (store, local) = (ledger.store().clone(), ledger.local());
         let prefix = prefix(&ledger);
         let mut rows: Vec<_> = MEMBERS.list_readable(&store, &prefix)?.into_iter().map(|(_, row)| row).collect();
-        // Leaving a member out would make the quorum too small, so one with an unreadable record is introduced again.
+        // Omitting a member would make the quorum too small. A member with an unreadable record is therefore kept, and
+        // this node is introduced to it again.
         for key in store.unreadable().keys_under(&prefix) {
             if let Some(peer) = peer_in_key(RecordKind::Member, &key)
                 && peer != local
@@ -241,7 +250,8 @@ impl MemberStore {
         }
     }
 
-    /// Responds without the members, or returns `None` if the requester has others.
+    /// Responds to a request that carries a digest instead of the member list. The response omits the list too. Returns
+    /// `None` if the requester's members differ from this node's.
     pub(super) async fn handle_brief_request(
         &self,
         peer: PeerId,
@@ -256,7 +266,8 @@ impl MemberStore {
             return Ok(None);
         }
         let response = self.handle_request(peer, &request).await?;
-        // Its completeness must be about the members that the requester fills in.
+        // The digest is checked again, because the requester fills in its own member list, and the response's
+        // `complete` flag must refer to that same list.
         Ok((self.members().digest() == before).then_some(FreshResponse { members: Vec::new(), ..response }))
     }
 
@@ -266,7 +277,8 @@ impl MemberStore {
         peer: PeerId,
         request: &FreshRequest,
     ) -> Result<FreshResponse, StoreError> {
-        // The data directory may be an older copy, which lacks publications that this node would vouch for.
+        // This node claims to be complete only after its first catalogue sync, because its data directory may be an
+        // older copy that lacks publications.
         let compared = self.ledger.has_compared(FIRST_CATALOGUE_SYNC_TIMEOUT).await;
         let now = unix_seconds();
         self.update(|members| {
@@ -279,11 +291,13 @@ impl MemberStore {
         .await?;
         let mut response = {
             let members = self.members();
-            // A requester that lacks a note, as release 0.3 does, counts only the answers that know all its members.
+            // Departed members that the requester lists are echoed back. A requester that has not received their
+            // membership note, such as release 0.3, counts only responses that list all of its members.
             let retired = request.members.iter().filter(|member| members.retired().contains(&member.peer));
             let mut listed = members.report(now, |peer| self.is_connected(peer));
             listed.extend(retired);
-            // One that is back was not saved before its note is cancelled here, so this is no introduction.
+            // A returning peer is not saved as a member until its departure is cancelled here. The response is then
+            // marked incomplete, so that it does not count as an introduction.
             let is_unsaved = request.stores && members.retired().contains(&peer);
             FreshResponse {
                 complete: compared && members.is_complete() && !is_unsaved,
@@ -339,7 +353,8 @@ impl MemberStore {
         .await
     }
 
-    /// Records an introduction: `peer` added this node as a member and sent `response`, then the two caught up.
+    /// Records an introduction: `peer` added this node as a member and sent `response`, and the two then synced their
+    /// catalogues.
     async fn record_introduction(&self, peer: PeerId, response: &FreshResponse) -> Result<(), StoreError> {
         self.ledger.flushed().await?;
         self.update(|members| {
@@ -411,8 +426,8 @@ impl CatalogueSyncService {
         }
     }
 
-    /// Asks for the newest versions of a name before it is changed, and gives up quietly. Returns whether this node now
-    /// knows every committed version that it could continue. Cancel-safe.
+    /// Tries a short fresh read of a name before it is changed, and ignores failure. Returns whether this node now
+    /// knows every committed version that its change could supersede. Cancel-safe.
     #[boxed]
     pub async fn refresh(&self, name: &str) -> bool {
         if !self.ledger.shares_names() {
@@ -429,7 +444,7 @@ impl CatalogueSyncService {
         self.member_store.members().is_complete()
     }
 
-    /// Returns whether this node's log began without a network to join.
+    /// Returns whether this node founded its network: its log was created without a network to join.
     pub(crate) fn is_founder(&self) -> bool {
         self.member_store.members().origin() == LogOrigin::Founding
     }
@@ -439,7 +454,7 @@ impl CatalogueSyncService {
         self.member_store.members().others().collect()
     }
 
-    /// Takes the machines that are locked out from every quorum.
+    /// Removes the locked-out machines from every quorum.
     pub(crate) async fn exclude(&self, excluded: BTreeSet<PeerId>) {
         if let Err(error) = self.member_store.update(|members| members.exclude(excluded)).await {
             tracing::debug!(%error, "the records of excluded members stay until the next start");
@@ -471,7 +486,8 @@ impl CatalogueSyncService {
         self.member_store.contact_before_start
     }
 
-    /// Gets a peer's versions of a name. Those of a hundred writers fit no response, and come by a catch-up.
+    /// Queries a peer for its versions of a name. If they do not fit in one response, as with a hundred writers, they
+    /// are fetched by a full catalogue sync.
     async fn query_versions(&self, peer: PeerId, name: NameQuery) -> Result<FreshResponse, String> {
         let mut response = self.query(peer, Some(name)).await?;
         if response.truncated && self.ledger.shares_names() {
@@ -508,15 +524,16 @@ impl CatalogueSyncService {
         }
     }
 
-    /// Introduces this node to a peer: exchanges members, then catches up. Returns whether the peer was complete, or
-    /// `None` if another attempt is useless, because it does not store or is outdated.
+    /// Introduces this node to a peer: exchanges member lists, then syncs catalogues. Returns whether the peer was
+    /// complete, or `None` if another attempt is useless because the peer does not store or runs an outdated release.
     async fn introduce(&self, peer: PeerId) -> Result<Option<bool>, String> {
         let response = self.query(peer, None).await?;
         let is_needless = {
             let members = self.member_store.members();
             match response.stores {
                 true => members.get(&peer).is_some_and(|row| row.introduced == Some(true)),
-                // A network may have no other founder.
+                // An introduction to a non-storing peer is needed only while no member has been complete, because that
+                // peer may be the network's only founder.
                 false => members.is_founded() || !members.stores(),
             }
         };
@@ -555,7 +572,8 @@ pub(super) async fn run(catalogue_sync: CatalogueSyncService, work: WorkerHandle
     let mut refresh = Instant::now();
     let mut founding = Some(Instant::now() + FOUNDING_DELAY);
     loop {
-        // Catch-up runs first: an introduction makes this node a member, and quorums would miss it if it left early.
+        // The catalogue is synced before any introduction. An introduction makes this node a quorum member, and quorums
+        // would wait for it if it went offline early.
         if caught_up.wait_for(|caught_up| *caught_up).await.is_err() {
             return;
         }
@@ -577,7 +595,8 @@ pub(super) async fn run(catalogue_sync: CatalogueSyncService, work: WorkerHandle
         let due: Vec<PeerId> = {
             let members = catalogue_sync.member_store.members();
             let pending = connected.iter().filter(|(peer, _)| {
-                // The peer may still count this node, and would wait for it while it sleeps.
+                // A non-storing node tells each peer so once. The peer may still count it as a member, and would wait
+                // for it while it is offline.
                 let must_resign = !members.stores() && !retries.contains_key(*peer);
                 must_resign
                     || members.get(peer).is_none_or(|row| row.introduced != Some(true))

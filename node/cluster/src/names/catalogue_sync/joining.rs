@@ -1,7 +1,8 @@
-//! The mark of a machine that has joined a private network, and has never received its catalogue.
+//! A persistent flag for a machine that has joined a private network but has not yet received its catalogue.
 //!
-//! Such a machine cannot tell a new name from one that the others encrypt, or sync with exclude patterns. The mark is
-//! on disk, because a restart must not make it look like a machine whose peers are only offline.
+//! Such a machine cannot tell a new name from an existing name that other machines encrypt, or sync with exclude
+//! patterns. The flag is saved on disk, so that after a restart the machine does not look like an established member
+//! whose peers are merely offline.
 
 use std::sync::Arc;
 
@@ -16,10 +17,10 @@ use crate::names::catalogue::{FirstCatalogueSync, ledger::Ledger};
 const JOINING: RecordTable<()> = RecordTable::new(RecordKind::Joining, |()| Bytes::from_static(b"1"), |_, _| Some(()));
 pub(crate) const FORMATS: StoredFormats = &[&JOINING];
 
-/// Sets or clears the mark of a store on which no node runs yet. An open network ignores it.
+/// Sets or clears the joining flag in a store on which no node is running yet. An open network ignores the flag.
 ///
 /// # Errors
-/// Fails if the store does.
+/// Fails if the store fails.
 #[boxed]
 pub async fn record_joining(store: &Store, is_joining: bool) -> Result<(), StoreError> {
     if is_joining {
@@ -29,9 +30,9 @@ pub async fn record_joining(store: &Store, is_joining: bool) -> Result<(), Store
     }
 }
 
-/// Loads the mark, and has the first finished catalogue sync clear it.
+/// Loads the joining flag. If it is set, spawns a task that clears it after the first completed catalogue sync.
 pub(super) fn load(ledger: &Arc<Ledger>, workers: &TaskGroup) -> watch::Sender<bool> {
-    // A mark that cannot be read may be set.
+    // An unreadable flag is treated as set.
     let is_set = !matches!(JOINING.get(ledger.store(), JOINING.prefix()), Ok(None));
     let mark = watch::Sender::new(is_set);
     if is_set {
@@ -41,7 +42,8 @@ pub(super) fn load(ledger: &Arc<Ledger>, workers: &TaskGroup) -> watch::Sender<b
             let mut stage = ledger.first_catalogue_sync();
             let _ledger_has_the_sender = stage.wait_for(|stage| *stage == FirstCatalogueSync::Finished).await.map(drop);
             mark.send_replace(false);
-            // After a crash, the mark must not be gone while the names that it has waited for are.
+            // The catalogue is flushed first, so that a crash cannot leave the flag cleared while the received
+            // publications are lost.
             let clear = async {
                 ledger.flushed().await?;
                 record_joining(ledger.store(), false).await
@@ -55,15 +57,16 @@ pub(super) fn load(ledger: &Arc<Ledger>, workers: &TaskGroup) -> watch::Sender<b
 }
 
 impl CatalogueSyncService {
-    /// Subscribes to whether the mark is set.
+    /// Subscribes to the joining flag, which is set until this machine has first received the network's catalogue.
     pub fn joining(&self) -> watch::Receiver<bool> {
         self.joining.subscribe()
     }
 
-    /// Clears the mark, because the user has given up the machines that had the catalogue.
+    /// Clears the joining flag without a catalogue sync, because the user has given up on the machines that had the
+    /// catalogue.
     ///
     /// # Errors
-    /// Fails if the store does.
+    /// Fails if the store fails.
     pub async fn end_joining(&self) -> Result<(), StoreError> {
         record_joining(self.ledger.store(), false).await?;
         self.joining.send_replace(false);

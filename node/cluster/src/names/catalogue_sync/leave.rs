@@ -1,4 +1,5 @@
-//! Takes machines out of the quorums, this one after a last hand-over. [`p2p_protocol::fresh`] has the reasons.
+//! Removes departing machines from the quorums. When this node leaves, it first hands its catalogue over to the
+//! remaining members. [`p2p_protocol::fresh`] explains why.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -10,12 +11,13 @@ use tokio::time::{Instant, sleep};
 
 use super::{CatalogueSyncService, capable_peers, fresh::MemberStore, refused::RefusalCache, run_session};
 
-/// How long a drain waits for connected members that do not count yet: newcomers, and those that drain too.
+/// How long a drain waits for connected members whose acknowledgements do not count yet, because they have just joined
+/// or are draining too.
 const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(20);
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 const CONCURRENT_DELIVERIES: usize = 32;
 
-/// While this lives, the node's answers and acknowledgements do not count.
+/// While this guard exists, this node's responses and acknowledgements do not count towards any quorum.
 pub(crate) struct LeavingGuard(Arc<MemberStore>);
 
 impl Drop for LeavingGuard {
@@ -25,13 +27,15 @@ impl Drop for LeavingGuard {
 }
 
 impl CatalogueSyncService {
-    /// Commits the whole catalogue to a write quorum of the members that stay, or returns those that it waits for.
+    /// Commits the whole catalogue to a write quorum of the remaining members. On failure, returns the members that
+    /// have not acknowledged it.
     pub(crate) async fn hand_over_catalogue(&self) -> Result<LeavingGuard, BTreeSet<PeerId>> {
         let deadline = Instant::now() + HAND_OVER_TIMEOUT;
         loop {
             match self.try_hand_over().await {
                 Err(awaited) if Instant::now() < deadline && awaited.iter().any(|peer| self.is_capable(peer)) => {
-                    // Machines that drain at once take turns: each counts for the others while it pauses.
+                    // The random delay lets machines that drain simultaneously take turns: while one pauses, it counts
+                    // in the others' quorums.
                     sleep(RETRY_DELAY.mul_f64(rand::random_range(0.5..1.5))).await;
                 }
                 outcome => return outcome,
@@ -50,10 +54,11 @@ impl CatalogueSyncService {
         let mut quorum = WriteQuorum::default();
         let mut awaited = BTreeSet::from_iter(self.members());
         for peer in self.members().into_iter().filter(|peer| self.is_capable(peer)) {
-            // What the peer has refused before must be offered again.
+            // An empty refusal cache is used, so that publications which the peer refused earlier are offered again.
             let refused = RefusalCache::new();
             let session = run_session(&self.ledger, &refused, &self.blocking, &self.network, peer, &self.protocol);
-            // The answer must follow the catch-up: a peer that begins to leave later then hands all this on.
+            // The peer is queried after the sync. If it still counts as a member then, any later drain of that peer
+            // will hand these publications on.
             if session.await.is_ok_and(|summary| !summary.outdated && !summary.was_refused)
                 && self.query(peer, None).await.is_ok_and(|response| response.complete && response.stores)
             {
@@ -71,17 +76,18 @@ impl CatalogueSyncService {
         Err(awaited)
     }
 
-    /// Makes this node say that it stores nothing, which every release understands.
+    /// Makes this node report that it stores nothing, which peers of every release understand as leaving the quorums.
     pub(crate) fn leave_quorums(&self) {
         self.member_store.members().leave();
     }
 
-    /// Makes this node a member again, which is incomplete until it is introduced.
+    /// Makes this node a quorum member again. Its responses do not count until it has been introduced to enough peers.
     pub(crate) async fn rejoin_quorums(&self) -> Result<(), StoreError> {
         self.member_store.rejoin().await
     }
 
-    /// Gives `peers` the notes about `machines`, and this node's members. One that misses them gets them in a catch-up.
+    /// Sends `peers` the membership notes about `machines`, and this node's member list. A peer that misses the notes
+    /// receives them in a catalogue sync.
     pub(crate) async fn deliver_notes(&self, machines: &BTreeSet<PeerId>, peers: Vec<PeerId>) {
         let mut notes = Vec::from_iter(self.ledger.member_list.lock().notes().cloned());
         notes.retain(|signed| machines.contains(&signed.note().machine));
@@ -97,7 +103,7 @@ impl CatalogueSyncService {
         stream::iter(peers).for_each_concurrent(CONCURRENT_DELIVERIES, deliver).await;
     }
 
-    /// Takes the machines that have left out of the quorums, and lets those that are back in again.
+    /// Removes departed machines from the quorums, and readmits machines that have returned.
     pub(crate) async fn follow_member_list(&self) -> Result<(), StoreError> {
         let retired = self.ledger.member_list.lock().retired();
         let known = BTreeSet::from_iter(self.ledger.member_list.current().entries().map(|(peer, _)| *peer));
@@ -105,14 +111,15 @@ impl CatalogueSyncService {
         if *self.member_store.members().retired() == retired {
             return Ok(());
         }
-        // A note may have come from a successor that is no member here yet.
+        // Connected storing peers are queried before any member is removed, because a departure note may have come from
+        // a successor that is not yet a quorum member here.
         for (peer, _) in self.connected_strangers() {
             let _it_counts_in_reads_until_it_answers = self.query(peer, None).await;
         }
         self.member_store.retire(retired).await
     }
 
-    /// Returns a few connected peers that store copies and are no members.
+    /// Returns up to three connected storing peers that are not quorum members yet.
     fn connected_strangers(&self) -> Vec<(PeerId, u64)> {
         let mut peers = capable_peers(&self.network.peers().borrow(), &self.protocol);
         peers.retain(|(peer, _)| self.member_store.members().get(peer).is_none());

@@ -9,8 +9,8 @@ use std::{
 use libp2p::PeerId;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Maximum served or queued sessions per peer: [`MAX_EXCHANGES`], as many again whose end this node has not noticed
-/// yet, one catch-up and one introduction.
+/// Maximum served or queued sessions per peer. It allows for [`MAX_EXCHANGES`] running exchanges, as many finished ones
+/// whose end this node has not noticed yet, one catalogue sync and one introduction.
 pub(super) const MAX_SESSIONS_PER_PEER: usize = 2 * MAX_EXCHANGES + 2;
 /// Maximum concurrent outbound exchanges with one peer.
 const MAX_EXCHANGES: usize = 3;
@@ -52,7 +52,7 @@ mod tests {
         assert!(waiting.now_or_never().is_some());
         drop(permits);
         drop(limits.acquire(other).await);
-        // No behaviour shows this memory bound.
+        // The private map is inspected, because the public interface does not reveal this memory bound.
         assert_eq!(limits.0.lock().expect("nothing panicked").len(), 1, "unused semaphores are dropped");
     }
 }

@@ -1,4 +1,4 @@
-//! One catch-up session, from either side (`protocol/SPEC.md`, "Catch-up").
+//! Implements both sides of one catalogue sync session (`protocol/SPEC.md`, "Catch-up").
 
 use std::{
     sync::{Mutex, MutexGuard, PoisonError},
@@ -41,13 +41,17 @@ const FRAME_TIMEOUT: Duration = Duration::from_secs(20);
 const MAX_FRAMES: usize = 16_384;
 /// Signatures verified per blocking task (about 3 ms). One frame fills a few tasks.
 const VERIFY_BATCH: usize = 64;
-/// A peer's burst budget in frames, about 300,000 entries. A new session costs [`OPENING_COST`] frames.
+/// A peer's burst budget in frames, enough to transfer about 300,000 entries. A new session costs [`OPENING_COST`]
+/// frames.
 const BUDGET: u32 = 1600;
-/// Refill rate of the budget in frames: a million entries per minute, using a quarter of a core.
+/// Refill rate of the budget in frames per second. It allows a million entries per minute, which uses a quarter of a
+/// core.
 const BUDGET_PER_SECOND: u32 = 150;
-/// Cost of opening a session, in frames. A confirmation takes two more, which allows a sustained 37 per second.
+/// Cost of opening a session, in frames. Confirming a publication takes two more frames, so a peer can sustain 37
+/// confirmations per second.
 const OPENING_COST: u32 = 2;
-/// Debt, in refill time, at which a peer's new sessions are refused. A peer that awaits its responses never reaches it.
+/// A peer's new sessions are refused once its budget is overdrawn by this much refill time. A peer that waits for each
+/// response never reaches this limit.
 const MAX_DEBT: Duration = Duration::from_secs(2);
 
 /// The result of one session.
@@ -59,17 +63,18 @@ pub(super) struct CatalogueSyncSummary {
     pub(super) pushed: usize,
     /// Whether the session reconciled the catalogues, rather than only querying or pushing.
     pub(super) compared: bool,
-    /// Whether the peer opened the session, and described its catalogue just as this node would its own.
+    /// Whether the peer opened the session and its first reconciliation message showed that both catalogues were
+    /// already equal.
     pub(super) was_equal: bool,
     /// Whether conflicting publications were returned to the peer, which will republish them.
     pub(super) returned: bool,
     /// The peer listed publications that it then did not send.
     pub(super) withheld: bool,
-    /// The peer took none of a push with content, as when its disk is full.
+    /// Whether the peer accepted nothing from a push that included content, as happens when its disk is full.
     pub(super) was_refused: bool,
     /// Whether this node opened the session and found the peer [`outdated`].
     pub(super) outdated: bool,
-    /// Hash of the message with which an outdated peer began a comparison.
+    /// Hash of the first message of a reconciliation that was declined because the peer is outdated.
     pub(super) declined: Option<blake3::Hash>,
 }
 
@@ -100,7 +105,8 @@ pub(super) async fn catalogue_sync(
     let mut requester = CatalogueSyncRequester::begin(stream, handshake, FRAME_TIMEOUT).await?;
     reconcile(ledger, (peer, refused), blocking, &mut requester, &mut summary).await?;
     if held_back {
-        // The peer counts as caught up when the session ends, so it gets this node's own publications before that.
+        // The peer considers itself up to date when the session ends, so the held-back publications are released and
+        // sent within this session.
         ledger.release_held_back().await;
         reconcile(ledger, (peer, refused), blocking, &mut requester, &mut summary).await?;
     }
@@ -128,7 +134,8 @@ async fn reconcile(
         };
         let step = initiator.handle(ledger.map().ids(), &response)?;
         summary.outdated = ledger.is_outdated(requester.features());
-        // Notes come first, because a removal for a machine that has left is refused without its note.
+        // Membership notes are synced first, because a removal on behalf of a departed machine is refused until its
+        // note has arrived.
         if std::mem::take(&mut wants_notes) && requester.features() & MEMBER_LIST != 0 {
             ignore_unsupported(reconcile_notes(ledger, peer, refused, blocking, requester, summary).await)?;
         }
@@ -145,7 +152,7 @@ async fn reconcile(
     }
 }
 
-/// Makes the two sets of roster notes equal.
+/// Reconciles the two peers' sets of membership notes.
 async fn reconcile_notes(
     ledger: &Ledger,
     peer: PeerId,
@@ -157,7 +164,8 @@ async fn reconcile_notes(
     let own: IdSet = ledger.note_ids();
     let mut initiator = Initiator::new(ReconcileLimits::default());
     let mut step = ReconcileStep::Send(initiator.initiate(&own));
-    // A note that was replaced meanwhile is neither withheld nor refused.
+    // Notes use a separate summary, because a note that was replaced meanwhile must not mark the session as withheld or
+    // refused.
     let mut moved = CatalogueSyncSummary::default();
     while let ReconcileStep::Send(message) = step {
         let CatalogueSyncFrame::Difference(response) =
@@ -174,7 +182,8 @@ async fn reconcile_notes(
     Ok(())
 }
 
-/// Sends a digest of the members if the peer takes one, and the list if theirs differs.
+/// Sends a fresh-read request. If the peer supports it, a digest replaces the member list, and the full list is sent
+/// only if the peer's digest differs.
 async fn ask(requester: &mut CatalogueSyncRequester, question: MemberQuestion) -> Result<FreshResponse, SessionError> {
     let MemberQuestion { request, digest, agreed } = question;
     if let Some(digest) = digest
@@ -214,8 +223,8 @@ async fn return_conflicts(
     Ok(())
 }
 
-/// Pushes one publication. Returns whether the peer has it on disk, and the response to a `question` that is given and
-/// supported.
+/// Pushes one publication, and then asks `question` if it is given. Returns whether the peer has the publication on
+/// disk, and its response to the question if it supports the request.
 pub(super) async fn push_one(
     handshake: Hello,
     stream: Stream,
@@ -252,7 +261,8 @@ pub(super) async fn query(
     let mut requester = CatalogueSyncRequester::begin(stream, handshake, FRAME_TIMEOUT).await?;
     let mut response = ask(&mut requester, question).await?;
     verify_and_merge(ledger, blocking, std::mem::take(&mut response.entries), None).await?;
-    // An outdated peer does not know which versions it has skipped.
+    // An outdated peer's response does not count towards a quorum, because that peer does not know which versions it
+    // has skipped.
     response.complete &= !ledger.is_outdated(requester.features());
     requester.close().await;
     Ok(response)
@@ -266,7 +276,8 @@ fn ignore_unsupported(outcome: Result<(), SessionError>) -> Result<(), SessionEr
     }
 }
 
-/// Requests once each id in `need` that is still missing. The next request is in flight while a response is verified.
+/// Requests each id in `need` that is still missing, once. The next request is already in flight while a response is
+/// verified.
 async fn pull(
     ledger: &Ledger,
     refused: &RefusalCache,
@@ -330,7 +341,8 @@ async fn push(
         };
         summary.was_refused |= has_content && count == 0;
         summary.pushed += usize::from(count);
-        // The peer does not say which it refused, so all are recorded. Accepted ids leave the difference anyway.
+        // The peer does not say which publications it refused, so all are recorded as refused. That is harmless for the
+        // accepted ones, which no longer appear in the difference.
         if usize::from(count) < pushed.len() {
             refused.record(&peer, pushed);
         }
@@ -388,8 +400,9 @@ pub(super) async fn serve_session(
             }
             Ok(CatalogueSyncFrame::Ask(ask)) => {
                 let mut response = member_store.handle_request(peer, &ask).await?;
-                // The peer would skip the newest version and take an earlier one for fresh. The first prefix tree may
-                // have arrived during the request.
+                // An outdated peer would skip the newest version and mistake an earlier one for fresh, so the response
+                // must not count. This is checked after the request is handled, because the first prefix tree may have
+                // arrived meanwhile.
                 if ask.name.is_some() && ledger.is_outdated(responder.features) {
                     (response.complete, response.has_own_history) = (false, false);
                     response.entries.retain(|bytes| outdated::may_send(&peer, bytes));

@@ -18,7 +18,8 @@ async fn founder(fabric: &SimulatedNetwork) -> CatalogueFixture {
     founder
 }
 
-/// Otherwise a crash would leave a member that vouches for publications it has lost.
+/// If an introduction counted before its publications were on disk, a crash could leave a member that answers quorum
+/// reads without publications that it should have.
 #[tokio::test(start_paused = true)]
 async fn introduction_counts_only_once_its_publications_are_on_disk() {
     for writes in [true, false] {
@@ -54,7 +55,7 @@ async fn introduction_counts_only_once_its_publications_are_on_disk() {
 async fn concurrent_fresh_reads_stay_within_the_peers_session_limit() {
     let fabric = SimulatedNetwork::sparse();
     let founder = founder(&fabric).await;
-    // A node without capacity is no member, so each read needs the founder's response.
+    // A node without storage capacity is not a quorum member, so each read needs the founder's response.
     let reader = start(&fabric, keypair(2), Store::in_memory(0)).await;
     fabric.connect(founder.peer, reader.peer);
     wait_until_equal(&founder, &reader, 1).await;

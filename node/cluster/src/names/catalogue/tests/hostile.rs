@@ -1,4 +1,4 @@
-//! Tests with peers that violate the catch-up protocol.
+//! Tests with peers that violate the catalogue sync protocol.
 
 use futures::{AsyncReadExt as _, AsyncWriteExt as _};
 use p2p_protocol::{
@@ -50,7 +50,7 @@ pub(super) async fn read_frame(stream: &mut Stream) -> (u8, u32, Vec<u8>) {
     (kind, u32::from_be_bytes([a, b, c, d]), payload)
 }
 
-/// Accepts the next reconciliation session and returns it with its first frame after the greeting. Other sessions that
+/// Accepts the next reconciliation session and returns it with its first frame after the handshake. Other sessions that
 /// arrive first are answered as unsupported.
 pub(super) async fn accept_reconciliation(inbound: &mut mpsc::Receiver<InboundStream>) -> (Stream, (u8, u32, Vec<u8>)) {
     loop {
@@ -66,7 +66,7 @@ pub(super) async fn accept_reconciliation(inbound: &mut mpsc::Receiver<InboundSt
     }
 }
 
-/// Reads the greeting and then the response to request 1.
+/// Reads the handshake and then the response to request 1.
 async fn read_first_response(stream: &mut Stream) -> (u8, Vec<u8>) {
     assert_eq!(read_frame(stream).await, (1, 0, vec![1, 0, 0, 0, 0, 0, 0, 0, 15]));
     let (kind, request, payload) = read_frame(stream).await;
@@ -164,7 +164,7 @@ async fn broken_stream_is_retried_without_a_ban() {
     assert!(fabric.bans().is_empty());
 }
 
-/// Opening a catch-up stream times out, which frees the session for another peer.
+/// Opening a catalogue sync stream times out, which frees the session slot for another peer.
 #[tokio::test(start_paused = true)]
 async fn stalled_peers_do_not_block_catalogue_sync_with_others() {
     let fabric = SimulatedNetwork::sparse();
@@ -229,7 +229,7 @@ async fn unknown_frame_kind_is_answered_and_session_continues() {
     let (a, stranger) = (node(&fabric, 1).await, stranger(&fabric, 9).await);
     fabric.connect(a.peer, stranger.peer);
     let mut stream = stranger.network.open_stream(a.peer, TOPIC).await.expect("it opens");
-    // A newer greeting is followed by an unknown frame of maximum length.
+    // A newer release's handshake is followed by an unknown frame of maximum length.
     let mut unknown = vec![0x42, 0, 0, 0, 1, 0, 1, 0, 0];
     unknown.resize(HEADER_BYTES + 65_536, 9);
     let handshake = [&[1, 0, 0, 0, 0, 0, 0, 0, 12, 2][..], &[0xff; 11]].concat();

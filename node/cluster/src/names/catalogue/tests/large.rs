@@ -1,4 +1,4 @@
-//! Tests of a catalogue read from the log: paged listing, incremental catch-up and records lost on disk.
+//! Tests of a catalogue read from the log: paged listing, incremental catalogue sync and records lost on disk.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,5 @@
-//! A publisher whose data directory was restored from a backup, among peers that know different parts of its history.
+//! Tests of a publisher whose data directory was restored from a backup, among peers that know different parts of its
+//! history.
 
 use super::*;
 
@@ -106,7 +107,7 @@ async fn content_of_the_backup_comes_back_only_if_it_was_added_again() {
         let fabric = SimulatedNetwork::sparse();
         let (restored, ahead) = (node(&fabric, PUBLISHER).await, node(&fabric, 2).await);
         insert_old_version(&restored, "backed up", 1, 1).await;
-        // The second catch-up records that the network has version 1.
+        // The second catalogue sync records that the network has version 1.
         for _ in 0..2 {
             restored.catalogue.ledger.on_compared(1).await;
         }

@@ -64,7 +64,7 @@ async fn removal_and_restore_reach_every_node() {
     assert_eq!((versions(&b, &a), versions(&a, &a)), (vec![3], vec![3]));
     assert!(matches!(a.catalogue.remove(site(&a)).await, Err(PublishError::NotFound)));
     assert!(matches!(a.catalogue.restore(dropped).await, Err(PublishError::NotFound)));
-    // A node that was away receives the removal, but never the removed versions.
+    // A node that was offline receives the removal, but never the removed versions.
     fabric.connect(b.peer, c.peer);
     eventually("it caught up", || versions(&c, &a) == [3]).await;
     assert_eq!(entries(&c), vec![]);
