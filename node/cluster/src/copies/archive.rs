@@ -1,12 +1,16 @@
-//! What an archive holds beyond the catalogue: versions that were whole here, and that other machines have withdrawn.
+//! Retains versions on an archive (a node that stores every chunk) after they are withdrawn from the catalogue.
+//!
+//! A version is *whole* once this node has all its chunks, and *withdrawn* once it has left the catalogue. The archive
+//! *holds* a withdrawn version by pinning it for the trash period.
 //!
 //! ```text
 //! live ──whole here──▶ recorded ──withdrawn──▶ held, as a pin ──trash period──▶ record removed
 //!                                       └──▶ not held (`rules.rs`) ───────────▶ record removed
 //! ```
 //!
-//! A version gets its record while it is live, so no event at its withdrawal must be caught: what is held follows from
-//! the records and the catalogue at any time. The repair loop fetches the chunks, and the indexer references them.
+//! A version is recorded while it is still live, so missing the withdrawal event is harmless: the set of held versions
+//! can be derived from the records and the catalogue at any time. The repair loop fetches the chunks, and the indexer
+//! adds their references.
 
 mod expiry;
 pub(crate) mod record;
@@ -34,24 +38,24 @@ use self::{
 use super::references::{ReferenceTable, short_hash};
 use crate::names::catalogue::{Catalogue, migrate::is_stored, now_milliseconds, trash_tree_name};
 
-/// Records that are read at a time: about a millisecond.
+/// Number of records read per page, which takes about a millisecond.
 const PAGE_RECORDS: usize = 128;
 
-/// A withdrawn version that the archive holds.
+/// A version that has left the catalogue but that the archive still retains.
 #[derive(Clone, Debug)]
 pub struct HeldVersion {
-    /// The name that it belongs to. A snapshot or trash tree has another in its publication.
+    /// The name that the version belongs to. The publication of a snapshot or trash tree carries a different name.
     pub name: Option<String>,
     /// The version, snapshot or trash tree.
     pub publication: Publication,
     /// When the archive noticed the withdrawal, in Unix milliseconds.
     pub withdrawn_milliseconds: u64,
-    /// The running time for which it stays at least.
+    /// The minimum remaining retention time, counted only while this node runs.
     pub left: Duration,
 }
 
 impl HeldVersion {
-    /// Returns it under the name and number by which a user knows it. A trash tree has none.
+    /// Returns the publication with the name and version number that users see, or `None` for a trash tree.
     pub fn into_version(self) -> Option<Publication> {
         let version = self.publication.lineage.snapshot_of.unwrap_or(self.publication.version);
         let is_trash_tree =
@@ -69,11 +73,11 @@ impl HeldVersion {
 enum RecordFate {
     Live,
     Held(HeldAs),
-    /// It is withdrawn, and not held.
+    /// The version has left the catalogue, and the archive does not retain it.
     Surplus,
 }
 
-/// The versions that have been whole on this archive. Cheap to clone.
+/// Records of the versions whose chunks this archive has stored completely. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct ArchiveRecords(Arc<ArchiveRecordsInner>);
 
@@ -83,25 +87,26 @@ struct ArchiveRecordsInner {
     catalogue: Catalogue,
     references: ReferenceTable,
     trash_period: Duration,
-    /// Held from the reading of a record until its change is written.
+    /// Lock that serialises read-modify-write updates of the records.
     changing: tokio::sync::Mutex<()>,
-    /// The entries that may have withdrawn versions.
+    /// The catalogue entries that may have withdrawn versions.
     withdrawn: Mutex<BTreeSet<EntryKey>>,
-    /// The entries that have lost records since the indexer last asked.
+    /// The catalogue entries whose retained versions have changed since the indexer last called `next_pruned`.
     pruned: Mutex<BTreeSet<EntryKey>>,
     has_pruned: Notify,
 }
 
-/// Returns whether a store is an archive. A `setting` decides that, and is remembered.
+/// Returns whether the store is an archive. An explicit `setting` is persisted; `None` uses the persisted value.
 ///
 /// # Errors
-/// Fails if the store does.
+/// Fails if the store fails.
 #[boxed]
 pub async fn resolve_setting(store: &Store, setting: Option<bool>) -> Result<bool, StoreError> {
     let remembered = IS_ARCHIVE.get_readable(store, IS_ARCHIVE.prefix())?.is_some();
     match setting {
         Some(true) if !remembered => {
-            // An older program would free what only the archive holds.
+            // Raising the format stops older releases from opening the store. They would delete the chunks that only
+            // the archive references.
             store.raise_format().await?;
             IS_ARCHIVE.put(store, IS_ARCHIVE.prefix(), &()).await?;
         }
@@ -114,10 +119,10 @@ pub async fn resolve_setting(store: &Store, setting: Option<bool>) -> Result<boo
     Ok(setting.unwrap_or(remembered))
 }
 
-/// Returns the withdrawn versions that the archive of a stopped node has records of. Blocks.
+/// Returns the recorded versions that have left the catalogue, read from the store of a stopped node. Blocks.
 ///
 /// # Errors
-/// Fails if the store does.
+/// Fails if the store fails.
 pub fn withdrawn_versions(store: &Store) -> Result<Vec<Publication>, StoreError> {
     let mut versions = Vec::new();
     for record in ARCHIVED.each_readable(store, PREFIX) {
@@ -130,7 +135,7 @@ pub fn withdrawn_versions(store: &Store) -> Result<Vec<Publication>, StoreError>
 }
 
 impl ArchiveRecords {
-    /// Opens the records. Withdrawn versions are held for `trash_period`.
+    /// Opens the archive's records. Versions that leave the catalogue are retained for `trash_period`.
     pub fn new(store: Store, catalogue: Catalogue, references: ReferenceTable, trash_period: Duration) -> Self {
         Self(Arc::new(ArchiveRecordsInner {
             store,
@@ -144,15 +149,16 @@ impl ArchiveRecords {
         }))
     }
 
-    /// Returns whether a version was found to be whole. Blocks on the disk.
+    /// Returns whether `version` is recorded as completely stored on this node. Blocks on the disk.
     ///
     /// # Errors
-    /// Fails if the store does, as do all methods here.
+    /// Fails if the store fails. The same applies to the other methods of this type.
     pub fn is_whole(&self, version: &Publication) -> Result<bool, StoreError> {
         Ok(self.record_of(version)?.is_some())
     }
 
-    /// Returns a whole version of the same entry, which is likely to share most chunks with `version`.
+    /// Returns a completely stored version of the same catalogue entry, which is likely to share most chunks with
+    /// `version`.
     pub fn whole_neighbour(&self, version: &Publication) -> Result<Option<Publication>, StoreError> {
         let neighbour = match self.below(version)? {
             Some(below) => Some(below),
@@ -166,7 +172,8 @@ impl ArchiveRecords {
     pub async fn note_whole(&self, version: &Publication) -> Result<(), StoreError> {
         let _changing = self.0.changing.lock().await;
         let mut record = ArchiveRecord::new(version, self.0.catalogue.name_behind(version), self.now());
-        // A restored machine can use a number twice. It publishes one of the two again, under a new number.
+        // A machine restored from a backup can reuse a version number. The existing record is kept, because that
+        // machine republishes one of the two versions under a new number.
         if ARCHIVED.get_readable(&self.0.store, &record.key())?.is_some() {
             return Ok(());
         }
@@ -180,7 +187,8 @@ impl ArchiveRecords {
         Ok(())
     }
 
-    /// Holds each of the versions that a command has `dropped`. Unlike thinning, that leaves no snapshot and no trash.
+    /// Retains every version in `dropped`, which a user's command removed. Unlike automatic pruning, such a command
+    /// leaves no snapshot or trash copy to restore from.
     #[boxed]
     pub async fn hold(&self, dropped: &[Publication]) -> Result<(), StoreError> {
         let _changing = self.0.changing.lock().await;
@@ -197,7 +205,8 @@ impl ArchiveRecords {
         Ok(())
     }
 
-    /// Returns the held versions of one name, or of all content. Blocks on the disk.
+    /// Returns the withdrawn versions that the archive retains for `name`, or for all content if it is `None`. Blocks
+    /// on the disk.
     pub fn held(&self, name: Option<&str>) -> Result<Vec<HeldVersion>, StoreError> {
         let entries = match name {
             Some(name) => self.0.catalogue.entries_of(&EntrySubject::Name(name.to_owned())),
@@ -217,8 +226,8 @@ impl ArchiveRecords {
         Ok(held)
     }
 
-    /// Lets go of the versions of a subject that are `chosen`: of the withdrawn ones now, and of the others when they
-    /// are withdrawn. Only a command on this machine may ask for that.
+    /// Stops retaining the versions of `subject` that `chosen` selects. Withdrawn versions are released now, and live
+    /// versions when they are withdrawn. Only a command on this machine may call this.
     #[boxed]
     pub async fn release(
         &self,
@@ -237,7 +246,7 @@ impl ArchiveRecords {
         Ok(())
     }
 
-    /// Notes that the catalogue has dropped a version, and returns whether the archive holds it.
+    /// Records that `version` has left the catalogue, and returns whether the archive retains it.
     pub(super) fn on_dropped(&self, version: &Publication) -> Result<bool, StoreError> {
         let Some(record) = self.record_of(version)? else { return Ok(false) };
         lock(&self.0.withdrawn).insert(version.key());
@@ -245,8 +254,8 @@ impl ArchiveRecords {
         Ok(held_as(&record, above.unwrap_or(usize::MAX)).is_some())
     }
 
-    /// Returns the entries with a withdrawn version among the records after `cursor`, which it advances. Returns `None`
-    /// at the end. Blocks on the disk.
+    /// Reads the page of records after `cursor`, advances `cursor`, and returns the catalogue entries in that page that
+    /// have a withdrawn version. Returns `None` at the end. Blocks on the disk.
     pub(super) fn next_withdrawn(&self, cursor: &mut Option<Bytes>) -> Result<Option<BTreeSet<EntryKey>>, StoreError> {
         let page = ARCHIVED.page(&self.0.store, PREFIX, cursor.as_deref(), PAGE_RECORDS)?;
         let Some((last, _)) = page.last() else { return Ok(None) };
@@ -258,14 +267,14 @@ impl ArchiveRecords {
         Ok(Some(entries))
     }
 
-    /// Waits for entries whose held versions have changed without a change of the catalogue. Cancel-safe; supports one
-    /// waiter.
+    /// Waits until the retained versions of some entries change without a change to the catalogue, and returns those
+    /// entries. Cancel-safe; supports one waiter.
     pub(super) async fn next_pruned(&self) -> BTreeSet<EntryKey> {
         self.0.has_pruned.notified().await;
         std::mem::take(&mut lock(&self.0.pruned))
     }
 
-    /// Returns the pins that reference the held versions of an entry, by id. Blocks on the disk.
+    /// Returns the pins that protect the retained versions of `entry`, keyed by pin id. Blocks on the disk.
     pub(super) fn sources(&self, entry: &EntryKey) -> Result<BTreeMap<u64, IndexerSource>, StoreError> {
         let mut sources = BTreeMap::new();
         // A later version replaces an earlier one with the same id.
@@ -286,20 +295,21 @@ impl ArchiveRecords {
         Ok(sources)
     }
 
-    /// Returns the manifests of the held versions that form an entry's history. Blocks on the disk.
+    /// Returns the manifests of the retained versions of `entry` that are pinned as `HeldAs::History`. Blocks on the
+    /// disk.
     pub(super) fn history(&self, entry: &EntryKey) -> Result<HistoryVersions, StoreError> {
         let held = self.held_in(entry)?.into_iter().filter(|(_, how)| *how == HeldAs::History);
         let manifest = |of: Publication| Some((of.version, of.listing.prefix_tree(of.chunks)?));
         Ok(held.filter_map(|(record, _)| manifest(record.publication)).collect())
     }
 
-    /// Returns the held versions of an entry, highest first.
+    /// Returns the retained versions of `entry`, highest version number first.
     fn held_in(&self, entry: &EntryKey) -> Result<Vec<(ArchiveRecord, HeldAs)>, StoreError> {
         let held = |(record, fate)| if let RecordFate::Held(how) = fate { Some((record, how)) } else { None };
         Ok(self.fates(entry)?.into_iter().filter_map(held).collect())
     }
 
-    /// Returns all records of an entry, highest first.
+    /// Returns each record of `entry` with its state, highest version number first.
     fn fates(&self, entry: &EntryKey) -> Result<Vec<(ArchiveRecord, RecordFate)>, StoreError> {
         let mut fates = Vec::new();
         let mut has_latest = false;
@@ -316,7 +326,7 @@ impl ArchiveRecords {
         Ok(fates)
     }
 
-    /// Returns up to `limit` records of an entry, highest first.
+    /// Returns up to `limit` records of `entry`, highest version number first.
     fn highest(&self, entry: &EntryKey, limit: usize) -> Result<Vec<ArchiveRecord>, StoreError> {
         let prefix = entry_prefix(entry);
         let mut records = Vec::new();
@@ -333,7 +343,7 @@ impl ArchiveRecords {
         }
     }
 
-    /// Returns the record with the next lower number.
+    /// Returns the record of the same entry with the next lower version number.
     fn below(&self, version: &Publication) -> Result<Option<ArchiveRecord>, StoreError> {
         let page = ARCHIVED.page(&self.0.store, &entry_prefix(&version.key()), Some(&record::key(version)), 1)?;
         Ok(page.into_iter().next().map(|(_, record)| record))
@@ -344,7 +354,8 @@ impl ArchiveRecords {
         Ok(record.filter(|record| record.publication.root == version.root))
     }
 
-    /// Returns whether the catalogue has a version. One that cannot be read counts as withdrawn, and so is held.
+    /// Returns whether `version` is in the catalogue. An unreadable version counts as withdrawn, so the archive retains
+    /// it.
     pub fn is_live(&self, version: &Publication) -> bool {
         self.0.catalogue.is_live(version)
     }
@@ -355,7 +366,7 @@ impl ArchiveRecords {
         self.0.has_pruned.notify_one();
     }
 
-    /// Returns the seconds that this machine has run. No date can move them.
+    /// Returns this node's total running time in seconds, which changes to the wall clock do not affect.
     fn now(&self) -> u64 {
         self.0.references.local_time().0
     }

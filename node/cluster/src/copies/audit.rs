@@ -1,8 +1,10 @@
-//! Audits: checks that neighbours hold their assigned chunks and can prove it (`protocol/SPEC.md`, "Audits").
+//! Audits neighbouring peers: checks that they store their assigned chunks and can prove it (`protocol/SPEC.md`,
+//! "Audits").
 //!
-//! [`p2p_protocol::audit`] defines the compared range and the proofs; the repair loop schedules the audits. [`auditor`]
-//! finds missing chunks and false claims, and [`serve`] answers. A comparison reads only sums. A proof reads chunks,
-//! rate-limited so that the disk stays available for other requests.
+//! [`p2p_protocol::audit`] defines the compared key range and the proofs, and the repair loop schedules the audits.
+//! [`auditor`] finds missing chunks and false claims, and [`serve`] answers other peers' audits. Comparing chunk sets
+//! reads only cached sums of keys. A proof of possession reads the chunk itself, and is rate-limited so that the disk
+//! stays available for other requests.
 
 mod auditor;
 mod serve;
@@ -38,7 +40,7 @@ use super::{
 };
 use crate::{names::catalogue::Catalogue, sessions, sessions::SessionError};
 
-/// Maximum number of concurrent outbound audits. All neighbours are due within minutes of a start.
+/// Maximum number of concurrent outbound audits. The audits of all neighbours fall due within minutes of startup.
 const MAX_CONCURRENT_AUDITS: usize = 4;
 /// Timeout for one comparison or one proof request.
 const SESSION_TIMEOUT: Duration = Duration::from_secs(100);
@@ -49,14 +51,15 @@ const FRAME_TIMEOUT: Duration = Duration::from_secs(40);
 
 type AuditSession = sessions::SessionRequester<AuditFrame>;
 
-/// Snapshot of the peer view, from which both sides of an audit derive the range to compare.
+/// Snapshot of the storing peers that this node knows, from which both sides of an audit derive the key range to
+/// compare.
 #[derive(Clone, Debug)]
 pub struct ViewSnapshot {
     /// Storing peers in view, including this node if it stores chunks.
     pub ranking: Ranking,
     /// Highest number of copies that any live publication wants.
     pub max_copies: u8,
-    /// The peers without room, for which others stand in.
+    /// The peers that are out of space. The next closest peers store chunks in their place.
     pub full: BTreeSet<PeerId>,
 }
 
@@ -70,7 +73,8 @@ impl ViewSnapshot {
         CommonRange::new(&self.rank_of(asker), &self.rank_of(audited), self.max_copies)
     }
 
-    /// Returns the range that `asker` computed, or `None` if its view differs. The search is rarely needed.
+    /// Returns the key range with the `fingerprint` that `asker` sent, or `None` if the two peer views differ too much
+    /// to reconstruct it. The fallback search is rarely needed.
     fn find_common_range(&self, asker: &PeerId, audited: &PeerId, fingerprint: Fingerprint) -> Option<CommonRange> {
         Some(self.common_range(asker, audited))
             .filter(|own| own.fingerprint() == fingerprint)
@@ -130,7 +134,7 @@ pub struct AuditDeps {
     pub references: ReferenceTable,
     /// The catalogue of publications.
     pub catalogue: Catalogue,
-    /// Fetches a chunk when two proofs of it differ.
+    /// Used to fetch a chunk when two peers' proofs for it differ.
     pub transfer: TransferService,
     /// Runs blocking work.
     pub blocking: BlockingPool,
@@ -214,12 +218,13 @@ impl AuditService {
         self.lacking(peer).await.map(|(keys, missing)| keys.is_empty() && missing == 0)
     }
 
-    /// Like [`is_complete`](Self::is_complete), but returns the keys that `peer` lacks, and its own count of them.
+    /// Like [`is_complete`](Self::is_complete), but returns the keys that `peer` lacks and the number of missing chunks
+    /// that it reports itself.
     pub(crate) async fn lacking(&self, peer: PeerId) -> Option<(Vec<Key>, u32)> {
         self.shared.finish_session(peer, auditor::lacking(&self.shared, peer).await).await.flatten()
     }
 
-    /// Returns how many assigned chunks `peer` knows itself to lack. Cancel-safe.
+    /// Returns the number of assigned chunks that `peer` reports as missing. Cancel-safe.
     pub(crate) async fn missing_count(&self, peer: PeerId) -> Option<u32> {
         self.shared.finish_session(peer, auditor::missing_count(&self.shared, peer).await).await
     }
@@ -262,7 +267,7 @@ impl AuditState {
         if self.catalogue.has_overflowed() { OVERFLOWED } else { self.catalogue.fingerprint() }
     }
 
-    /// Runs `work` over the rows of `common` on a blocking thread.
+    /// Runs `work` on a blocking thread, over the reference table rows in the key range `common`.
     async fn query_range<T: Send + 'static>(
         &self,
         common: &Arc<CommonRange>,

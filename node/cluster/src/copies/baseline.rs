@@ -1,9 +1,10 @@
-//! The baseline of an add: the last version of the same name that holders acknowledged in enough copies.
+//! Lets an add skip the chunks that an earlier version of the same name has already replicated.
 //!
-//! While that version is live, no machine frees its chunks and repair maintains their copies, so the next add need not
-//! ask about them. Being listed would not suffice: a local add publishes chunks that no other machine has. Disks can
-//! still lose chunks, so the nearest peers are compared as in an audit, and the baseline does not vouch for what they
-//! lack.
+//! The *baseline* of an add is the last version of the name for which enough copies were acknowledged. While that
+//! version is live, no machine deletes its chunks and repair maintains their copies, so the next add need not offer
+//! them to peers. Being in the catalogue is not enough, because `add --local` publishes chunks that no other machine
+//! has. Disks can still lose chunks, so this node compares chunk sets with its closest peers, as in an audit, and does
+//! not skip the chunks that they lack.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -28,44 +29,47 @@ use super::{
     replicate::ReplicationOptions,
 };
 
-/// By the network tag and the hash of the name or label.
+/// The baseline records, keyed by the network tag and the hash of the name or label.
 const BASELINES: RecordTable<BaselineRecord> =
     RecordTable::new(RecordKind::Baseline, BaselineRecord::encode, |_, value| BaselineRecord::decode(value));
 pub(crate) const FORMATS: StoredFormats = &[&BASELINES];
 
-/// Content of up to this many chunks is no baseline. Asking about all of them costs under 8 KB for three copies.
+/// A version with at most this many chunks is not recorded as a baseline. Offering all its chunks again costs under 8
+/// KB for three copies.
 const MIN_CHUNKS: u64 = 64;
-/// Number of nearest peers that are compared.
+/// Number of closest peers whose chunk sets are compared with this node's.
 const MAX_COMPARED: usize = 20;
-/// Timeout of the comparisons. Without a result there is no baseline.
+/// Base timeout for comparing chunk sets with peers. If it expires, the add runs without a baseline.
 const COMPARE_TIMEOUT: Duration = Duration::from_secs(2);
-/// The timeout grows by a second for this many chunks, which is about what asking for each would take: 230 s for a
-/// million on five machines that share two cores. Waiting for a busy indexer is cheaper than that.
+/// Number of chunks for which the comparison timeout grows by one second. This is about the rate of offering each chunk
+/// instead (230 s for a million chunks, on five machines sharing two cores), so waiting for a busy indexer is cheaper.
 const CHUNKS_PER_SECOND: u64 = 5_000;
-/// Delay before a comparison is repeated. Catalogues and views differ for a moment after each change.
+/// Delay before an inconclusive comparison is retried. The peers' catalogues and peer views differ briefly after each
+/// change.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
-/// How long acknowledgements and comparisons need no further comparison, unless a peer comes or goes. Right after an
-/// add, peers that are still indexing it would seem to lack its chunks.
+/// How long after an acknowledgement or a comparison a baseline is trusted without comparing again, unless a peer
+/// connects or disconnects. Right after an add, peers that are still indexing it would appear to lack its chunks.
 const FRESH_FOR: Duration = Duration::from_secs(60);
-/// Number of damaged local chunks from which no baseline is used.
+/// No baseline is used if at least this many local chunks are damaged.
 const MAX_DAMAGED: usize = 4096;
 
 /// Finds and records baselines. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Baselines {
     repair: RepairService,
-    /// By record key: when the copies were last checked, and the count of peer changes then. Bounded by `FRESH_FOR`.
+    /// For each record key, when the copies were last checked and the value of the peer change counter at that time.
+    /// Entries expire after `FRESH_FOR`.
     checked: Arc<Mutex<HashMap<Bytes, (Instant, u64)>>>,
 }
 
-/// One add's access to its baseline.
+/// Handle through which one add looks up and records its baseline.
 #[derive(Clone, Debug)]
 pub struct BaselineQuery {
     baselines: Baselines,
     name: Option<String>,
     record_key: Bytes,
     replication: ReplicationOptions,
-    /// The count of peer changes when the add began.
+    /// The value of the peer change counter when the add began.
     peer_changes: u64,
 }
 
@@ -98,8 +102,9 @@ impl Baselines {
         BaselineQuery { baselines: self.clone(), name: name.map(str::to_owned), record_key, replication, peer_changes }
     }
 
-    /// Returns whether a comparison of chunk sets shows that those of the `peers` which are near lack nothing, now that
-    /// `publication` is indexed. It is `false` on a machine that stores no copies, which has no set to compare.
+    /// Returns whether the `peers` that are among this node's closest have all their assigned chunks, by comparing
+    /// chunk sets once `publication` is indexed. Returns `false` on a machine that stores no copies, because it has no
+    /// set to compare.
     #[boxed]
     pub async fn are_complete(&self, peers: &BTreeSet<PeerId>, publication: &Publication) -> bool {
         let locate = &self.repair.deps().locate;
@@ -124,7 +129,7 @@ impl Baselines {
         join_all(peers.map(compare)).await.concat()
     }
 
-    /// Returns the checks that are still fresh.
+    /// Locks the `checked` map after removing the entries that have expired or predate a peer change.
     fn fresh_checks(&self) -> MutexGuard<'_, HashMap<Bytes, (Instant, u64)>> {
         let peer_changes = *self.repair.deps().locate.changes().borrow();
         let mut checked = self.checked.lock().unwrap_or_else(PoisonError::into_inner);
@@ -138,10 +143,11 @@ fn compare_timeout(publication: &Publication) -> Duration {
 }
 
 impl BaselineQuery {
-    /// Returns the form of the entry's manifest, if its current version already has the DAG `root`.
+    /// Returns the manifest format of this node's current version of the entry, if that version already has the DAG
+    /// `root`.
     pub fn published_form(&self, root: Cid) -> Option<ManifestForm> {
         let (catalogue, local) = (&self.deps().catalogue, self.deps().locate.local());
-        // An encrypted root is published as raw.
+        // An encrypted root is published with the raw codec, so both CIDs are tried.
         [root, Cid { codec: Codec::Raw, ..root }].into_iter().find_map(|root| {
             let key = self.name.as_ref().map_or(EntryKey::unnamed(&local, &root), |name| EntryKey::named(&local, name));
             let current = catalogue.current(&local, &key).filter(|current| current.root == root && !current.removed)?;
@@ -149,20 +155,21 @@ impl BaselineQuery {
         })
     }
 
-    /// Returns the baseline, if there is one that has the copies which this add waits for.
+    /// Returns the baseline, if one exists and has as many copies as this add requires.
     #[boxed]
     pub async fn find(&self) -> Option<Baseline> {
         let deps = self.deps();
         let record = self.recorded().filter(|_| !self.replication.local)?;
         let copies = record.copies;
-        // A data directory from a backup does not know that the version was removed since.
+        // The catalogue must first be compared with a peer's. A data directory restored from a backup may list a
+        // version that has since been removed.
         if deps.locate.reachable() > 0 && !deps.catalogue.ledger().has_compared(COMPARE_TIMEOUT).await {
             return None;
         }
         let publication = deps.catalogue.version(&deps.locate.local(), &record.entry, record.version)?;
         let is_recorded = BaselineRecord::of(&publication, copies).is_some_and(|expected| expected == record);
         let suffices = publication.replicas >= self.replication.wanted && self.is_enough(copies);
-        // No comparison reveals a chunk whose holders are all away, or whose only holder is this node.
+        // A comparison cannot detect a lost chunk whose holders are all offline, or whose only holder is this node.
         let may_be_lost = deps.locate.missing().len() >= usize::from(copies)
             || copies.min(self.available()) <= 1 && self.baselines.repair.health().missing > 0;
         if !is_recorded || !suffices || may_be_lost || self.available() == 0 {
@@ -186,7 +193,8 @@ impl BaselineQuery {
         }
     }
 
-    /// Makes `new` the baseline if `old` is. What it has beyond `old` was acknowledged in this many `copies`.
+    /// Replaces the baseline `old` with `new`. Does nothing if `old` is not the baseline. `copies` is the number of
+    /// acknowledged copies of the chunks that `new` adds.
     #[boxed]
     pub async fn carry(&self, old: &Publication, new: &Publication, copies: u8) {
         let store = &self.deps().store;
@@ -203,7 +211,7 @@ impl BaselineQuery {
         }
     }
 
-    /// Returns the record, if it can be read. Without it, an add asks about every chunk.
+    /// Returns the stored baseline record, or `None` if it is absent or unreadable. An add then offers every chunk.
     fn recorded(&self) -> Option<BaselineRecord> {
         BASELINES.get(&self.deps().store, &self.record_key).ok().flatten()
     }
@@ -233,7 +241,8 @@ impl BaselineQuery {
         let RepairDeps { locate, audit, .. } = self.deps();
         let nearest = locate.ranked_cached(&Key::from(&locate.local()), MAX_COMPARED);
         let peers = nearest.iter().copied().filter(|peer| *peer != locate.local());
-        // A node that stores nothing has no rows to compare, so it relies on the peers' own counts.
+        // A node that stores no chunks has no chunk set to compare, so it relies on each peer's own count of missing
+        // chunks.
         if !nearest.contains(&locate.local()) {
             let counts = join_all(peers.map(|peer| audit.missing_count(peer))).await;
             let is_whole = counts.iter().all(|count| *count == Some(0)) && self.is_manifest_held(publication).await;
@@ -242,7 +251,8 @@ impl BaselineQuery {
         Some(self.baselines.lacking_on(peers, publication).await)
     }
 
-    /// Returns whether a peer has the root of the manifest. An emptied store cannot read it, and so misses nothing.
+    /// Returns whether a peer has the manifest's root chunk. This detects wiped peers, which cannot read the manifest
+    /// and therefore report no missing chunks.
     async fn is_manifest_held(&self, publication: &Publication) -> bool {
         let RepairDeps { locate, transfer, .. } = self.deps();
         let Some((_, root)) = publication.listing.manifest() else { return false };
@@ -269,7 +279,7 @@ impl BaselineQuery {
 }
 
 impl Baseline {
-    /// Returns the form of its manifest, if it has one.
+    /// Returns the format of this version's manifest, if it has a manifest.
     pub fn form(&self) -> Option<ManifestForm> {
         Some(self.publication.listing.manifest()?.0)
     }
@@ -306,7 +316,7 @@ struct BaselineRecord {
 }
 
 impl BaselineRecord {
-    /// Describes a version. A removal has no record.
+    /// Creates the record for `publication`. Returns `None` for a removal or a version without a manifest.
     fn of(publication: &Publication, copies: u8) -> Option<Self> {
         let (_, manifest) = publication.listing.manifest().filter(|_| !publication.removed)?;
         Some(Self { copies, entry: publication.key(), version: publication.version, manifest: manifest.to_bytes() })

@@ -1,8 +1,8 @@
-//! Checks on request whether the neighbours hold their copies, for `status`.
+//! Checks on demand whether the neighbouring peers store their assigned chunks, for the `status` command.
 //!
-//! The repair loop assumes that a peer holds its chunks until the next audit, which may be hours away. That is too weak
-//! for telling a user that files are safe, so this check compares chunk sets now. It reads no chunk, changes nothing,
-//! and runs only when a status is requested.
+//! The repair loop assumes that a peer has its chunks until the next audit, which may be hours later. That is too weak
+//! a basis for telling a user that files are safe, so this check compares chunk sets immediately. It reads no chunks,
+//! changes nothing, and runs only when a status is requested.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,11 +26,11 @@ use crate::names::catalogue::owner_name;
 
 /// Number of nearest machines that are asked.
 const MAX_ASKED: usize = 20;
-/// Number of publications read for their wanted copies. Bounds the work after each change of a huge catalogue.
+/// Maximum number of publications whose replica count is read. Bounds the work after each change to a huge catalogue.
 pub const MAX_PUBLICATIONS: usize = 65_536;
-/// Names that are remembered for each kind of finding.
+/// Maximum number of example names or labels kept for each wanted number of copies.
 const MAX_NAMES: usize = 32;
-/// How long after the start of a check callers wait for it. The check continues afterwards.
+/// How long callers wait for a check, measured from its start. The check continues in the background afterwards.
 const MAX_WAIT: Duration = Duration::from_secs(2);
 /// Timeout of each request to a peer.
 const PEER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -42,29 +42,30 @@ const MAX_AGE: Duration = Duration::from_secs(60);
 /// Delay before an inconclusive check is repeated once. Right after an add, the machines are still indexing it.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 
-/// Changes whenever the live publications or their wanted copies may have.
+/// A token that changes whenever the live publications or their wanted numbers of copies may have changed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct WantedRevision {
     catalogue: Fingerprint,
-    /// A name's number of copies can change without a new publication. The indexer then replays the catalogue.
+    /// How often the indexer has replayed the catalogue. It does so when a name's number of copies changes without a
+    /// new publication.
     replays: u64,
-    /// Whether the catalogue has versions that are not on disk yet, which a reading of its pages misses.
+    /// Whether the catalogue has versions that are not on disk yet. A scan of the catalogue's pages misses them.
     pub has_unsaved: bool,
 }
 
-/// That revision and the count of peer changes. A result is valid for one revision.
+/// A `WantedRevision` and the peer change counter. A check's result is valid only while both are unchanged.
 type NetworkRevision = (WantedRevision, u64);
 
 /// The numbers of copies that live publications want.
 #[derive(Clone, Default, Debug)]
 pub struct WantedCopies {
-    /// The distinct numbers. Empty if nothing is published.
+    /// The distinct replica counts. Empty if nothing is published.
     pub counts: BTreeSet<u8>,
-    /// For each number, some names that want it.
+    /// For each replica count, some example names that request it.
     pub names: BTreeMap<u8, BTreeSet<String>>,
-    /// The same for the labels of unnamed content.
+    /// For each replica count, some example labels of unnamed content that requests it.
     pub labels: BTreeMap<u8, BTreeSet<String>>,
-    /// The names of which this node has published a version that yielded to another.
+    /// The names for which this node published a version that gives precedence to a conflicting version.
     pub yielded: BTreeSet<String>,
     /// Whether only a part of the catalogue was read.
     pub partial: bool,
@@ -99,7 +100,7 @@ pub struct CopyFindings {
 }
 
 impl CopyFindings {
-    /// Returns whether this node and all asked peers could tell what they lack.
+    /// Returns whether this node and all queried peers could determine which chunks they lack.
     pub fn is_conclusive(&self) -> bool {
         !self.local.indexing && self.complete.values().all(Option::is_some)
     }
@@ -117,7 +118,7 @@ struct FinishedCheck {
 struct CopyCheckState {
     running_since: Option<Instant>,
     last: Option<FinishedCheck>,
-    /// The latest greeting of each recently seen storing peer that was asked, and its time.
+    /// The latest handshake of each queried storing peer that was seen recently, and when it was received.
     handshakes: BTreeMap<PeerId, (PeerHandshake, Instant)>,
 }
 
@@ -161,7 +162,7 @@ impl CopyCheck {
         (last.revision == revision && last.at.elapsed() < MAX_AGE).then_some(last.findings)
     }
 
-    /// Returns the greeting that `peer` last sent to a check, which states its space.
+    /// Returns the last handshake that a check received from `peer`, which reports the peer's free space.
     pub fn handshake(&self, peer: &PeerId) -> Option<PeerHandshake> {
         self.state.borrow().handshakes.get(peer).map(|(handshake, _)| handshake.clone())
     }
@@ -187,7 +188,7 @@ impl CopyCheck {
         Some(FinishedCheck { revision, findings, at: Instant::now(), pause: (20 * took).clamp(MIN_PAUSE, MAX_PAUSE) })
     }
 
-    /// Returns the revision for which a reading of the catalogue that begins now is valid.
+    /// Returns the current revision. A catalogue scan that starts now is valid for this revision.
     pub fn wanted_revision(&self) -> WantedRevision {
         let catalogue = &self.deps.catalogue;
         WantedRevision {
@@ -197,7 +198,7 @@ impl CopyCheck {
         }
     }
 
-    /// Reads from the catalogue how many copies are wanted.
+    /// Scans the catalogue for the numbers of copies that live publications request.
     #[boxed]
     pub async fn wanted_copies(&self) -> Option<WantedCopies> {
         let (mut pages, mut wanted, mut read) = (self.deps.catalogue.live_pages(), WantedCopies::default(), 0);
@@ -213,7 +214,8 @@ impl CopyCheck {
         Some(wanted)
     }
 
-    /// Returns what this node knows without any traffic. That can show trouble, but never that files are safe.
+    /// Returns findings from local state alone, without contacting peers. They can reveal a problem, but never prove
+    /// that files are safe.
     #[boxed]
     pub async fn local_findings(&self, wanted: WantedCopies) -> Option<CopyFindings> {
         self.compare(&[], wanted).await
@@ -223,7 +225,7 @@ impl CopyCheck {
         let has_unsaved = self.deps.catalogue.has_unsaved();
         let mut local = self.repair.overview().await.ok()?;
         local.indexing |= has_unsaved;
-        // A node that stores nothing has no rows to compare.
+        // A node that stores no chunks has no chunk set to compare with its peers' sets.
         let peers = if local.storing { peers } else { &[] };
         let answers =
             join_all(peers.iter().map(|peer| timeout(PEER_TIMEOUT, self.deps.audit.is_complete(*peer)))).await;

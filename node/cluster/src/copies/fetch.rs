@@ -1,8 +1,10 @@
-//! Fetches chunks from the local store, or else from several holders in parallel.
+//! Reads chunks from the local store, or else from the peers closest to each chunk's key (Kademlia's `FIND_VALUE`).
 //!
-//! [`p2p_protocol::fetch`] makes the decisions; [`mod@driver`] connects it to the services. One driver task serves all
-//! requests of a reader, so that it can balance them across peers. The task starts at the first local miss and ends
-//! with the last clone of its job.
+//! The k closest peers by XOR distance are asked first, then more distant peers, and finally the publishers, the DHT
+//! providers and all connected peers. [`p2p_protocol::fetch`] decides which peer to ask and when, and [`mod@driver`]
+//! performs the I/O. One driver task serves all requests of a reader, so that it can spread them across several peers
+//! in parallel. The task starts at the first local miss and ends when the last clone of the reader's `FetchJob` is
+//! dropped.
 
 mod absent;
 mod asked;
@@ -46,13 +48,14 @@ use super::{
     transfer::{TransferError, TransferService},
 };
 
-/// How long a DHT provider lookup is cached. A reader's requests run out of holders in bursts.
+/// How long the result of a DHT provider lookup is cached. A reader's requests tend to fall back to providers in
+/// bursts.
 const PROVIDERS_TTL: Duration = Duration::from_secs(10);
 /// Timeout of a DHT provider lookup.
 const PROVIDERS_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// After this time an [impatient](FetchJob::impatient) reader gives up on a chunk as soon as its peers have been
-/// silent for [`SILENCE`]. The two leave a drive two of its ten seconds.
+/// Time after which an [impatient](FetchJob::impatient) reader gives up on a chunk once its peers have been silent for
+/// [`SILENCE`]. The two add up to eight seconds, within the ten seconds in which a mounted drive must answer.
 const PATIENCE: Duration = Duration::from_secs(5);
 const SILENCE: Duration = Duration::from_secs(3);
 
@@ -107,7 +110,7 @@ pub trait ChunkSource: Clone + Send + Sync + 'static {
         ready(None)
     }
 
-    /// Returns whether a read of the chunk would need no other machine.
+    /// Returns whether the chunk can be read without contacting another machine.
     fn is_here(&self, _cid: Cid) -> bool {
         false
     }
@@ -185,20 +188,21 @@ pub struct FetchService {
     purpose: FetchPurpose,
 }
 
-/// What chunks are fetched for.
+/// The reason for a fetch, which determines how it is throttled and cached.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FetchPurpose {
     /// Work that a user waits for, such as a commit or a synced folder.
     Work,
     /// Work that no user waits for, which does not activate the background throttle.
     Background,
-    /// A user's read, which goes into the cache.
+    /// A user's read. The fetched chunks are added to the read cache.
     Read,
-    /// A drill, which uses nothing that this machine has.
+    /// A restore test, which bypasses the local store and caches and reads only from peers.
     RestoreTest,
 }
 
-/// One reader's fetches for a root and its publishers. Cheap to clone; the driver task ends with the last clone.
+/// Handle through which one reader fetches the chunks of one DAG. Cheap to clone; the driver task ends when the last
+/// clone is dropped.
 #[derive(Clone, Debug)]
 pub struct FetchJob {
     inner: Arc<FetchJobInner>,
@@ -208,7 +212,7 @@ pub struct FetchJob {
     caches_leaves: bool,
 }
 
-/// How a reader waits for the peers.
+/// Selects the timeout and priority of a reader's requests to peers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum FetchUrgency {
     Impatient,
@@ -223,7 +227,7 @@ struct FetchJobInner {
     root: Cid,
     publishers: Vec<PeerId>,
     replicas: u8,
-    /// Request queue of the driver, once that has started.
+    /// Request queue of the driver task. Unset until the task has started.
     queue: OnceLock<FetchQueue>,
     asked: AskedPeers,
 }
@@ -269,7 +273,7 @@ impl FetchService {
         }
     }
 
-    /// Gives the service a cache, or none. Peers can read from it too.
+    /// Sets the read cache. Its chunks are also served to peers.
     #[must_use]
     pub fn with_read_cache(self, read_cache: Option<Arc<ReadCache>>) -> Self {
         if let Some(cache) = &read_cache {
@@ -278,12 +282,13 @@ impl FetchService {
         Self { read_cache, ..self }
     }
 
-    /// Returns the cache of a machine that is light or has had a mount.
+    /// Returns the read cache if it is enabled, which it is on a light machine and on a machine that has had a mount.
     pub fn read_cache(&self) -> Option<Arc<ReadCache>> {
         self.read_cache.clone().filter(|cache| cache.is_on())
     }
 
-    /// Turns the cache on, with a limit in bytes or else the usual one. That lasts until the next call.
+    /// Enables the read cache with a limit of `max_bytes`, or with the configured or default limit for `None`. The
+    /// limit applies until the next call.
     #[boxed]
     pub async fn size_read_cache(&self, max_bytes: Option<u64>) {
         if let Some(cache) = &self.read_cache {
@@ -291,13 +296,14 @@ impl FetchService {
         }
     }
 
-    /// Returns a handle whose fetches have another purpose.
+    /// Returns a clone of this service whose fetches use `purpose`.
     #[must_use]
     pub fn for_purpose(&self, purpose: FetchPurpose) -> Self {
         Self { purpose, ..self.clone() }
     }
 
-    /// Starts a read of `root`. The `replicas` nearest peers are asked first; `publishers` are a fallback.
+    /// Starts a read of the DAG `root`. For each chunk, the `replicas` peers closest to its key are asked first;
+    /// `publishers` are a fallback.
     pub fn begin(&self, root: Cid, publishers: Vec<PeerId>, replicas: u8) -> FetchJob {
         let inner = FetchJobInner {
             fetch: self.clone(),
@@ -318,26 +324,28 @@ impl FetchJob {
         Self { key: Some((key, blocking)), ..self }
     }
 
-    /// Makes a chunk count as not found after eight seconds, unless a peer that is being asked is still sending.
+    /// Makes requests fail with `NotFound` after eight seconds, unless a queried peer is still sending data.
     #[must_use]
     pub fn impatient(self) -> Self {
         Self { urgency: FetchUrgency::Impatient, ..self }
     }
 
-    /// Says that it is a long download, which yields to saves as repair does.
+    /// Marks this job as a bulk download. Like repair, it has a lower priority than saving files.
     #[must_use]
     pub fn in_bulk(self) -> Self {
         Self { urgency: FetchUrgency::Bulk, ..self }
     }
 
-    /// Says that a file of this size is read in one pass. Its leaves stay out of a cache that they would flood.
+    /// Declares that the job reads a file of `file_bytes` in one pass. If the file is large enough to flush the read
+    /// cache, its leaf chunks are not cached.
     #[must_use]
     pub fn streaming(self, file_bytes: u64) -> Self {
         let floods = self.inner.fetch.read_cache.as_ref().is_some_and(|cache| cache.is_flooded_by(file_bytes));
         Self { caches_leaves: !floods, ..self }
     }
 
-    /// Asks the peers for a chunk. Boxed, so that the futures of other readers stay small.
+    /// Requests a chunk from peers, and gives up when they stay silent. The future is boxed, so that the futures of
+    /// other readers stay small.
     #[boxed]
     async fn request_impatiently(&self, cid: Cid, bytes: u64) -> Result<(Chunk, PeerId), FetchError> {
         let silence = async {
@@ -350,15 +358,15 @@ impl FetchJob {
         }
     }
 
-    /// Asks the peers for a chunk of a long download. That runs as a task, since a reader whose disk hangs would keep
-    /// its turn from repair.
+    /// Requests a chunk of a bulk download from peers. The request runs in its own task, because a reader that stalls
+    /// on its disk would otherwise keep its share of the bulk bandwidth and block repair.
     #[boxed]
     async fn request_in_bulk(&self, cid: Cid, bytes: u64) -> Result<(Chunk, PeerId), FetchError> {
         let job = self.inner.clone();
         let task = self.inner.fetch.workers.task(async move {
             let FetchService { store, locate, transfer, .. } = &job.fetch;
             let request = async {
-                // Repair may have brought it during the wait for the line.
+                // Repair may have stored the chunk while this request was waiting for bandwidth.
                 match store.get(&cid.hash).await.ok().flatten().and_then(|chunk| with_cid(cid, chunk)) {
                     Some(chunk) => Ok((chunk, locate.local())),
                     None => job.queue().request(cid, bytes).await,
@@ -386,7 +394,8 @@ impl FetchJob {
         self.sized_chunk(entry.cid, entry.length.into()).await.map(|(chunk, _)| chunk)
     }
 
-    /// Like [`chunk`](Self::chunk), with a size hint that is charged to the peer's window.
+    /// Like [`chunk`](Self::chunk), with a size hint in `bytes` that counts against the limit on bytes in flight from
+    /// the queried peer.
     pub async fn sized_chunk(&self, cid: Cid, bytes: u64) -> Result<(Chunk, PeerId), FetchError> {
         let FetchService { network, store, transfer, read_cache, purpose, .. } = &self.inner.fetch;
         match purpose {
@@ -431,7 +440,8 @@ impl FetchJob {
         Ok(fetched)
     }
 
-    /// Returns whether what this machine has of a chunk may stand in for a read of it.
+    /// Returns whether partial reads and cached DAG nodes may replace a full read of a chunk. They may not for
+    /// encrypted content or in a restore test.
     fn takes_shortcuts(&self) -> bool {
         !self.decrypts() && self.inner.fetch.purpose != FetchPurpose::RestoreTest
     }
@@ -515,7 +525,7 @@ struct FetchDeps {
 }
 
 impl FetchDeps {
-    /// Returns the first `limit` peers, excluding this node. Those on its own network come first.
+    /// Returns the first `limit` of `peers`, excluding this node. Peers on the local network are moved to the front.
     fn candidates(&self, mut peers: Vec<PeerId>, limit: usize) -> Vec<PeerId> {
         peers.retain(|peer| *peer != self.fetch.network.local());
         peers.truncate(limit);
@@ -567,14 +577,16 @@ impl FetchPeers for FetchDeps {
         others.extend(self.providers().await);
         // More peers may have connected since the first lookup.
         others.extend(self.fetch.locate.sources(&hash, usize::MAX).await);
-        // Law 18: a light machine is in no ranking, and its pin, outbox or cache may have the last copy.
+        // Light machines are never ranked among the closest peers, but their pins, outbox or read cache may hold the
+        // last copy.
         others.extend(self.fetch.locate.connected());
         others.retain(|peer| *peer != self.fetch.network.local());
         others
     }
 
     async fn ask(&self, peer: PeerId, cids: Vec<Cid>) -> Result<Vec<Option<Chunk>>, PeerFetchError> {
-        // A connected peer is always asked, because its miss counts towards "lost".
+        // A peer that keeps failing is skipped only while it is disconnected. A connected peer is always asked, because
+        // its negative answer counts towards declaring the chunk lost.
         if self.absent.contains(&peer) && !self.fetch.locate.connected().contains(&peer) {
             return Ok(vec![None; cids.len()]);
         }

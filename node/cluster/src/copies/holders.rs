@@ -21,7 +21,7 @@ impl HolderFinder {
         Self { transfer, locate, unresponsive: BTreeSet::new() }
     }
 
-    /// Leaves `peers` out, as if they did not answer.
+    /// Excludes `peers` from all queries by treating them as unresponsive.
     #[must_use]
     pub fn without(self, peers: BTreeSet<PeerId>) -> Self {
         Self { unresponsive: peers, ..self }
@@ -32,8 +32,8 @@ impl HolderFinder {
     pub async fn find(&mut self, hashes: &[Multihash], copies: u8) -> Vec<Vec<PeerId>> {
         let mut found: Vec<BTreeSet<PeerId>> = vec![BTreeSet::new(); hashes.len()];
         if let Some(first) = hashes.first() {
-            // In a large network this looks up the region of the first hash. The other hashes use the peers known by
-            // then.
+            // In a large network this runs a DHT lookup around the first hash. The other hashes are ranked against the
+            // peers known after that lookup.
             self.locate.ranked(first, 1).await;
         }
         let locate = self.locate.clone();

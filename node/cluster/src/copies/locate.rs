@@ -1,8 +1,12 @@
-//! Tracks storing peers and ranks them by distance to a key.
+//! Finds the k storing peers closest to a key by XOR distance.
 //!
-//! [`p2p_protocol::locate::LocateTable`] holds the peers and the greeter schedules greetings; this module performs
-//! them. If the network is too large to know every peer, one lookup per region (`p2p_protocol::placement`) finds the
-//! relevant peers, which are dialled and greeted before ranking.
+//! A peer reports whether it stores chunks, and whether it is full or draining, in the handshake of the transfer
+//! protocol. [`p2p_protocol::locate::LocateTable`] holds these reports and `HandshakeScheduler` decides when to request
+//! them; this module performs the handshakes.
+//!
+//! If every peer is known, the closest peers are computed locally. In a larger network a Kademlia lookup (`FIND_NODE`)
+//! runs first, and the peers that it returns are dialled and exchange handshakes before they are ranked. One lookup
+//! serves a whole region of the keyspace (`p2p_protocol::placement`), so it is not repeated for each chunk.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -46,20 +50,23 @@ const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// At startup, online peers appear in quick succession. After this long without a new peer, the rest are assumed
 /// offline (a guess: several round trips on most links).
 const QUIET_PERIOD: Duration = Duration::from_millis(500);
-/// Timeout of a lookup, and separately of greeting its results. After it the known peers are ranked.
+/// Timeout of a DHT lookup, and separately of the handshakes with the peers that it returns. After a timeout, the peers
+/// known so far are ranked.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between checks of whether the local store has become full or has space again.
 const FULL_CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// Concurrent dials to the peers from one lookup.
+/// Maximum number of concurrent dials to the peers that one DHT lookup returned.
 const CONCURRENT_DIALS: usize = 8;
-/// Maximum buffered greetings from peers whose network is not known yet. Equals the number of concurrent handshakes.
+/// Maximum number of buffered handshakes from peers that are not yet known to belong to this network. Equals the limit
+/// on concurrent connection handshakes.
 const MAX_EARLY_HANDSHAKES: usize = 128;
-/// Lifetime of a buffered greeting; longer than a handshake takes.
+/// How long a handshake from an unidentified peer stays buffered. This is longer than setting up a connection takes.
 const EARLY_HANDSHAKE_TTL: Duration = Duration::from_secs(10);
-/// Number of peers' abilities at which those of disconnected peers are forgotten: four times the most members.
+/// Size of the abilities map at which the entries of disconnected peers are removed: four times the maximum number of
+/// members.
 const MAX_ABILITIES: usize = 4096;
 
-/// What a peer offered in its last greeting.
+/// The capabilities that a peer advertised in its last handshake.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct PeerAbilities {
     pub(crate) storing: bool,
@@ -67,10 +74,10 @@ pub(crate) struct PeerAbilities {
     pub(crate) copy_settings: bool,
 }
 
-/// The abilities of the peers that greeted in this run or an earlier one.
+/// The capabilities of each peer that sent a handshake, in this run or an earlier run.
 pub(crate) type AbilitiesByPeer = BTreeMap<PeerId, PeerAbilities>;
 
-/// Finds the storing peers nearest to a chunk. Cheap to clone.
+/// Finds the storing peers closest to a chunk's key by XOR distance. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct LocateService {
     shared: Arc<LocateInner>,
@@ -84,12 +91,13 @@ struct LocateInner {
     transfer: TransferService,
     started: Instant,
     table: Mutex<LocateTable>,
-    /// Labels from earlier runs and from other machines, for peers that have not been greeted.
+    /// Display names learnt in earlier runs or from other machines, used for peers that have not sent a handshake.
     remembered_labels: Mutex<BTreeMap<PeerId, Label>>,
-    /// Serialises lookups, because most chunks of a burst need the same few regions.
+    /// Serialises DHT lookups. Most chunks of a burst fall into the same few regions of the keyspace, and can reuse an
+    /// earlier lookup's result.
     lookup_lock: tokio::sync::Mutex<()>,
     changes: watch::Sender<u64>,
-    /// Locked after `table` where both are needed.
+    /// Each peer's advertised capabilities. Lock order: `table` first, then this.
     abilities: watch::Sender<AbilitiesByPeer>,
     /// Whether peers that cannot read prefix trees count as draining. Accessed under the lock of `table`.
     requires_trees: AtomicBool,
@@ -107,7 +115,7 @@ impl LocateInner {
         }
     }
 
-    /// Records a peer's greeting, received on the connection with this `epoch`.
+    /// Records a peer's handshake, received on the connection with this `epoch`.
     fn record_handshake(&self, peer: PeerId, epoch: u64, handshake: PeerHandshake) {
         let connected = self.network.peers().borrow().peers.get(&peer).is_some_and(|row| row.connected);
         let PeerHandshake { hello, storing, full, failing, draining, label, .. } = handshake;
@@ -137,8 +145,8 @@ impl LocateInner {
         self.notify_if(changed || stored_before && !storing);
     }
 
-    /// Returns the connection epoch of a peer that advertises this network's transfer protocol. Unsolicited greetings
-    /// from other peers are not trusted.
+    /// Returns the connection epoch of `peer`, or `None` unless it is connected and advertises this network's transfer
+    /// protocol. Unsolicited handshakes from other peers are not trusted.
     fn epoch(&self, peer: &PeerId) -> Option<u64> {
         let (table, protocol) = (self.network.peers(), self.transfer.protocol());
         let table = table.borrow();
@@ -154,7 +162,8 @@ impl LocateInner {
         connected.map(|(peer, _)| *peer).collect()
     }
 
-    /// Ensures that the peers nearest to `hash` are known, with one lookup per region.
+    /// Runs a Kademlia lookup for the peers closest to `hash` and connects to them, unless an earlier lookup covers
+    /// that region of the keyspace.
     async fn look_up(&self, hash: &Multihash) {
         let key = Key::from(hash);
         if self.table().covers(now(), &key) {
@@ -170,12 +179,13 @@ impl LocateInner {
         };
         let dials =
             futures::stream::iter(&answer).for_each_concurrent(CONCURRENT_DIALS, |peer| self.dial_and_greet(*peer));
-        // Peers that connect late are still greeted by the worker that watches the peer table.
+        // A timeout is harmless: the worker that watches the peer table performs the handshake with peers that connect
+        // later.
         let _ = timeout(LOOKUP_TIMEOUT, dials).await;
         self.table().on_lookup(now(), &key, &answer);
     }
 
-    /// Dials and greets a peer, unless it is already greeted and connected.
+    /// Dials `peer` and exchanges handshakes, unless it is connected and has already sent a handshake.
     async fn dial_and_greet(&self, peer: PeerId) {
         if peer == self.network.local() || self.table().is_connected(&peer) {
             return;
@@ -195,45 +205,46 @@ impl LocateInner {
     }
 }
 
-/// Performs the greeter's I/O: watches the peer table and runs greetings.
+/// Performs the I/O for `HandshakeScheduler`: watches the peer table and runs handshakes.
 struct HandshakeDriver {
     shared: Arc<LocateInner>,
     peers: watch::Receiver<Arc<PeerTable>>,
     incoming: mpsc::Receiver<(PeerId, PeerHandshake)>,
-    /// The latest greeting, with its arrival time, of each peer whose network is not known yet.
+    /// The latest handshake, with its arrival time, from each peer that is not yet known to belong to this network.
     early: Vec<(Instant, PeerId, PeerHandshake)>,
-    /// Pending inputs for the greeter, bounded by the number of early greetings.
+    /// Pending inputs for the scheduler, bounded by the number of buffered handshakes in `early`.
     inputs: VecDeque<HandshakeInput>,
-    /// Greetings in flight, bounded by the greeter.
+    /// Handshakes in flight. The scheduler bounds their number.
     running: FuturesUnordered<BoxFuture<'static, HandshakeInput>>,
     settled: watch::Sender<bool>,
     worker: WorkerHandle,
 }
 
 impl HandshakeDriver {
-    /// Handles an unsolicited greeting. It supersedes any buffered greeting from that peer.
+    /// Handles an unsolicited handshake. It supersedes any buffered handshake from the same peer.
     fn on_handshake(&mut self, peer: PeerId, handshake: PeerHandshake) {
         self.forget_early(&peer);
         if let Some(epoch) = self.shared.epoch(&peer) {
             self.shared.record_handshake(peer, epoch, handshake);
             self.inputs.push_back(HandshakeInput::Received { peer, epoch });
         } else if self.early.len() < MAX_EARLY_HANDSHAKES {
-            // If the buffer is full, the greeter contacts the peer shortly afterwards.
+            // If the buffer is full, the handshake is dropped and the scheduler requests a new one shortly afterwards.
             self.early.push((Instant::now(), peer, handshake));
         }
     }
 
-    /// Drops a peer's buffered greeting, because a newer one has arrived.
+    /// Drops a peer's buffered handshake, because a newer one has arrived.
     fn forget_early(&mut self, peer: &PeerId) {
         self.early.retain(|(_, other, _)| other != peer);
     }
 
-    /// Applies the current peer table and returns it as an input for the greeter.
+    /// Applies the current peer table and returns it as an input for the handshake scheduler.
     fn on_peers_changed(&mut self) -> HandshakeInput {
         self.early.retain(|(reported, _, _)| reported.elapsed() < EARLY_HANDSHAKE_TTL);
         let known = |(_, peer, _): &mut (Instant, PeerId, PeerHandshake)| self.shared.epoch(peer).is_some();
         let known: Vec<_> = self.early.extract_if(.., known).collect();
-        // These inputs are queued, so the greeter first receives the table that lists the peers as connected.
+        // `on_handshake` only queues its inputs, so the scheduler first receives the table that lists these peers as
+        // connected.
         known.into_iter().for_each(|(_, peer, handshake)| self.on_handshake(peer, handshake));
         let table = self.peers.borrow_and_update().clone();
         let is_connected = |peer: &PeerId| table.peers.get(peer).is_some_and(|row| row.connected);
@@ -277,7 +288,7 @@ impl StateMachineIo<HandshakeScheduler> for HandshakeDriver {
                 changed = self.peers.changed() => return changed.is_ok().then(|| self.on_peers_changed()),
                 Some(answer) = self.running.next() => {
                     // The request was sent after the peer was identified, so its reply is newer than any buffered
-                    // greeting.
+                    // handshake.
                     if let HandshakeInput::Greeted { peer, .. } = &answer {
                         self.forget_early(&peer.clone());
                     }
@@ -299,7 +310,7 @@ impl StateMachineIo<HandshakeScheduler> for HandshakeDriver {
     }
 }
 
-/// Sends this node's greeting to its peers whenever it changes.
+/// Sends this node's handshake to its connected peers whenever the state reported in it changes.
 async fn announce_changes(shared: Arc<LocateInner>, _worker: WorkerHandle) {
     let transfer = &shared.transfer;
     let mut announced = None;
@@ -316,7 +327,8 @@ async fn announce_changes(shared: Arc<LocateInner>, _worker: WorkerHandle) {
 }
 
 impl LocateService {
-    /// Starts watching the peer table and greets each peer that supports the transfer protocol.
+    /// Starts the service, which watches the peer table and exchanges handshakes with each peer that supports the
+    /// transfer protocol.
     pub fn start(network: Network, transfer: TransferService, storing: bool, workers: &TaskGroup) -> Self {
         let (settled, settled_seen) = watch::channel(false);
         let (changes, changes_seen) = watch::channel(0);
@@ -354,8 +366,10 @@ impl LocateService {
         self.shared.network.local()
     }
 
-    /// Returns up to `limit` connected, greeted storing peers that can accept the chunk, nearest first. Includes this
-    /// node if it stores. If not all peers are known, a cached region lookup runs first.
+    /// Returns up to `limit` connected storing peers that can accept the chunk, closest to `hash` first.
+    ///
+    /// Only peers that have sent a handshake are included, plus this node if it stores chunks. If not all peers are
+    /// known, a Kademlia lookup runs first, unless a cached lookup covers the key.
     pub async fn ranked(&self, hash: &Multihash, limit: usize) -> Vec<PeerId> {
         let complete = self.shared.network.peers().borrow().complete;
         if !complete {
@@ -365,13 +379,13 @@ impl LocateService {
         ranking.nearest(&Key::from(hash), limit)
     }
 
-    /// Returns the `limit` known peers nearest to `key` that can accept a chunk, without a lookup.
+    /// Returns the `limit` known peers closest to `key` that can accept a chunk, without a DHT lookup.
     pub fn ranked_cached(&self, key: &Key, limit: usize) -> Vec<PeerId> {
         self.shared.table().ranking().nearest(key, limit)
     }
 
-    /// Returns the peers that may be given a chunk with `wanted` copies, nearest first: its replica set and the
-    /// stand-ins.
+    /// Returns the peers that may store a chunk with `wanted` copies, closest first: the `wanted` closest peers,
+    /// followed by the substitutes to try if those refuse or fail.
     pub async fn candidates(&self, hash: &Multihash, wanted: u8) -> Vec<PeerId> {
         let complete = self.shared.network.peers().borrow().complete;
         if !complete {
@@ -392,7 +406,7 @@ impl LocateService {
         known.then(|| self.shared.table().read_order(&Key::from(hash), limit))
     }
 
-    /// Like [`sources`](Self::sources), but at startup waits only until peers stop appearing. An offline machine
+    /// Like [`sources`](Self::sources), but at startup waits only until new peers stop appearing. An offline machine
     /// prolongs discovery, and a read need not wait for it.
     pub async fn first_sources(&self, hash: &Multihash, limit: usize) -> Vec<PeerId> {
         let mut changes = self.changes();
@@ -425,13 +439,14 @@ impl LocateService {
         self.shared.notify_if(changed);
     }
 
-    /// Stops counting the machines that are locked out as storing peers.
+    /// Excludes the locked-out machines from the storing peers.
     pub(crate) fn exclude(&self, excluded: BTreeSet<PeerId>) {
         let changed = self.shared.table().exclude(excluded);
         self.shared.notify_if(changed);
     }
 
-    /// Stops expecting the machines that have left, and keeps labels and abilities only of those that the roster knows.
+    /// Applies the current member list: forgets the machines that have left the network, and drops the labels and
+    /// capabilities of peers that the list does not know.
     pub(crate) fn follow_member_list(&self, member_list: &SharedMemberList) {
         let member_list = member_list.current().clone();
         let retired = member_list.retired();
@@ -447,7 +462,8 @@ impl LocateService {
         let connected = self.connected();
         self.shared.abilities.send_if_modified(|known| {
             let before = known.len();
-            // That of a storing machine shows a founder that it is not alone, however long it has slept.
+            // A storing peer's entry is kept until that peer leaves the network. It tells the network's founder that
+            // other members exist, however long the founder was offline.
             known.retain(|peer, of| {
                 connected.contains(peer) || member_list.get(peer).is_some() || of.storing && !retired.contains(peer)
             });
@@ -467,12 +483,13 @@ impl LocateService {
         self.shared.notify_if(changed);
     }
 
-    /// Subscribes to the peers' abilities. Call no other method of this service while they are borrowed.
+    /// Subscribes to the peers' capabilities. To avoid a deadlock, call no other method of this service while borrowing
+    /// the received value.
     pub(crate) fn abilities(&self) -> watch::Receiver<AbilitiesByPeer> {
         self.shared.abilities.subscribe()
     }
 
-    /// Restores abilities from earlier runs, for peers that have not been greeted in this one.
+    /// Restores capabilities saved by earlier runs, for peers that have not sent a handshake in this run.
     pub(crate) fn restore_abilities(&self, earlier: AbilitiesByPeer) {
         self.shared.abilities.send_modify(|known| {
             let greeted = std::mem::replace(known, earlier);
@@ -480,12 +497,12 @@ impl LocateService {
         });
     }
 
-    /// Returns the connected peers of this network, whether or not they store or have greeted.
+    /// Returns the connected peers of this network, including peers that store no chunks or have not sent a handshake.
     pub fn connected(&self) -> Vec<PeerId> {
         self.shared.connected_peers()
     }
 
-    /// Returns the label of a peer or of this node, if known.
+    /// Returns the label (the machine's display name) of a peer or of this node, if known.
     pub fn label(&self, peer: &PeerId) -> Option<Label> {
         if *peer == self.local() {
             return Some(self.shared.transfer.own_label()).filter(|label| !label.is_empty());
@@ -504,7 +521,8 @@ impl LocateService {
         peers
     }
 
-    /// A peer in a message: its label, with its id where the label is missing or shared.
+    /// Formats a peer for messages to the user: its label, its label and id if several peers share the label, or its id
+    /// if it has no label.
     pub fn display_name(&self, peer: &PeerId) -> String {
         match self.label(peer) {
             Some(label) if self.peers_with_label(label.as_str()) == [*peer] => label.to_string(),
@@ -513,12 +531,13 @@ impl LocateService {
         }
     }
 
-    /// Adds labels that were not learnt from greetings. The caller bounds their number.
+    /// Adds peer labels that were not learnt from handshakes. The caller must bound their number.
     pub fn restore_labels(&self, labels: BTreeMap<PeerId, Label>) {
         lock(&self.shared.remembered_labels).extend(labels);
     }
 
-    /// Asks the reachable machines that store copies for their free bytes, and returns the sum with this one's.
+    /// Asks all reachable storing peers for their free space, and returns the total in bytes, including this node's if
+    /// it stores chunks.
     #[boxed]
     pub async fn free_bytes(&self) -> u64 {
         let transfer = &self.shared.transfer;
@@ -529,17 +548,18 @@ impl LocateService {
         storing.map(|handshake| handshake.free_bytes).fold(0, u64::saturating_add)
     }
 
-    /// Storing peers connected now, this node not counted.
+    /// Returns the number of connected storing peers, excluding this node.
     pub fn reachable(&self) -> usize {
         self.shared.table().reachable()
     }
 
-    /// Storing peers seen within the last hour, reachable or not, this node included if it stores.
+    /// Returns the number of storing peers seen within the last hour, reachable or not, including this node if it
+    /// stores chunks.
     pub fn seen(&self) -> usize {
         self.shared.table().recent_count(now())
     }
 
-    /// Storing peers seen within the last hour that are not reachable now.
+    /// Returns the storing peers that were seen within the last hour but are unreachable now.
     pub fn missing(&self) -> Vec<PeerId> {
         self.shared.table().missing(now())
     }
@@ -560,19 +580,19 @@ impl LocateService {
         self.shared.table().recently_greeted(now())
     }
 
-    /// Returns the peers whose last greeting says that they store nothing, or are draining.
+    /// Returns the peers whose last handshake reported that they store no chunks or are draining.
     pub fn not_storing(&self) -> std::collections::BTreeSet<PeerId> {
         self.shared.table().not_storing()
     }
 
-    /// Restores storing peers from an earlier run, each with the time since it was last seen. They count as
-    /// [`seen`](Self::seen) until that reaches an hour.
+    /// Restores storing peers from an earlier run, each with the time since it was last seen. A peer counts as
+    /// [`seen`](Self::seen) until that time reaches an hour.
     pub fn restore_peers(&self, storing: impl IntoIterator<Item = (PeerId, Duration)>) {
         self.shared.table().restore(now(), storing);
     }
 
-    /// Waits until the first discovery round has finished and its peers are greeted: at most 10 s, and never beyond 20
-    /// s after startup.
+    /// Waits until the first discovery round and the handshakes with its peers have finished. Waits at most 10 s, and
+    /// never beyond 20 s after startup.
     pub async fn discovered(&self) {
         let mut settled = self.settled.clone();
         let until = (Instant::now() + DISCOVERY_TIMEOUT).min(self.shared.started + 2 * DISCOVERY_TIMEOUT);

@@ -1,7 +1,8 @@
-//! The cache of what a light machine or a mount has read, so that it can be read again offline.
+//! Caches the chunks that a light machine or a mount has read, so that they can be read again offline.
 //!
-//! Each chunk is a file named after its CID. The cache is apart from the store, because nothing may count on it: no
-//! write is synced, any file may be deleted, and a read checks the hash. The least recently used chunks leave first.
+//! Each chunk is a file named after its CID. The cache is separate from the store, because nothing may rely on it:
+//! writes are not synced, any file may be deleted, and every read verifies the hash. The least recently used chunks are
+//! evicted first.
 
 use std::{
     collections::HashMap,
@@ -21,32 +22,34 @@ use p2p_node_util::{
 use p2p_protocol::{Chunk, Cid, Codec, MAX_CHUNK_BYTES, Multihash};
 use tokio::sync::{Semaphore, oneshot, watch};
 
-/// The file with the limit that a mount has set, in decimal bytes.
+/// Name of the file that holds the cache size limit set by a mount, as a decimal number of bytes.
 const LIMIT_FILE: &str = "limit";
 
-/// Bounds the list in memory to 8 MiB.
+/// Maximum number of cached chunks, which bounds the in-memory index to 8 MiB.
 const MAX_FILES: usize = 100_000;
-/// A chunk of this size is a part of a large file, whose reader does not wait until it is written.
+/// Chunks of at least this size are assumed to belong to a large file, and are written to the cache in the background.
 const STREAMED_BYTES: usize = 512 << 10;
-/// Such chunks that may wait for the disk while their readers go on, and those of them that take a thread.
+/// Maximum number of background writes that may be pending (`MAX_WAITING`) and running on a thread (`MAX_WRITING`).
 const MAX_WAITING: u32 = 16;
 const MAX_WRITING: usize = 3;
-/// A film is seldom watched twice, and would push out the documents and directories that are needed offline. A file
-/// counts as one above this size and this share of the cache.
+/// A file larger than both `FLOOD_BYTES` and `FLOOD_PERCENT` of the cache limit is not cached when it is streamed. Such
+/// files, typically videos, are seldom read twice and would evict the documents and directories needed offline.
 const FLOOD_BYTES: u64 = 256 << 20;
 const FLOOD_PERCENT: u64 = 25;
-/// A file takes whole blocks of the disk.
+/// Disk block size, to which the size of each cached file is rounded up.
 const BLOCK_BYTES: u64 = 4096;
-/// The share of the store's free space that the cache may take. The rest is for pins and writes until the next trim.
+/// Percentage of the store's free space that the cache may use. The rest is left for the pins and writes that arrive
+/// before the next trim.
 const SPACE_PERCENT: u64 = 80;
-/// A trim goes down to this share of the limits, because it sorts all files.
+/// Percentage of the limits to which a trim shrinks the cache. The margin keeps trims rare, because each one sorts all
+/// files.
 const TRIMMED_PERCENT: u64 = 90;
 const TRIM_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, Debug)]
 struct CacheFile {
     bytes: u64,
-    /// Also the file's time, so that the order outlasts a restart.
+    /// Time of the last use. It is also saved as the file's mtime, so that the LRU order survives a restart.
     used: SystemTime,
 }
 
@@ -57,11 +60,11 @@ struct CacheContents {
     bytes: u64,
 }
 
-/// The cache. It takes only the part of the capacity that the store leaves free.
+/// An on-disk LRU cache of chunks. It uses only the part of the node's capacity that the store leaves free.
 #[derive(Debug)]
 pub struct ReadCache {
     directory: PathBuf,
-    /// The limit that follows from the settings.
+    /// The size limit from the node's configuration, in bytes.
     configured_bytes: u64,
     max_bytes: watch::Sender<u64>,
     store: Store,
@@ -73,10 +76,11 @@ pub struct ReadCache {
 }
 
 impl ReadCache {
-    /// The limit where no setting gives one.
+    /// The size limit used when none is configured.
     pub const DEFAULT_BYTES: u64 = 2 << 30;
 
-    /// Takes up what an earlier run left in `directory`. With a limit of 0 that is deleted, and the cache is off.
+    /// Opens the cache with the chunks that an earlier run left in `directory`. A limit of 0 deletes them and disables
+    /// the cache.
     ///
     /// # Errors
     /// Fails if the node stops.
@@ -134,12 +138,12 @@ impl ReadCache {
         }
     }
 
-    /// Returns the space that it takes.
+    /// Returns the disk space that the cache uses, in bytes.
     pub fn bytes(&self) -> u64 {
         lock(&self.contents).bytes
     }
 
-    /// Deletes all chunks, and returns the space that they took.
+    /// Deletes all cached chunks and returns the number of bytes freed.
     #[boxed]
     pub async fn clear(self: Arc<Self>) -> u64 {
         let _all_written = self.waiting_permits.acquire_many(MAX_WAITING).await;
@@ -154,7 +158,8 @@ impl ReadCache {
         cids.into_iter().find(|cid| contents.files.contains_key(cid) || contents.waiting.contains_key(cid))
     }
 
-    /// Boxed, like `insert`, so that the futures of readers without a cache stay small.
+    /// Returns a cached chunk. The future is boxed, like that of `insert`, so that the futures of readers without a
+    /// cache stay small.
     #[boxed]
     pub(crate) async fn get(self: Arc<Self>, cid: Cid) -> Option<Chunk> {
         if let Some(chunk) = lock(&self.contents).waiting.get(&cid) {
@@ -169,7 +174,8 @@ impl ReadCache {
         if chunk.len() < STREAMED_BYTES {
             return self.save(chunk).await;
         }
-        // A task queues for the permit, because a reader that has paused would keep it from all others.
+        // A spawned task waits for the permit. If the reader's own future waited and stopped being polled, it would
+        // withhold the permit from all other readers.
         let (admit, admitted) = oneshot::channel();
         drop(self.tasks.clone().graceful_task(async move {
             let cid = *chunk.cid();
@@ -208,7 +214,8 @@ impl ReadCache {
 
     fn limit(&self) -> u64 {
         let usage = self.store.usage();
-        // The disk's free space is less by the cache, and the capacity is not.
+        // The cache's size is added back to the disk's free space, which it reduces. It does not reduce the unused
+        // capacity.
         let space =
             usage.capacity_bytes.saturating_sub(usage.disk_bytes).min(usage.free_bytes.saturating_add(self.bytes()));
         (*self.max_bytes.borrow()).min(space / 100 * SPACE_PERCENT)

@@ -1,8 +1,10 @@
-//! The on-disk reference table: which chunks are referenced or stored, and how long unreferenced chunks are protected.
+//! The on-disk reference table, which records which publications and pins need each chunk, and how long an unreferenced
+//! chunk is protected from deletion.
 //!
-//! Each chunk has a row ([`p2p_protocol::replication::references`]) in the store's key table. A lost table is rebuilt
-//! from the store and the catalogue. Every acknowledgement is recorded with the local time, in the same commit and
-//! before the reply, so an acknowledged chunk is never deleted a moment later.
+//! Each chunk has a *row* ([`p2p_protocol::replication::references`]) in the store's key table. Metadata is kept beside
+//! the rows in named key-value records, called *notes*. A lost table is rebuilt from the store and the catalogue.
+//! Whenever a chunk is acknowledged, the local time is recorded in the same commit and before the reply, so an
+//! acknowledged chunk is never deleted a moment later.
 
 mod backfill;
 mod checkpoint;
@@ -54,12 +56,13 @@ pub(crate) use self::{
     unreadable::{UnreadableKey, UnreadableNote},
 };
 
-/// Name of the note that holds the local clock: eight bytes, in seconds.
+/// Name of the metadata note that holds the local clock (this node's running time): eight bytes, in seconds.
 const CLOCK: &[u8] = b"clock";
-/// Name of the note that repeats the clock while the table has every reference. Earlier releases, which dropped those
-/// beyond sixteen, move the clock without it.
+/// Name of the note that equals the `CLOCK` note as long as no reference has been dropped from the table. Earlier
+/// releases dropped a chunk's references beyond sixteen. They update only `CLOCK`, so a mismatch shows that one of them
+/// has run.
 const WHOLE: &[u8] = b"whole";
-/// Edits and notes per change, which leaves room for the two notes above.
+/// Maximum number of row edits and notes per table change. Two slots are reserved for the `CLOCK` and `WHOLE` notes.
 const MAX_EDITS: usize = MAX_TABLE_CHANGES - 2;
 /// Chunks listed per store scan during a rebuild.
 const PAGE: usize = 4096;
@@ -83,7 +86,7 @@ pub struct ReferenceTable {
 struct ReferenceTableState {
     store: Store,
     keys: KeyTable,
-    /// When this node started, and its local time then.
+    /// When this node started, and the reading of its persistent local clock at that moment.
     started: (Instant, LocalTime),
     /// Generation of the current table, or 0 if there is none.
     generation: AtomicU64,
@@ -93,7 +96,7 @@ struct ReferenceTableState {
     /// Last saved local time in seconds, or `u64::MAX` before the first save.
     saved_clock: AtomicU64,
     sums: Mutex<SumCache>,
-    /// Number of scans made for sums since the start.
+    /// Number of table scans made for the sum cache since the node started.
     scans: AtomicU64,
     /// Unpublished bytes uploaded by each peer.
     quotas: UploadQuotas,
@@ -103,16 +106,16 @@ struct ReferenceTableState {
     new_chunks: AtomicBool,
     /// In-memory copy of the saved indexer checkpoint.
     checkpoint: CheckpointCache,
-    /// Held while a note with an epoch is read and replaced.
+    /// Held while a note that contains a history's epoch is read and replaced.
     epochs: Mutex<()>,
-    /// The local time of the oldest write that is [`waiting`], or `u64::MAX`.
+    /// The local time of the oldest write that is [`waiting`] to be published, or `u64::MAX` if there is none.
     oldest_waiting: AtomicU64,
-    /// Asks what such writes need.
+    /// Channel for asking which chunks the unpublished writes still need.
     writer: Mutex<Option<mpsc::Sender<NeededChunksReply>>>,
     promises: Mutex<PromiseCounts>,
-    /// Held while references change, because a row and its notes are read before they are written.
+    /// Held while references change, because updating a row and its overflow notes is a read-modify-write operation.
     spill_lock: Mutex<()>,
-    /// Whether it is known that no reference was dropped.
+    /// Whether the table is known to have lost no references to the per-row limit of earlier releases.
     is_whole: AtomicBool,
 }
 
@@ -138,7 +141,7 @@ impl ReferenceTable {
         let started = (running(now()), LocalTime(clock.unwrap_or(0)));
         let (generation, gc_lock, lost) = (AtomicU64::new(generation), RwLock::default(), Notify::new());
         let (saved, sums) = (AtomicU64::new(u64::MAX), Mutex::default());
-        // The first full scan finds the chunks that an earlier run left.
+        // The flag can start as `false`, because the first full scan finds the chunks left by an earlier run.
         let new_chunks = AtomicBool::new(false);
         let quotas = UploadQuotas::default();
         let scans = AtomicU64::new(0);
@@ -167,7 +170,7 @@ impl ReferenceTable {
         Ok(Self { inner: Arc::new(inner) })
     }
 
-    /// Returns the time on this node's local clock.
+    /// Returns the local clock, which counts the seconds that this node has run, across restarts.
     pub fn local_time(&self) -> LocalTime {
         let (started, time) = self.inner.started;
         LocalTime(time.0 + running(now()).saturating_duration_since(started).as_secs())
@@ -184,7 +187,8 @@ impl ReferenceTable {
     /// # Errors
     /// Fails if the index cannot be read or written.
     pub fn rebuild(&self) -> Result<bool, StoreError> {
-        // The new rows will not say which chunks a version once had.
+        // The acknowledgement counts are reset, because the rebuilt rows do not record which chunks a version once
+        // referenced. Such chunks must not be deleted early.
         *self.promises() = PromiseCounts::default();
         let mut rebuild = self.inner.keys.rebuild()?;
         let (time, generation) = (self.local_time(), rebuild.generation());
@@ -215,7 +219,8 @@ impl ReferenceTable {
         self.inner.lost.notified().await;
     }
 
-    /// Returns whether new chunks were stored since the last call. They may never be referenced.
+    /// Returns whether new chunks were stored since the last call. Garbage collection must scan for them, because they
+    /// may never become referenced.
     pub fn take_new_chunks(&self) -> bool {
         self.inner.new_chunks.swap(false, Ordering::Relaxed)
     }
@@ -307,8 +312,8 @@ impl ReferenceTable {
 
     /// Adds `reference` to the rows of `entries`. Blocks.
     ///
-    /// An empty coverage is saved before the first row, so that a node killed half-way finds the publication at its
-    /// next start, even if it is no longer live.
+    /// An empty coverage note (the key ranges over which the publication is indexed) is saved before the first row. A
+    /// node that is killed half-way therefore finds the publication at its next start, even if it is no longer live.
     ///
     /// # Errors
     /// Fails if the index cannot be read or written. Partial writes remain, and a retry repeats them.
@@ -324,8 +329,9 @@ impl ReferenceTable {
         self.apply_all(entries.iter().map(|(key, entry)| (*key, change(entry))))
     }
 
-    /// Batched [`add_references`](Self::add_references) and [`remove_references`](Self::remove_references) for inline
-    /// listings. The [checkpoint](Self::save_checkpoint) takes the place of their coverage. Blocks.
+    /// Batched [`add_references`](Self::add_references) and [`remove_references`](Self::remove_references) for
+    /// publications that list their chunks inline. These get no coverage notes, because the
+    /// [checkpoint](Self::save_checkpoint) records that they are indexed. Blocks.
     ///
     /// # Errors
     /// Fails if the index cannot be read or written.
@@ -385,7 +391,8 @@ impl ReferenceTable {
     /// # Errors
     /// Fails if the index or the log cannot be read or written. Chunks already deleted stay deleted.
     pub async fn free(&self, entries: &[ChunkRef], grace: Duration) -> Result<u64, StoreError> {
-        // A write that is missing from the answer began after this time, and so needs no chunk that had expired by then.
+        // The time is read before asking which chunks unpublished writes need. A write missing from the answer began
+        // after this time, and so cannot need a chunk that had already expired.
         let time = self.local_time();
         let mut needed = None;
         if self.may_be_needed(entries, grace)? {
@@ -401,7 +408,8 @@ impl ReferenceTable {
             let is_held = oldest_waiting.is_some_and(|oldest| oldest < ends)
                 && needed.as_ref().is_none_or(|needed| needed.contains(&entry.cid.hash));
             if is_held {
-                // This plans another scan, which finds the chunk once the writes are published.
+                // Setting the flag schedules another garbage collection scan, which finds the chunk once the writes are
+                // published.
                 self.inner.new_chunks.store(true, Ordering::Relaxed);
             } else {
                 rows.push(row);
@@ -410,7 +418,7 @@ impl ReferenceTable {
         Ok(self.delete_unreferenced(rows).await?.len() as u64)
     }
 
-    /// Returns whether a write waits that began within the grace period of one of the `entries`.
+    /// Returns whether an unpublished write began before the grace period of any of the `entries` ended.
     fn may_be_needed(&self, entries: &[ChunkRef], grace: Duration) -> Result<bool, StoreError> {
         let Some(oldest) = self.oldest_waiting() else { return Ok(false) };
         for entry in entries {
@@ -421,16 +429,19 @@ impl ReferenceTable {
         Ok(false)
     }
 
-    /// Deletes chunks with their rows, and returns them. The caller has read the rows under the exclusive `gc_lock`.
+    /// Deletes the chunks and their rows, and returns the deleted chunks. The caller must hold `gc_lock` exclusively,
+    /// and must have read the rows under it.
     async fn delete_unreferenced(&self, rows: Vec<ReferenceRow>) -> Result<Vec<ChunkRef>, StoreError> {
         debug_assert!(self.inner.gc_lock.try_read().is_err(), "chunks are freed while others are acknowledged");
         debug_assert!(!rows.iter().any(ReferenceRow::is_referenced), "a chunk is freed that a version or pin needs");
         if self.inner.store.unreadable().holds_chunks() {
-            // This plans another scan, which finds the chunks once the records are set aside.
+            // An unreadable record may still need these chunks. Setting the flag schedules another scan, which finds
+            // them once such records have been set aside.
             self.inner.new_chunks.store(true, Ordering::Relaxed);
             return Ok(Vec::new());
         }
-        // Publications of format 1 reference no chunks until they are published again.
+        // Nothing is deleted while a store converted from format 1 is being migrated, because its publications
+        // reference no chunks until they are republished.
         if !self.is_built() || self.inner.store.record(p2p_node_store::format_1::CONVERTED)?.is_some() {
             return Ok(Vec::new());
         }
@@ -450,7 +461,7 @@ impl ReferenceTable {
     /// # Errors
     /// As [`free`](Self::free).
     pub async fn evict(&self, entries: &[ChunkRef], may_evict: impl Fn(&Key, u8) -> bool) -> Result<u64, StoreError> {
-        // The record may be a pin, or ask for more copies.
+        // An unreadable record may be a pin or may request more copies, so nothing is evicted.
         if self.inner.store.unreadable().holds_chunks() {
             return Ok(0);
         }
@@ -476,7 +487,7 @@ impl ReferenceTable {
         self.inner.sums.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Saves the local clock. Running time that a crash loses only makes periods end later. Blocks.
+    /// Saves the local clock. If a crash loses unsaved running time, grace periods merely end later. Blocks.
     ///
     /// # Errors
     /// Fails if the index cannot be read or written.
@@ -513,8 +524,8 @@ impl ReferenceTable {
         self.apply_observed(entries, notes, |_, _, _| {})
     }
 
-    /// Applies the edits, and releases the quota of each charged row that they reference or delete. `observe` is as for
-    /// [`KeyTable::apply_observed`].
+    /// Applies the edits. If an edit references or deletes a chunk that is charged to an uploader's quota, the charge
+    /// is released. `observe` is as for [`KeyTable::apply_observed`].
     fn apply_observed(
         &self,
         entries: Vec<(Key, TableEdit)>,
@@ -579,7 +590,7 @@ pub struct InlineUpdate {
     pub add: bool,
 }
 
-/// A note's name and new value. `None` deletes the note.
+/// The name and new value of a note (a metadata record in the key table). `None` deletes the note.
 type NoteUpdate = (Bytes, Option<Bytes>);
 
 fn edit(entry: &ChunkRef, change: RowChange) -> (Key, TableEdit) {
@@ -589,7 +600,8 @@ fn edit(entry: &ChunkRef, change: RowChange) -> (Key, TableEdit) {
 #[cfg(test)]
 mod tests;
 
-/// Returns the first eight bytes of the BLAKE3 hash. No key is needed: the id protects no secret, and rows are local.
+/// Returns the first eight bytes of the BLAKE3 hash. An unkeyed hash suffices, because the resulting id protects no
+/// secret and is used only in local rows.
 pub(crate) fn short_hash(bytes: &[u8]) -> u64 {
     let [a, b, c, d, e, f, g, h, ..] = Multihash::of(p2p_protocol::HashCode::Blake3, bytes).digest;
     u64::from_be_bytes([a, b, c, d, e, f, g, h])

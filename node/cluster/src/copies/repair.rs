@@ -1,8 +1,13 @@
-//! Repair service: fetches the chunks assigned to this node and deletes unreferenced chunks.
+//! Keeps every chunk on its k closest peers as machines join, leave or lose data, and deletes unreferenced chunks.
+//!
+//! This takes the place of Kademlia's periodic republishing. Nothing is pushed: each node learns from the catalogue
+//! which chunks exist, and fetches the missing chunks that are *assigned* to it, meaning that it is among the k storing
+//! peers closest to their keys.
 //!
 //! [`p2p_protocol::replication`] makes the decisions, in two state machines that share the [`ReferenceTable`]. The
-//! indexer (`indexer_driver.rs`) reads manifests so that the rows match the catalogue. The repair loop (`driver.rs`)
-//! compares rows, store and peers. If the table is lost, it is rebuilt and both restart.
+//! *indexer* (`indexer_driver.rs`) reads manifests into the table, so that each chunk's row lists the live publications
+//! that need it. The *repair loop* (`driver.rs`) compares the rows with the local store and the current peers, and
+//! fetches or deletes chunks. If the table is lost, it is rebuilt and both state machines restart.
 
 mod arrivals;
 mod diff_cache;
@@ -80,15 +85,16 @@ pub struct RepairHealth {
     pub missing: usize,
     /// Missing chunks that are being fetched.
     pub fetching: usize,
-    /// Chunks that an assigned peer was found to lack.
+    /// Chunks found to be missing on a peer that should store them.
     pub missing_on_peers: usize,
     /// Assigned chunks by number of existing copies, from [`RepairLoop::copies`]. May be some seconds old.
     pub copies: CopyHistogram,
     /// Assigned chunks with fewer copies than wanted.
     pub under_replicated: u64,
-    /// Whether over a third of the storing peers are away, which makes the repair delay eight times as long.
+    /// Whether over a third of the storing peers are offline, which makes the delay before repair eight times as long.
     pub cautious: bool,
-    /// Whether repair has stopped for lack of room. A chunk may not fit although the greeting does not say "full".
+    /// Whether repair has stopped for lack of free space. A chunk may not fit even though this node's handshake does
+    /// not report it as full.
     pub is_full: bool,
     /// Bytes of missing chunks fetched since the node started, excluding pinned chunks.
     pub repaired_bytes: u64,
@@ -110,12 +116,12 @@ pub struct RepairService {
     acquaintances: Arc<watch::Sender<PeerAcquaintance>>,
 }
 
-/// What is known of the peers from before this run, or from other machines.
+/// Information about peers that comes from earlier runs or from other machines.
 #[derive(Clone, Default, Debug)]
 struct PeerAcquaintance {
-    /// For how long each had been known as a storing peer when this run began.
+    /// How long each peer had been known as a storing peer when this run began.
     met: BTreeMap<PeerId, Duration>,
-    /// The laptops, each with the time for which it has been away.
+    /// The storing peers that are laptops, each with how long it has been offline.
     sleepers: BTreeMap<PeerId, Duration>,
 }
 
@@ -160,11 +166,11 @@ pub struct RepairDeps {
     pub fetch: FetchService,
     /// The catalogue of publications.
     pub catalogue: Catalogue,
-    /// Runs catch-ups with peers.
+    /// Synchronises the catalogue with peers (anti-entropy).
     pub catalogue_sync: CatalogueSyncService,
     /// Audits neighbours and requests proofs.
     pub audit: AuditService,
-    /// Set on an archive.
+    /// The archive's records, or `None` if this node is not an archive.
     pub archive: Option<ArchiveRecords>,
     /// Runs blocking work.
     pub blocking: BlockingPool,
@@ -236,7 +242,8 @@ impl RepairService {
         Duration::from_secs_f64(bytes as f64 / self.settings.repair_bytes_per_second as f64)
     }
 
-    /// Returns whether the rows reference the chunks of a publication that has a manifest.
+    /// Returns whether the chunks of `publication`, which must have a manifest, have been indexed into the reference
+    /// table.
     pub(crate) fn has_indexed(&self, publication: &Publication) -> bool {
         let (table, id) = (&self.deps.references, index_source::reference_id(publication));
         if !publication.has_prefix_tree() {
@@ -247,7 +254,7 @@ impl RepairService {
         matches!(table.indexed_history(id), Ok(Some((_, versions))) if versions.contains_key(&publication.version))
     }
 
-    /// Returns what the service is built on.
+    /// Returns the service's dependencies.
     pub fn deps(&self) -> &RepairDeps {
         &self.deps
     }
@@ -266,12 +273,13 @@ impl RepairService {
         self.deps.references.restore_established(peers);
     }
 
-    /// Says how long ago earlier runs first met these storing peers, so that their probation outlasts a restart.
+    /// Restores how long ago each storing peer was first met, so that a restart does not reset its probation: the
+    /// period during which its proofs do not allow this node to evict a copy.
     pub fn restore_meetings(&self, met: BTreeMap<PeerId, Duration>) {
         self.acquaintances.send_modify(|known| known.met = met);
     }
 
-    /// Names the storing peers that are laptops, each with the time for which it has been away.
+    /// Sets which storing peers are laptops, and how long each has been offline.
     pub fn set_sleepers(&self, sleepers: BTreeMap<PeerId, Duration>) {
         self.acquaintances.send_if_modified(|known| std::mem::replace(&mut known.sleepers, sleepers) != known.sleepers);
     }
@@ -287,7 +295,8 @@ struct RepairShared<'a> {
     acquaintances: watch::Receiver<PeerAcquaintance>,
 }
 
-/// Runs both state machines until the reference table is lost, or their clock has left that of the table.
+/// Runs the indexer and the repair loop until the reference table is lost, or until a system suspend makes their clock
+/// diverge from the table's clock.
 async fn run_until_lost(
     deps: &RepairDeps,
     settings: RepairConfig,

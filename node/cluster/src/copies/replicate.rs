@@ -1,7 +1,8 @@
-//! Stores chunks on the k nearest storing peers: the fast path of an add.
+//! Stores each chunk of an add on the k storing peers closest to its key (Kademlia's `STORE`).
 //!
-//! This module does not remember missing copies. Once the publication references a chunk, the repair loops of its
-//! replica set fetch it (`copies/repair`).
+//! If a peer is full, unreachable or silent, the next closest peer takes its place. This module only places the initial
+//! copies: it neither republishes chunks nor remembers missing copies. Once a publication references a chunk, each of
+//! the k closest peers fetches it if it is missing (`copies/repair`).
 
 mod batch;
 mod chain;
@@ -45,7 +46,8 @@ use super::{
     transfer::{LinkStats, TransferError, TransferService},
 };
 
-/// Permits for the chunks in flight of all adds. With the session buffers, a daemon stays under 256 MiB.
+/// Limit on the chunk data in flight across all adds, in permits of `UNIT_BYTES`. Together with the session buffers, it
+/// keeps a daemon under 256 MiB.
 const NODE_UNITS: usize = 48 * 1024;
 /// Backoff for a full peer. Without it each chunk would cost a round trip for the same refusal.
 const FULL_BACKOFF: Duration = Duration::from_secs(5);
@@ -58,15 +60,17 @@ const UNPROVEN_BACKOFF: Duration = Duration::from_secs(60);
 /// Upper limit of the doubling backoff.
 const MAX_BACKOFF: Duration = Duration::from_secs(5 * 60);
 
-/// Twice what a failed job waits for its chunks in flight.
+/// Maximum wait for failed jobs to release their chunks: twice as long as a failed job waits for its own chunks in
+/// flight.
 const MAX_SETTLING: Duration = Duration::from_secs(60);
 
-/// Time without traffic to or from a peer after which the next nearest is asked as well. Most disks sync in a tenth of
-/// this.
+/// Time without traffic to or from a peer after which the chunk is also sent to the next closest peer (a hedged
+/// request). Most disks sync in a tenth of this time.
 const HEDGE_DELAY: Duration = Duration::from_secs(2);
-/// Hedge delay while a peer fetches the chunk from another peer, because this node cannot see that traffic.
+/// Replaces `HEDGE_DELAY` while a peer fetches the chunk from another peer. It is longer because this node cannot
+/// observe that traffic.
 const TAKE_HEDGE_DELAY: Duration = Duration::from_secs(10);
-/// Time without traffic after which the next peer in a chain stops waiting for its predecessor.
+/// Time without traffic after which the next peer in a replication chain stops waiting for its predecessor.
 const CHAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Maximum number of peers remembered as having stored a chunk; several times the number ever connected.
@@ -79,29 +83,31 @@ pub struct ReplicationOptions {
     pub wanted: u8,
     /// Copies to wait for. `None` means `wanted`, capped by the number of storing peers.
     pub wait: Option<u8>,
-    /// Store only on this node. The replica set fetches the content once it is published.
+    /// Store only on this node. The k closest peers fetch the content once it is published.
     pub local: bool,
-    /// Whether two copies will do if the others would take long. Repair brings those.
+    /// Whether the add may finish with two copies if the remaining peers are slow. Repair creates the remaining copies
+    /// later.
     pub leaves_slow: bool,
 }
 
 /// Replication achieved by an add.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ReplicationReport {
-    /// Lowest number of confirmed copies of any chunk. This node counts if it is in the replica set.
+    /// Lowest number of confirmed copies of any chunk. This node's copy counts only if it is among the chunk's k
+    /// closest peers.
     pub min: u8,
     /// Storing peers seen within the last hour, including this node: the most copies that can be expected.
     pub seen: usize,
     /// Peers that should have taken a copy and did not, and why (at most 16).
     pub failures: Vec<(PeerId, String)>,
-    /// Whether one of them lacked the space.
+    /// Whether any peer refused a chunk for lack of space.
     pub met_full_peer: bool,
     /// Whether every chunk is on this machine's disk. If not, the write must be published before it is acknowledged,
     /// because the peers free unpublished chunks after their grace period.
     pub is_here: bool,
 }
 
-/// Stores the chunks of adds on their replica sets. Cheap to clone.
+/// Stores each chunk of an add on the k peers closest to its key. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct ReplicateService {
     shared: Arc<ReplicateInner>,
@@ -122,7 +128,7 @@ struct ReplicateInner {
     backoffs: Mutex<HashMap<PeerId, ReplicaBackoff>>,
     /// Peers that have stored a chunk for this node since startup.
     proven: Mutex<HashSet<PeerId>>,
-    /// The number of failed jobs that are still handing their acknowledgements back.
+    /// The number of failed jobs that are still telling peers to release the chunks that they had stored.
     giving_up: watch::Sender<usize>,
     slow: SlowPeers,
     outbox: OutboxWriters,
@@ -133,8 +139,8 @@ struct ReplicateInner {
     scratch: PathBuf,
 }
 
-/// End, duration and cause of a peer's backoff. The record outlives its end by the same duration, so that repeats
-/// double.
+/// End time, duration and cause of a peer's backoff. The record is kept for another `duration` after it ends, so that a
+/// repeated failure doubles the backoff.
 #[derive(Debug)]
 struct ReplicaBackoff {
     until: Instant,
@@ -179,7 +185,8 @@ impl ReplicateInner {
         backoff.insert(peer, ReplicaBackoff { until: now + duration, duration, error: error.clone() });
     }
 
-    /// Waits until a peer has been idle for `idle_timeout`, capped at `limit`. `None` suspends the timer. Cancel-safe.
+    /// Waits until there has been no traffic with `peer` for the current `idle_timeout`, capped at `limit`. A value of
+    /// `None` suspends the timer. Cancel-safe.
     async fn wait_until_idle(
         &self,
         peer: PeerId,
@@ -212,7 +219,8 @@ impl ReplicateInner {
         proven.insert(peer);
     }
 
-    /// Returns whether a publication is known to list a chunk. In a small network, every such chunk has a row here.
+    /// Returns whether a publication may already list the chunk, judging by whether it has a row in the reference
+    /// table. In a small network, every published chunk has a row on every storing node.
     fn may_be_published(&self, chunk: &Chunk) -> bool {
         self.references.row(&chunk.to_ref().key()).is_ok_and(|row| row.is_some())
     }
@@ -225,8 +233,8 @@ impl ReplicateInner {
         })
     }
 
-    /// Stores a chunk on a peer in chain order, failing at once if the peer is in backoff. Publishes the current hedge
-    /// delay to `idle_timeout`.
+    /// Stores a chunk on `peer` once its predecessor in the replication chain is done. Fails at once if the peer is in
+    /// backoff. Sends `idle_timeout` the time without traffic after which another peer should be tried as well.
     async fn store_on_peer(
         &self,
         peer: PeerId,
@@ -329,9 +337,10 @@ impl ReplicateService {
         self.begin_with(options, local_copies).await
     }
 
-    /// Like [`begin`](Self::begin), for a write that is acknowledged before it is published. A light machine holds the
-    /// chunks in its outbox. Once there is no room, the job sends them to the peers, even with `options.local`,
-    /// and [`ReplicationReport::is_here`] is false.
+    /// Like [`begin`](Self::begin), for a write that is acknowledged before it is published.
+    ///
+    /// A light machine keeps the chunks in its outbox (local staging space). If local space runs out, the job sends the
+    /// chunks to peers even if `options.local` is set, and [`ReplicationReport::is_here`] is false.
     #[boxed]
     pub async fn begin_staging(&self, options: ReplicationOptions) -> ReplicationJob {
         self.begin_with(options, LocalCopies::Outbox).await
@@ -358,11 +367,13 @@ impl ReplicateService {
             ReplicationOptions { wanted, wait: None, local: false, leaves_slow: false },
             LocalCopies::Assigned,
         );
-        // Its chunks belong to a version, even if their holders do not know that yet.
+        // A failed renewal must not release its chunks. They belong to a version, even if their holders do not know
+        // that yet.
         job.never_giving_up()
     }
 
-    /// Waits until the chunks of the jobs that have failed give way, so that a refusal of the next is its own.
+    /// Waits until failed jobs have released their chunks, and clears the backoffs of full peers. An earlier job's
+    /// leftovers then cannot cause the next job to be refused for lack of space.
     #[boxed]
     pub async fn settle_failed_jobs(&self) {
         let mut giving_up = self.shared.giving_up.subscribe();
@@ -370,7 +381,7 @@ impl ReplicateService {
         self.shared.lock_backoffs().retain(|_, backoff| !matches!(backoff.error, TransferError::NoSpace { .. }));
     }
 
-    /// Returns whether a peer has lately kept a background save waiting.
+    /// Returns whether `peer` was recently marked as slow for delaying a background save.
     pub fn is_slow(&self, peer: &PeerId) -> bool {
         self.shared.slow.contains(peer)
     }

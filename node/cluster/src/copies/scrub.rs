@@ -1,10 +1,10 @@
-//! Scrub: re-reads every chunk, so that disk corruption is found while peers still have copies.
+//! Scrubs the store: periodically re-reads every chunk, so that disk corruption is found while peers still have copies.
 //!
 //! A worker reads the log at a limited rate and resumes after a restart. The store quarantines damaged chunks, and the
 //! repair loop fetches them again. After each pass the reference table is checked against the store and the catalogue.
 //! [`ScrubService::verify`] does the same at full speed (`verify.rs`).
 //!
-//! Times are the node's running time ([`LocalTime`](p2p_protocol::replication::LocalTime)).
+//! Times are measured in the node's running time ([`LocalTime`](p2p_protocol::replication::LocalTime)).
 
 mod pass;
 mod verify;
@@ -136,7 +136,8 @@ impl ScrubService {
                     RETRY_DELAY
                 }
             };
-            // Neither the pause nor the check of a large table has a bound to be held to.
+            // No deadline is set for the next progress report, because neither the pause nor the check of a large table
+            // has a fixed upper bound.
             worker.working(pass.bytes, Some(usage.bytes.max(pass.bytes)));
             let done = !pass.is_running();
             drop(pass);

@@ -1,7 +1,7 @@
-//! Background throttle: background work pauses after each step while users or peers are transferring chunks.
+//! Throttles background work, which pauses after each step while users or peers are transferring chunks.
 //!
-//! Indexing and repair start right after an add. They can wait, unlike a user who gets the same content on another
-//! machine and needs the same processor and index.
+//! Indexing and repair start right after an add, but they are not urgent. A user who is downloading the same content on
+//! another machine is waiting, and competes with them for the processor and the index.
 
 use std::{
     ops::RangeInclusive,
@@ -19,12 +19,13 @@ const PAUSE_FACTOR: u32 = 7;
 /// Maximum pause. A step that would exceed it mostly waited for the network or the disk.
 const MAX_PAUSE: Duration = Duration::from_millis(100);
 
-/// How much each chunk extends a burst. So one builds up only above 250 chunks a second.
+/// Time by which each chunk moves `burst_end` forward. A burst therefore builds up only above 250 chunks per second.
 const MILLISECONDS_PER_CHUNK: u64 = 4;
-/// A burst counts while this much of it is left: from 4,000 chunks on, and for up to ten seconds after the last. That
-/// bridges the gap between two versions of a first sync.
+/// A burst is active while `burst_end` is further ahead than the start of this range, and the end of the range caps
+/// that lead. A burst thus starts after 4,000 chunks and lasts for up to ten seconds after the last chunk, which
+/// bridges the gap between two versions of an initial sync.
 const BURST_MILLISECONDS: RangeInclusive<u64> = 16_000..=26_000;
-/// How long a step waits for the end of a burst, so that the work never stands still.
+/// Maximum time that a step waits for a burst to end, so that background work always makes progress.
 const MAX_BURST_PAUSE: Duration = Duration::from_secs(5);
 
 /// Slows background work while there is recent foreground activity.
@@ -33,7 +34,7 @@ pub struct BackgroundThrottle {
     since: Instant,
     /// Time of the last activity in milliseconds after `since`, plus one. Zero means never.
     last: AtomicU64,
-    /// On the same clock.
+    /// The time to which recent chunks have extended the current burst, on the same clock as `last`.
     burst_end: AtomicU64,
 }
 
@@ -54,7 +55,7 @@ impl BackgroundThrottle {
         self.last.store(self.elapsed(), Ordering::Relaxed);
     }
 
-    /// Records that a user or peer is writing so many `chunks`, or that a user is reading them.
+    /// Records that a user or peer is writing, or that a user is reading, the given number of `chunks`.
     pub fn record_chunks(&self, chunks: usize) {
         self.record_activity();
         let now = self.elapsed();
@@ -63,7 +64,8 @@ impl BackgroundThrottle {
         let _always_extended = self.burst_end.fetch_update(Ordering::Relaxed, Ordering::Relaxed, extend);
     }
 
-    /// Pauses work that is cheaper after a burst than between its parts. Cancel-safe.
+    /// Waits for the current burst of foreground chunks to end, for at most `MAX_BURST_PAUSE`. Meant for work that is
+    /// cheaper to do once after a burst than repeatedly during it. Cancel-safe.
     pub async fn pause_in_burst(&self) {
         let left = self.burst_end.load(Ordering::Relaxed).saturating_sub(self.elapsed() + BURST_MILLISECONDS.start());
         if left > 0 {

@@ -1,8 +1,13 @@
-//! Transfers chunks over one long-lived, pipelined session per peer. See "Chunk transfer" in `protocol/SPEC.md` for the
-//! format.
+//! Transfers chunks between two peers over a long-lived, pipelined session. See "Chunk transfer" in `protocol/SPEC.md`
+//! for the wire format.
+//!
+//! The main requests are `Put`, which stores a chunk like Kademlia's `STORE`, and `Want`, which retrieves a chunk like
+//! `FIND_VALUE` but never returns closer peers. An `Offer` asks whether the peer needs a chunk before its bytes are
+//! sent. Each session starts with a handshake, in which both sides report whether they store chunks and how much space
+//! they have.
 //!
 //! A node sends requests on streams that it opens ([`session`]) and answers on streams that it accepts ([`serve`]).
-//! Sessions are opened on demand, kept, and reopened after the peer reconnects.
+//! Sessions are opened on demand, kept open, and reopened after the peer reconnects.
 
 mod bulk;
 mod pending;
@@ -56,23 +61,25 @@ use super::{read_cache::ReadCache, references::ReferenceTable, throttle::Backgro
 
 /// Bytes per permit of the semaphores that limit chunks in flight.
 pub(crate) const UNIT_BYTES: u64 = 1024;
-/// Inbound streams that wait to be accepted: a network of a hundred peers may greet at once (a guess).
+/// Maximum inbound streams waiting to be accepted. The value is a guess that lets a hundred peers open sessions at
+/// once.
 const ACCEPT_BACKLOG: usize = 128;
-/// Inbound sessions of one peer: the one in use, and one that takes over after a reconnection.
+/// Maximum inbound sessions per peer: the session in use, and its replacement after a reconnection.
 const INBOUND_PER_PEER: usize = 2;
 /// Maximum inbound sessions across all peers. An idle session costs about 16 KiB.
 const MAX_INBOUND: usize = 1024;
-/// Maximum inbound sessions of strangers: peers that this node has not known for long. Identities are free, so half is
-/// reserved for known peers.
+/// Maximum inbound sessions from strangers (peers that this node has not known for long). Identities cost nothing to
+/// create, so half of all sessions are reserved for known peers.
 const MAX_STRANGER_INBOUND: usize = MAX_INBOUND / 2;
 /// Number of session slots at which slots without an open session are pruned.
 const MAX_SLOTS: usize = 1024;
-/// New chunks up to this size are sent without an offer, whose round trip would cost as much on a LAN.
+/// New chunks up to this size are sent without first asking whether the peer needs them (an offer). On a LAN, that
+/// round trip would cost as much as sending the chunk.
 const DIRECT_PUT_BYTES: usize = 16 * 1024;
 /// Delay before retrying a session that failed to open, unless the peer reconnects.
 const REOPEN_AFTER: Duration = Duration::from_millis(500);
-/// Round-trip time from which a peer counts as far. A LAN stays below it, even if new connections briefly delay their
-/// first packets.
+/// Round-trip time at or above which a peer is considered to be outside the local network. A LAN stays below it, even
+/// if new connections briefly delay their first packets.
 pub(crate) const FAR_RTT: Duration = Duration::from_millis(10);
 
 /// Failure of a request to a peer.
@@ -145,14 +152,15 @@ struct TransferInner {
     store: Store,
     /// Records when each chunk was acknowledged.
     references: ReferenceTable,
-    /// Answers wants that the store cannot. It is in no holdings, because it is no copy to count on.
+    /// Serves requests for chunks that are not in the store. Cached chunks are never reported as held, because they do
+    /// not count as replicas.
     read_cache: OnceLock<Arc<ReadCache>>,
     protocol: ProtocolNames,
     storing: bool,
     presence: Mutex<LocalPresence>,
-    /// Notified when the label or the leaving flag is set.
+    /// Notified when this node's label or draining flag is set.
     presence_changed: Notify,
-    /// Subscriber to the greetings of peers.
+    /// Channel on which the handshakes received from peers are forwarded to the subscriber.
     handshake_tx: Mutex<Option<mpsc::Sender<(PeerId, PeerHandshake)>>>,
     slots: Mutex<HashMap<PeerId, Arc<TransferSlot>>>,
     inbound: Mutex<HashMap<PeerId, Vec<(u64, CancellationToken)>>>,
@@ -273,7 +281,7 @@ impl TransferInner {
         {
             return Err(error.clone());
         }
-        // The old session is retired here. Its pending requests complete before it closes.
+        // The old session is dropped here. Its pending requests complete before it closes.
         *slot.session() = None;
         // The future is boxed, because opening is rare and would otherwise enlarge every request's future.
         match Box::pin(TransferSession::open(self, peer)).await {
@@ -377,17 +385,17 @@ impl TransferService {
         Ok(Self { shared })
     }
 
-    /// The protocol, in every version that this node accepts.
+    /// Returns the transfer protocol's name in every version that this node accepts.
     pub fn protocol(&self) -> &ProtocolNames {
         &self.shared.protocol
     }
 
-    /// Returns the peer's latest greeting, opening a session if needed.
+    /// Returns the peer's latest handshake, opening a session if needed.
     pub async fn handshake(&self, peer: PeerId) -> Result<PeerHandshake, TransferError> {
         Ok(self.shared.session(peer).await?.handshake())
     }
 
-    /// Requests a new greeting from the peer.
+    /// Requests a new handshake from the peer, which reports its current state.
     pub async fn refresh(&self, peer: PeerId) -> Result<PeerHandshake, TransferError> {
         self.shared.session(peer).await?.refresh().await
     }
@@ -417,7 +425,8 @@ impl TransferService {
         self.store_unless_held(peer, chunk, false, source).await
     }
 
-    /// Like [`store`](Self::store), but offers a small chunk too if it `may_exist` on the peer.
+    /// Like [`store`](Self::store), but if `may_exist` is set, first asks whether the peer already has the chunk even
+    /// if it is small.
     pub async fn store_unless_held(
         &self,
         peer: PeerId,
@@ -445,8 +454,8 @@ impl TransferService {
         session.put(chunk).await
     }
 
-    /// Like [`store_unless_held`](Self::store_unless_held) for small chunks that fit one frame, each with whether it
-    /// may exist on the peer. Returns the outcome of each.
+    /// Like [`store_unless_held`](Self::store_unless_held) for several small chunks that fit in one frame. Each chunk
+    /// is paired with its `may_exist` flag. Returns the outcome for each chunk.
     pub(crate) async fn store_all(
         &self,
         peer: PeerId,
@@ -468,7 +477,8 @@ impl TransferService {
         Ok(outcomes)
     }
 
-    /// Offers a chunk. The peer either renews its existing copy or reports whether it has space. Cancel-safe.
+    /// Asks the peer whether it needs a chunk. The peer either renews its existing copy or reports whether it has
+    /// space. Cancel-safe.
     pub async fn offer(&self, peer: PeerId, cid: Cid, length: u32) -> Result<OfferReply, TransferError> {
         self.scaled_session(peer).await?.offer(ChunkRef { cid, length }).await
     }
@@ -478,13 +488,15 @@ impl TransferService {
         self.scaled_session(peer).await?.put(chunk).await
     }
 
-    /// Like [`put`](Self::put), into the space that the peer keeps for removals.
+    /// Like [`put`](Self::put), but lets the peer use the space that it reserves for the versions that removals write.
     pub(crate) async fn put_in_reserve(&self, peer: PeerId, chunk: Chunk) -> Result<(), TransferError> {
         self.shared.session(peer).await?.put_in_reserve(chunk).await
     }
 
-    /// Hands back one acknowledgement of each chunk, the oldest of which has this `age`. It must not be repeated after
-    /// an error, or it could take the acknowledgement of another write.
+    /// Releases one acknowledgement of each chunk after a failed write, so that the peer may delete the chunks early.
+    /// `age` is the age of the oldest of these acknowledgements.
+    ///
+    /// The call must not be retried after an error, because it could then release the acknowledgement of another write.
     pub(crate) async fn give_up(&self, peer: PeerId, hashes: &[Multihash], age: Duration) -> Result<(), TransferError> {
         let session = self.shared.session(peer).await?;
         let age_seconds = u32::try_from(age.as_secs()).unwrap_or(u32::MAX);
@@ -526,8 +538,8 @@ impl TransferService {
         Ok(holdings)
     }
 
-    /// Renews chunks on the peer as if they were just put. Returns for each whether it is on the peer's disk.
-    /// Cancel-safe.
+    /// Restarts the grace period of chunks on the peer, as if they had just been put. Returns for each chunk whether it
+    /// is on the peer's disk. Cancel-safe.
     pub async fn renew(&self, peer: PeerId, hashes: Vec<Multihash>) -> Result<Vec<bool>, TransferError> {
         let session = self.shared.session(peer).await?;
         let mut renewed = Vec::with_capacity(hashes.len());
@@ -571,7 +583,7 @@ impl TransferService {
             .map(|traffic| (traffic.sent_bytes.load(Ordering::Relaxed), traffic.received_bytes.load(Ordering::Relaxed)))
     }
 
-    /// Returns how often a peer was asked for a chunk.
+    /// Returns the total number of chunks requested from peers since startup, counting each request.
     pub fn requested_chunks(&self) -> u64 {
         self.shared.requested_chunks.load(Ordering::Relaxed)
     }
@@ -581,7 +593,7 @@ impl TransferService {
         &self.shared.throttle
     }
 
-    /// Returns this node's current greeting.
+    /// Returns the handshake that describes this node's current state.
     pub fn own_handshake(&self) -> PeerHandshake {
         self.shared.own_handshake()
     }

@@ -1,5 +1,5 @@
-//! Limits the bytes in flight to what the links carry in a given time. Any more would only queue, and every other
-//! request would wait behind them.
+//! Limits the bytes in flight to what the links can carry within a target delay. Any excess would only sit in queues,
+//! where every other request would wait behind it.
 
 use std::{
     sync::{Arc, Mutex},
@@ -9,10 +9,10 @@ use std::{
 use p2p_node_util::lock;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// No transfer has more in flight.
+/// Upper limit of the window, in bytes.
 const MAX_BYTES: usize = 32 << 20;
 
-/// Grows while chunks arrive within `target_delay`, and shrinks otherwise.
+/// A limit on the bytes in flight, which grows while chunks arrive within `target_delay` and shrinks otherwise.
 #[derive(Debug)]
 pub(super) struct DelayWindow {
     min_bytes: usize,
@@ -26,7 +26,7 @@ impl DelayWindow {
         Self { min_bytes, target_delay, free_bytes: Semaphore::new(min_bytes).into(), bytes: Mutex::new(min_bytes) }
     }
 
-    /// Waits for room. Cancel-safe.
+    /// Waits until the window has capacity for `bytes` more bytes. Cancel-safe.
     pub(super) async fn admit(&self, bytes: usize) -> OwnedSemaphorePermit {
         let permit = self.free_bytes.clone().acquire_many_owned(bytes.min(self.min_bytes) as u32).await;
         permit.expect("it is never closed")
@@ -46,7 +46,7 @@ impl DelayWindow {
         }
     }
 
-    /// Returns the bytes of the window, none of which may be in flight.
+    /// Returns the window size in bytes. Panics if any bytes are in flight.
     #[cfg(test)]
     pub(super) fn idle_bytes(&self) -> usize {
         assert_eq!(self.free_bytes.available_permits(), *lock(&self.bytes));

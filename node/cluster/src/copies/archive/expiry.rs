@@ -1,4 +1,6 @@
-//! Dates the withdrawn versions of an archive, and removes the records of those that it holds no longer.
+//! Expires the withdrawn versions that an archive retains.
+//!
+//! A periodic pass timestamps newly withdrawn versions and deletes the records of versions that are no longer retained.
 
 use std::time::Duration;
 
@@ -15,11 +17,12 @@ use super::{
 };
 use crate::names::catalogue::now_milliseconds;
 
-/// Passes in a trash period, each of which may prolong it, and the bounds of the time between two.
+/// Number of expiry passes per trash period. A version may be retained longer by the interval between two passes, which
+/// is clamped to `MIN_INTERVAL..=MAX_INTERVAL`.
 const PASSES_PER_PERIOD: u32 = 24;
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_INTERVAL: Duration = Duration::from_secs(3600);
-/// The time of the first pass. A machine that never runs for an hour must end its periods too.
+/// Maximum delay before the first pass, so that versions also expire on a machine that never runs for a full hour.
 const FIRST_PASS: Duration = Duration::from_secs(60);
 
 struct ArchiveExpiry {
@@ -46,7 +49,8 @@ impl Worker for ArchiveExpiry {
 }
 
 impl ArchiveRecords {
-    /// Ends the periods of withdrawn versions, until the node stops. A full store changes nothing about that.
+    /// Starts the task that expires withdrawn versions until the node stops. A full store does not shorten their
+    /// retention.
     pub fn start_expiry(&self, tasks: &TaskGroup) {
         let interval = (self.0.trash_period / PASSES_PER_PERIOD).clamp(MIN_INTERVAL, MAX_INTERVAL);
         let first = NextRound::After(interval.min(FIRST_PASS));
@@ -56,16 +60,17 @@ impl ArchiveRecords {
 
     async fn expire_in(&self, entry: EntryKey) -> Result<(), StoreError> {
         let _changing = self.0.changing.lock().await;
-        // A version that is dropped from now on puts the entry back.
+        // If another version is dropped after this point, `on_dropped` inserts the entry again.
         lock(&self.0.withdrawn).remove(&entry);
         let now = Withdrawal { since: self.now(), milliseconds: now_milliseconds() };
         let mut changes = Vec::new();
         for (above, (record, fate)) in self.fates(&entry)?.into_iter().enumerate() {
             let withdrawal = match fate {
                 RecordFate::Live => None,
-                // The clock goes back if the index is rebuilt.
+                // A timestamp in the future is reset, because rebuilding the index sets the running-time clock back.
                 RecordFate::Held(_) => Some(record.withdrawal.filter(|at| at.since <= now.since).unwrap_or(now)),
-                // It stays for one pass, because the news that a command has dropped it comes a moment later.
+                // The record is kept for one more pass. If a user's command dropped the version, `hold` is called
+                // shortly afterwards and needs the record.
                 RecordFate::Surplus if record.withdrawal.is_none() && !record.is_released => Some(now),
                 RecordFate::Surplus => {
                     changes.push((record.key(), None));
@@ -89,7 +94,8 @@ impl ArchiveRecords {
         Ok(())
     }
 
-    /// Returns whether a held version may go. An entry's last whole one stays until the current one is whole.
+    /// Returns whether a retained version has expired. The newest completely stored version of an entry is kept until
+    /// the current version is completely stored too.
     fn is_over(&self, record: &ArchiveRecord, above: usize) -> Result<bool, StoreError> {
         if !self.time_left(record).is_zero() {
             return Ok(false);

@@ -1,4 +1,4 @@
-//! The record of a version that has been whole on an archive (`SPEC.md`, "Archives").
+//! Defines the on-disk record of a version that an archive has stored completely (`SPEC.md`, "Archives").
 
 use bytes::Bytes;
 use p2p_node_store::{RecordKind, RecordTable, StoredFormats};
@@ -7,13 +7,13 @@ use serde::{Deserialize, Serialize};
 
 pub(super) const ARCHIVED: RecordTable<ArchiveRecord> =
     RecordTable::new(RecordKind::Archived, ArchiveRecord::encode, |_, value| ArchiveRecord::decode(value));
-/// The record by which a store remembers that it is an archive.
+/// The record whose presence marks a store as an archive.
 pub(super) const IS_ARCHIVE: RecordTable<()> =
     RecordTable::new(RecordKind::IsArchive, |()| Bytes::new(), |_, _| Some(()));
 pub(crate) const FORMATS: StoredFormats = &[&ARCHIVED, &IS_ARCHIVE];
 pub(super) const PREFIX: &[u8] = ARCHIVED.prefix();
-/// Starts a record of layout 2 or later, before the layout's number. Layout 1 has no number: it starts with the length
-/// of its publication, which is never 0.
+/// First byte of a record in layout 2 or later; the layout number follows. A layout 1 record has no number and starts
+/// with the length of its publication, which is never 0.
 const NUMBERED_LAYOUT: u8 = 0;
 const DAY_SECONDS: u64 = 24 * 3600;
 
@@ -23,13 +23,13 @@ pub(super) struct ArchiveRecord {
     pub(super) publication: Publication,
     /// As [`HeldVersion::name`](super::HeldVersion::name).
     pub(super) name: Option<String>,
-    /// The day of the archive's running time on which it became whole.
+    /// The day on which the version became completely stored, counted in the archive's running time.
     pub(super) day: u64,
-    /// Its place among the entry's versions of that day, from 1.
+    /// The version's position among the entry's versions of that day, starting at 1.
     pub(super) place: u64,
-    /// Whether a higher version became whole on that day too.
+    /// Whether a higher version of the entry became completely stored on the same day.
     pub(super) is_followed: bool,
-    /// Whether a command on the archive has let it go.
+    /// Whether a command on the archive has ended the retention of this version.
     pub(super) is_released: bool,
     pub(super) withdrawal: Option<Withdrawal>,
 }
@@ -37,9 +37,9 @@ pub(super) struct ArchiveRecord {
 /// When the archive noticed that a version had left the catalogue.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct Withdrawal {
-    /// In seconds of its running time.
+    /// The archive's running time, in seconds.
     pub(super) since: u64,
-    /// In Unix milliseconds, for display.
+    /// The wall-clock time in Unix milliseconds, for display.
     pub(super) milliseconds: u64,
 }
 
@@ -47,13 +47,13 @@ pub(super) fn entry_prefix(entry: &EntryKey) -> Vec<u8> {
     [PREFIX, &entry.0].concat()
 }
 
-/// Returns the key of a version's record. The highest number of an entry sorts first.
+/// Returns the store key of a version's record. Within an entry, the highest version number sorts first.
 pub(super) fn key(version: &Publication) -> Bytes {
     [&entry_prefix(&version.key())[..], &(!version.version).to_be_bytes()].concat().into()
 }
 
 impl ArchiveRecord {
-    /// Returns the record of the first version of a day. `now` is the running time in seconds.
+    /// Creates a record that treats `version` as the first version of its day. `now` is the running time in seconds.
     pub(super) fn new(version: &Publication, name: Option<String>, now: u64) -> Self {
         Self {
             publication: version.clone(),
@@ -78,13 +78,14 @@ impl ArchiveRecord {
         if value.first() == Some(&NUMBERED_LAYOUT) {
             return None;
         }
-        // Fields that this program does not know would be lost at the record's next change.
+        // Trailing bytes are rejected, because fields that this release does not know would be lost when the record is
+        // rewritten.
         let (record, rest) = postcard::take_from_bytes(value).ok()?;
         rest.is_empty().then_some(record)
     }
 }
 
-/// A publication as its bytes without the signature.
+/// Serialises a publication as its encoded bytes without the signature.
 mod unsigned {
     use serde::{Deserialize as _, Deserializer, Serializer, de, ser};
 

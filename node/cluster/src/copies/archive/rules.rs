@@ -1,29 +1,31 @@
-//! Decides which withdrawn versions an archive holds: the snapshots, each day's first ten and last, and all that a
-//! command has dropped.
+//! Decides which withdrawn versions an archive retains: all snapshots, the first ten and the last version of each day,
+//! and every version that a user's command dropped.
 //!
-//! Days are those of the archive's own running time. A flood of versions therefore displaces nothing from before it,
-//! whatever dates they claim.
+//! Days are measured in the archive's own running time. A flood of versions therefore cannot displace earlier versions,
+//! whatever timestamps it claims.
 
 use super::record::ArchiveRecord;
 
 const FIRST_OF_DAY: u64 = 10;
-/// The highest records of an entry, of which one is held in any case. With one, a name that keeps a single version
-/// would be unpinned and pinned again at each save.
+/// Number of an entry's newest records, of which one is always retained. If this were 1, a name that keeps a single
+/// version would be unpinned and pinned again on every save.
 pub(super) const LATEST: usize = 2;
 
-/// The pin that references a held version.
+/// The kind of pin that protects a retained version.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum HeldAs {
-    /// The entry's history, from which versions go lowest first.
+    /// One pin shared by the entry's retained versions, which expire from the lowest version number upwards.
     History,
-    /// A pin of its own, in which the next version replaces it. Taking it from the top of the history would rebuild that.
+    /// A separate pin, in which the next version replaces this version. Removing the newest version from the shared
+    /// `History` pin instead would force that pin to be rebuilt.
     Latest,
 }
 
-/// Gives a `new` record its place in the day, from the next lower and the highest record of its entry.
+/// Sets the position of the `new` record within its day. `below` is the entry's next lower record, and `highest` is its
+/// highest record.
 pub(super) fn place(new: &mut ArchiveRecord, below: Option<&mut ArchiveRecord>, highest: Option<&ArchiveRecord>) {
     if let Some(below) = below.filter(|below| below.day == new.day) {
-        // The numbers between them count too, because those versions may become whole later.
+        // Skipped version numbers count too, because those versions may become completely stored later.
         new.place = below.place.saturating_add(new.publication.version - below.publication.version);
         below.is_followed = true;
     }
@@ -31,16 +33,18 @@ pub(super) fn place(new: &mut ArchiveRecord, below: Option<&mut ArchiveRecord>, 
         highest.is_some_and(|highest| highest.day == new.day && highest.publication.version > new.publication.version);
 }
 
-/// Counts a record among the first of its day, which release 0.3 holds too. Returns whether that is a change.
+/// Moves a record into the first ten of its day, so that release 0.3 retains it too. Returns whether the record
+/// changed.
 pub(super) fn move_up(record: &mut ArchiveRecord) -> bool {
     let is_late = record.place > FIRST_OF_DAY;
     record.place = record.place.min(FIRST_OF_DAY);
     is_late
 }
 
-/// Returns how a version is held once it is withdrawn, if at all. Its entry has so many records `above` it.
+/// Returns how a version is retained after its withdrawal, or `None` if it is not retained. `above` is the number of
+/// the entry's records with a higher version number.
 pub(super) fn held_as(record: &ArchiveRecord, above: usize) -> Option<HeldAs> {
-    // A trash tree repeats the version 0, and is written anew for each deletion.
+    // A trash tree has `snapshot_of == Some(0)` and is rewritten on every deletion, so it does not count as a snapshot.
     let is_snapshot = record.publication.lineage.snapshot_of.is_some_and(|version| version > 0);
     let has_ended_its_day = !record.is_followed && above > 0;
     if record.is_released {
@@ -87,7 +91,7 @@ mod tests {
         ArchiveRecord::new(&publication, publication.name.clone(), day * 86_400)
     }
 
-    /// Returns the versions that are held after these became whole in this order, each on its day.
+    /// Returns the retained versions after the given `(version, day)` pairs became completely stored, in order.
     fn held(arrivals: impl IntoIterator<Item = (u64, u64)>) -> Vec<u64> {
         let mut records = std::collections::BTreeMap::<u64, ArchiveRecord>::new();
         for (version, day) in arrivals {

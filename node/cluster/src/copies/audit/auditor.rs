@@ -1,4 +1,5 @@
-//! Auditor side: finds chunks that a neighbour should hold but lacks, and verifies the chunks it claims.
+//! Implements the requesting side of an audit: finds chunks that a neighbour should store but lacks, and verifies the
+//! chunks that it claims to store.
 
 use std::{
     collections::BTreeMap,
@@ -23,15 +24,16 @@ use crate::{
 
 /// Chunks proved per audit. A peer that holds half of its claimed chunks passes only one audit in 256.
 const PROOFS_PER_AUDIT: usize = 8;
-/// Chunks beyond its own share about which a peer is asked, to find those that it holds as a stand-in.
+/// Number of chunks outside a peer's own key ranges that it is asked about, to find the chunks that it stores in place
+/// of a full peer.
 const STAND_IN_SAMPLE: usize = 64;
 /// Maximum number of other holders asked in turn to confirm a proof.
 const MAX_WITNESSES: usize = 3;
-/// This many "not here" answers for chunks just claimed count as a lie, if they are over half of the sample. A disk
-/// that fails so often is no more reliable than a liar.
+/// Minimum number of "absent" answers, for chunks that the peer has just claimed, that count as a lie. They must also
+/// exceed half of the sample. A disk that fails this often is no more reliable than a dishonest peer.
 const ABSENT_THRESHOLD: usize = 3;
 
-/// This node has no peer view yet, or has lost the chunk in question.
+/// The error used when this node has no peer view yet, or has lost the chunk being audited.
 const NOT_READY: SessionError = SessionError::NotReady("this node is not ready for an audit");
 
 type PossessionProof = [u8; PROOF_BYTES];
@@ -73,7 +75,8 @@ pub(super) async fn lacking(shared: &Arc<AuditState>, peer: PeerId) -> Result<Op
     })
 }
 
-/// Asks for the peer's count of missing chunks, with a range that matches none so that nothing is compared.
+/// Requests the peer's own count of missing chunks. The request carries a range fingerprint that never matches, so
+/// nothing is compared.
 pub(super) async fn missing_count(shared: &Arc<AuditState>, peer: PeerId) -> Result<u32, SessionError> {
     let mut session = shared.open(peer).await?;
     let skip_all = bytes::Bytes::from_static(&[0xff, 0]);
@@ -124,8 +127,11 @@ async fn audit(
     Ok(if lied.is_empty() { AuditOutcome::Equal } else { AuditOutcome::Lied(lied) })
 }
 
-/// Returns the copies that `peer` claims beyond its own share and cannot prove, from a sample. No range says which it
-/// should hold there, since that depends on what the full peers have. The census finds those that it admits to lack.
+/// Audits a sample of the chunks that `peer` claims to store in place of full peers, and returns the keys that it
+/// cannot prove.
+///
+/// No key range defines which of these chunks it should store, because that depends on what the full peers already
+/// have. Chunks that the peer admits to lacking are detected by the replica count instead.
 async fn audit_stand_in(
     shared: &Arc<AuditState>,
     peer: PeerId,
@@ -136,7 +142,7 @@ async fn audit_stand_in(
     let from = Key(rand::random());
     let read = move || {
         let mut page = references.rows(&KeyRange { from, ..KeyRange::ALL })?;
-        // The sample wraps around, or the lowest keys would hardly ever be in it.
+        // The sample wraps around the end of the keyspace. Otherwise the lowest keys would almost never be sampled.
         if page.rest.is_none() {
             page.rows.extend(references.rows(&KeyRange::ALL)?.rows.into_iter().filter(|of| of.key < from));
         }
@@ -148,7 +154,8 @@ async fn audit_stand_in(
     let mut claimed = claimed_by(shared, peer, beyond.take(STAND_IN_SAMPLE).map(|of| of.row.entry).collect()).await;
     claimed.truncate(PROOFS_PER_AUDIT);
     let (mut lied, absent) = verify_sample(shared, peer, view, session, &claimed).await?;
-    // It may have evicted them meanwhile, or found them damaged, and then no longer claims them.
+    // The absent chunks are queried again. An honest peer may have evicted them or found them damaged in the meantime,
+    // and then no longer claims them.
     claimed.retain(|entry| absent.contains(&entry.key()));
     let repeated = claimed_by(shared, peer, claimed).await;
     if repeated.len() >= ABSENT_THRESHOLD {
@@ -255,8 +262,10 @@ async fn verify_sample(
     Ok((lied, absent))
 }
 
-/// Returns the wrong proofs among chunks without a local copy. Another holder gets the same challenge; if its proof
-/// differs, the chunk is fetched. A proof that no other holder can check is accepted.
+/// Verifies proofs for chunks that are not stored locally, and returns the keys whose proof is wrong.
+///
+/// Another holder (a witness) receives the same challenge. If the two proofs differ, the chunk is fetched to decide. A
+/// proof that no witness can check is accepted.
 async fn verify_with_witnesses(
     shared: &Arc<AuditState>,
     peer: PeerId,

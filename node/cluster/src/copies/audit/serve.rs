@@ -1,4 +1,5 @@
-//! Audited side: keeps no state between requests and limits the CPU time and disk reads that a peer can cause.
+//! Answers audit requests from peers. Keeps no state between requests, and limits the CPU time and disk reads that a
+//! peer can cause.
 
 use std::{
     sync::{Arc, Mutex},
@@ -31,7 +32,8 @@ const MAX_FRAMES: usize = 2048;
 /// Burst and refill rate of each peer's comparison time, in milliseconds: a tenth of a core.
 const CPU_BURST_MS: u32 = 2_000;
 const CPU_MS_PER_SECOND: u32 = 100;
-/// Burst and refill rate of each peer's chunk reads: two responses, and a tenth of a slow disk's throughput.
+/// Burst size and refill rate of each peer's chunk reads. The burst covers two responses, and the rate is a tenth of a
+/// slow disk's throughput.
 const READ_BURST_BYTES: u32 = 16 << 20;
 const READ_BYTES_PER_SECOND: u32 = 8 << 20;
 /// Read limits for all peers together, so that proofs leave disk bandwidth for other requests.
@@ -121,8 +123,9 @@ async fn serve_session(
             Ok(AuditFrame::Compare { catalogue, range, message }) => {
                 let began = Instant::now();
                 let (answer, upkeep) = handle_compare(shared, peer, catalogue, range, &message).await?;
-                // The time is charged afterwards, so a peer over its budget waits for the response. Upkeep is free:
-                // after a large add it takes seconds, and the peer would wait ten times as long.
+                // The time is charged afterwards, so a peer over its budget waits for the response. Refreshing the sum
+                // cache (`upkeep`) is not charged: after a large add it takes seconds, and the peer would wait ten
+                // times as long.
                 let owed = lock(&budget.cpu).take(now(), cost_ms(began.elapsed().saturating_sub(upkeep)));
                 wait(owed).await;
                 answer
@@ -140,7 +143,7 @@ async fn serve_session(
     Ok(())
 }
 
-/// Returns the response, and how much of its time was [upkeep](RowSet::upkeep).
+/// Returns the response, and the time spent on [cache upkeep](RowSet::upkeep) while computing it.
 async fn handle_compare(
     shared: &Arc<AuditState>,
     peer: PeerId,
@@ -171,7 +174,7 @@ async fn handle_prove(
     budget: &AuditBudget,
     node: &Mutex<TokenBucket>,
 ) -> Result<Vec<Option<[u8; PROOF_BYTES]>>, SessionError> {
-    // The auditor may evict its own copy on a proof.
+    // The auditor may evict its own copy once it has a proof, so these chunks must not be deleted early.
     shared.references.keep_whole_grace(hashes).await;
     let (mut proofs, mut bytes) = (Vec::new(), 0);
     for hash in hashes {

@@ -1,6 +1,7 @@
-//! Remembers the peers that one reader has tried to reach in vain.
+//! Tracks the peers that a reader has repeatedly failed to reach, so that it can skip them.
 //!
-//! Each chunk that no connected peer has would wait twice for such a peer's back-off: minutes for fifty lost files.
+//! Otherwise every chunk that no connected peer has would wait twice for each such peer's dial backoff, which adds up
+//! to minutes for fifty lost files.
 
 use std::{collections::HashMap, ops::Range, sync::Mutex, time::Duration};
 
@@ -8,12 +9,13 @@ use p2p_node_util::lock;
 use p2p_protocol::PeerId;
 use tokio::time::Instant;
 
-/// A peer that has failed for this long has had more attempts than a single chunk gives it.
+/// How long a peer must keep failing before it is skipped. This spans more attempts than the fetch of a single chunk
+/// makes.
 const MIN_FAILING: Duration = Duration::from_secs(3);
-/// Time after which it is dialled again. It exceeds the longest back-off.
+/// Time after its last failure at which a skipped peer is dialled again. It exceeds the longest dial backoff.
 const REDIAL_PAUSE: Duration = Duration::from_secs(10);
 
-/// The first and the last of each peer's failures in a row.
+/// For each peer, the times of the first and the latest of its consecutive failures.
 #[derive(Default, Debug)]
 pub(super) struct AbsentPeers(Mutex<HashMap<PeerId, Range<Instant>>>);
 

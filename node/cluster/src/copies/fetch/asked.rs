@@ -1,4 +1,5 @@
-//! The peers that a reader is waiting for. Their traffic tells a slow link from a chunk that will not come.
+//! Tracks the peers to which a reader has requests in flight. Whether they are still sending data distinguishes a slow
+//! link from a chunk that will never arrive.
 
 use std::{
     sync::{Arc, Mutex},
@@ -16,7 +17,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 #[derive(Clone, Default, Debug)]
 pub(super) struct AskedPeers(Arc<Mutex<Vec<PeerId>>>);
 
-/// Lists a peer until it is dropped.
+/// Guard that keeps a peer in `AskedPeers` until the guard is dropped.
 pub(super) struct AskedPeer<'a>(&'a AskedPeers, PeerId);
 
 impl AskedPeers {
@@ -25,7 +26,8 @@ impl AskedPeers {
         AskedPeer(self, peer)
     }
 
-    /// Waits at least `time`, until no peer that is being asked has sent anything for that long. Returns their number.
+    /// Waits at least `time`, and then until every queried peer has been silent for `time`. Returns the number of
+    /// queried peers.
     pub(super) async fn wait_for_silence(&self, transfer: &TransferService, time: Duration) -> usize {
         tokio::time::sleep(time).await;
         loop {

@@ -1,8 +1,8 @@
 //! Drives one reader's fetch state machine ([`FetchScheduler`]): executes its outputs and feeds back the results.
 //!
-//! Small chunks that are requested together and have the same holders share one want and one request, because the
-//! overhead of separate requests would exceed their payload. If a peer has only some of them, the rest are retried
-//! individually.
+//! A *want* is the scheduler's unit of work: one chunk, or one batch of chunks, to be fetched. Small chunks that are
+//! requested together and have the same closest peers share one want and one request, because the overhead of separate
+//! requests would exceed their payload. If a peer has only some of them, the rest are retried individually.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -23,12 +23,13 @@ use tokio::sync::{Notify, mpsc, oneshot};
 
 use super::FetchError;
 
-/// Maximum open wants; further requests wait. The readers' own byte limits keep them far below this.
+/// Maximum number of unfinished wants; further requests wait. The readers' own byte limits keep the number far below
+/// this.
 const MAX_OPEN: usize = 1024;
 
 /// Maximum size of a chunk that is batched with others.
 const SMALL_BYTES: u32 = 16 * 1024;
-/// Maximum chunks per batch: a quarter of a session's window.
+/// Maximum chunks per batch: a quarter of the requests that a transfer session may have in flight.
 const BATCH_CHUNKS: usize = 64;
 /// Maximum bytes per batch. The slowest links deliver this within seconds.
 const BATCH_BYTES: u32 = 64 * 1024;
@@ -93,13 +94,15 @@ pub(super) enum PeerFetchError {
 
 /// The driver's interface to peers.
 pub(super) trait FetchPeers: Send + Sync + 'static {
-    /// Returns the scheduler for this node's reads of chunks with so many `replicas`.
+    /// Creates the scheduler for this node's reads of chunks that are stored on `replicas` peers.
     fn scheduler(&self, replicas: u8) -> FetchScheduler {
         FetchScheduler::new(replicas)
     }
-    /// Returns the `limit` reachable storing peers nearest to `hash`, nearest first, excluding this node.
+    /// Returns the `limit` reachable storing peers closest to `hash` by XOR distance, excluding this node. They are in
+    /// the order in which to ask them: closest first, except that likely holders and peers on the local network may be
+    /// moved to the front.
     fn ranked(&self, hash: Multihash, limit: usize) -> impl Future<Output = Vec<PeerId>> + Send;
-    /// Returns further peers that may have chunks of this root.
+    /// Returns further peers that may have the chunk, to be asked after the closest peers have failed.
     fn fallbacks(&self, hash: Multihash) -> impl Future<Output = Vec<PeerId>> + Send;
     /// Like [`ranked`](Self::ranked), but returns `None` if that needs a network lookup.
     fn nearest(&self, hash: &Multihash, limit: usize) -> Option<Vec<PeerId>>;
@@ -143,7 +146,7 @@ impl PendingFetch {
     }
 }
 
-/// The chunks and running requests of one want.
+/// State of one unfinished want: the chunks to fetch and the requests in flight for them.
 struct OpenWant {
     /// A single chunk, or a batch of small chunks.
     chunks: Vec<PendingFetch>,
@@ -241,7 +244,8 @@ impl<P: FetchPeers> StateMachineIo<FetchScheduler> for FetchDriver<P> {
 }
 
 impl<P: FetchPeers> FetchDriver<P> {
-    /// Turns received requests into wants. A request for a chunk in flight joins the existing want.
+    /// Turns received requests into wants for the scheduler. A request for a chunk that is already being fetched joins
+    /// the existing want.
     fn handle_requests(&mut self) {
         let first_want = self.next;
         // Each set of holders has one batch that accepts further small chunks.
@@ -275,7 +279,8 @@ impl<P: FetchPeers> FetchDriver<P> {
         self.submit_wants(first_want);
     }
 
-    /// Opens a want for a chunk. It is [submitted](Self::submit_wants) once its batch is complete.
+    /// Creates a want (a unit of work for the scheduler) for `chunk`. It is [submitted](Self::submit_wants) once its
+    /// batch is complete.
     fn open_want(&mut self, chunk: PendingFetch) -> WantId {
         let want = self.next;
         self.next += 1;
@@ -318,8 +323,8 @@ impl<P: FetchPeers> FetchDriver<P> {
         self.inputs.push_back(input);
     }
 
-    /// Delivers the chunks that a peer had and reopens each other chunk as its own want, because their holders
-    /// evidently differ.
+    /// Handles a partly answered batch: delivers the chunks that `peer` had, and fetches each remaining chunk
+    /// separately, because the chunks evidently have different holders.
     fn split_batch(&mut self, want: WantId, peer: PeerId) {
         let first_want = self.next;
         self.inputs.push_back(FetchInput::Cancel { want });
@@ -333,7 +338,7 @@ impl<P: FetchPeers> FetchDriver<P> {
         self.submit_wants(first_want);
     }
 
-    /// Cancels wants that have no callers left.
+    /// Cancels the fetches whose callers have all dropped their requests.
     fn cancel_abandoned(&mut self) {
         let mut abandoned = Vec::new();
         for (want, open) in &mut self.open {

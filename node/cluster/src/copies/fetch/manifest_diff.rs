@@ -1,4 +1,4 @@
-//! Fetches the nodes that a comparison of prefix trees reads.
+//! Fetches the tree nodes needed to compute the difference between two prefix-tree manifests.
 
 use futures::future::try_join_all;
 use p2p_protocol::{
@@ -8,7 +8,7 @@ use p2p_protocol::{
 
 use super::{FetchError, FetchJob};
 
-/// Size hint for a root, whose length is unknown.
+/// Size hint for a manifest's root node, whose length is not known in advance.
 const ROOT_BYTES: u64 = 2048;
 
 impl FetchJob {

@@ -30,7 +30,7 @@ impl ManifestPrefetcher {
         let chunk = match self.0.iter().position(|chunk| *chunk.cid() == entry.cid) {
             Some(index) => self.0.swap_remove(index),
             None => {
-                // The reader has moved away from the remaining chunks.
+                // The reader has moved past the chunks that were prefetched earlier, so they are discarded.
                 self.0.clear();
                 let ahead = reader.upcoming(PREFETCH_CHUNKS).into_iter().map(&fetch);
                 let (wanted, ahead) = tokio::join!(fetch(entry), join_all(ahead));
@@ -55,7 +55,7 @@ mod tests {
 
     use super::*;
 
-    /// Discarding prefetched chunks would transfer a manifest seventeen times.
+    /// If prefetched chunks were discarded, each manifest chunk would be transferred seventeen times.
     #[tokio::test]
     async fn each_chunk_of_a_manifest_is_fetched_once() {
         const ENTRIES: u64 = 10_000;

@@ -1,4 +1,4 @@
-//! Tests of peer tracking, greetings and region lookups.
+//! Tests of peer tracking, handshakes and DHT lookups per keyspace region.
 
 use p2p_node_net::simulated::SimulatedNetwork;
 use p2p_protocol::{
@@ -154,7 +154,8 @@ async fn status_changes_are_announced_promptly() {
     assert!(began.elapsed() < Duration::from_secs(600), "long before the periodic refresh");
 }
 
-/// A session opened between two status changes carries the intermediate status, and the next refresh is an hour away.
+/// A session opened between two status changes carries the intermediate status. The peer must still receive the final
+/// status, because its next periodic refresh is an hour later.
 #[tokio::test(start_paused = true)]
 async fn peer_greeted_between_two_changes_receives_the_latest_status() {
     let fabric = SimulatedNetwork::default();
@@ -218,22 +219,22 @@ async fn latest_handshake_supersedes_buffered_handshake() {
         let storing = locate.storing();
         storing.iter().find(|(known, ..)| *known == peer(other)).map(|(_, _, status)| !status.draining)
     };
-    // One greeting arrives before the peer is identified and one after.
+    // One handshake arrives before the peer is identified and one after.
     driver.on_handshake(peer(2), handshake(false));
     let _two = fabric.serve(2, AMPLE_CAPACITY).await;
     eventually("it is connected", || driver.shared.epoch(&peer(2)).is_some()).await;
     driver.on_handshake(peer(2), handshake(true));
     driver.on_peers_changed();
     assert_eq!(counts(&locate, 2), Some(false), "it leaves");
-    // Both greetings arrive before the peer is identified.
+    // Both handshakes arrive before the peer is identified.
     [false, true].into_iter().for_each(|draining| driver.on_handshake(peer(3), handshake(draining)));
-    // No behaviour shows this memory bound.
+    // The private field is inspected, because this memory bound has no observable behaviour.
     assert_eq!(driver.early.len(), 1, "one buffered greeting per peer");
     let _three = fabric.serve(3, AMPLE_CAPACITY).await;
     eventually("it is connected", || driver.shared.epoch(&peer(3)).is_some()).await;
     driver.on_peers_changed();
     assert_eq!(counts(&locate, 3), Some(false), "it leaves");
-    // A requested greeting arrives before the buffered greeting is processed.
+    // The reply to a requested handshake arrives before the buffered handshake is processed.
     driver.on_handshake(peer(4), handshake(true));
     let _four = fabric.serve(4, AMPLE_CAPACITY).await;
     eventually("it is connected", || driver.shared.epoch(&peer(4)).is_some()).await;

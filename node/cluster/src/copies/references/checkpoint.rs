@@ -1,9 +1,10 @@
-//! The indexer's checkpoint, which lets the next start skip publications that are already indexed.
+//! Persists the indexer's checkpoint, which lets the next start skip publications that are already indexed.
 //!
-//! Nearly all publications have inline listings, and a coverage note for each would be as large as its row. Instead,
-//! one [`PublicationDigest`] records the live publications at a time when all were indexed over the assigned ranges.
-//! The rows always contain at least the references that it implies: a publication's bucket is invalidated before its
-//! references are removed. The checkpoint is marked dirty before the first reference is added.
+//! Nearly all publications list their chunks inline, and a coverage note for each would be as large as its row.
+//! Instead, one [`PublicationDigest`] records the live publications at a time when all of them were indexed over the
+//! assigned key ranges. The rows always contain at least the references that the digest implies, because a
+//! publication's digest bucket is invalidated before its references are removed. The checkpoint is marked dirty before
+//! the first reference is added.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -15,7 +16,7 @@ use super::{NoteUpdate, ReferenceTable};
 
 /// Name of the checkpoint note: eight bytes of the hash of the assigned ranges, then the digest.
 const CHECKPOINT: &[u8] = b"roll";
-/// Name of the note that marks references added since the checkpoint.
+/// Name of the note whose presence means that references were added after the checkpoint.
 const DIRTY: &[u8] = b"roll/since";
 
 /// A saved state in which every live publication was indexed.
@@ -23,7 +24,7 @@ const DIRTY: &[u8] = b"roll/since";
 pub struct IndexerCheckpoint {
     /// Digest of the publications that were live.
     pub digest: PublicationDigest,
-    /// Whether references may have been added since.
+    /// Whether references may have been added since the checkpoint was saved.
     pub dirty: bool,
     ranges_hash: [u8; 8],
 }
@@ -138,7 +139,8 @@ impl ReferenceTable {
         self.update_checkpoint(CheckpointState::on_range_change)
     }
 
-    /// Writes the note, if any. Index batches become durable in order, so it precedes the caller's change.
+    /// Updates the checkpoint state with `note` and writes the resulting note, if any. Index batches become durable in
+    /// order, so the note is durable before the caller's next change.
     fn update_checkpoint(
         &self,
         note: impl FnOnce(&mut CheckpointState) -> Option<NoteUpdate>,
@@ -161,7 +163,7 @@ impl ReferenceTable {
         let mut hasher = blake3::Hasher::new();
         for (copies, ranges) in self.ranges()? {
             let ranges = ranges.to_bytes();
-            // The ranges fit in a note: a few hundred bytes.
+            // The ranges are stored in a single note, so they are only a few hundred bytes long.
             hasher.update(&[copies]).update(&(ranges.len() as u64).to_be_bytes()).update(&ranges);
         }
         let mut hash = [0; 8];

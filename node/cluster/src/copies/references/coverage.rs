@@ -1,4 +1,7 @@
-//! Notes stored beside the rows: the assigned key ranges, and the ranges over which each publication was indexed.
+//! Persists this node's assigned key ranges, and each publication's *coverage*: the key ranges over which it has been
+//! indexed.
+//!
+//! Both are stored as notes (named metadata records) beside the rows of the reference table.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -10,9 +13,10 @@ use super::{NoteUpdate, ReferenceTable};
 
 /// Prefix of the coverage notes, followed by the eight-byte id of a publication or pin that has a manifest.
 const COVERED_PREFIX: &[u8] = b"covered/";
-/// Prefix of the notes of assigned key ranges, followed by the wanted copies.
+/// Prefix of the notes that hold the assigned key ranges. The number of copies to which the ranges apply follows it.
 const RANGES_PREFIX: &[u8] = b"part/";
-/// Notes read per page. Most histories have fewer versions, and the rest of the page is read in vain.
+/// Notes read per page. The page is small because most histories have fewer versions than this, and the rest of the
+/// page would be read for nothing.
 const NOTES_PER_PAGE: usize = 32;
 
 impl ReferenceTable {
@@ -41,7 +45,7 @@ impl ReferenceTable {
         Ok(self.inner.keys.note(&covered_name(publication))?.is_some_and(|ranges| !ranges.is_empty()))
     }
 
-    /// Returns the key ranges for which rows are kept, by wanted copies.
+    /// Returns the key ranges for which this node keeps rows, keyed by the wanted number of copies.
     ///
     /// # Errors
     /// Fails if the index cannot be read.
@@ -67,7 +71,7 @@ impl ReferenceTable {
         self.apply(Vec::new(), vec![note([RANGES_PREFIX, &[copies]].concat(), Some(ranges))])
     }
 
-    /// Decodes the notes under `prefix`. `read` gets the rest of each name, and the value.
+    /// Decodes all notes whose names start with `prefix`. `read` receives each name without the prefix, and the value.
     pub(super) fn notes<K: Ord, V>(
         &self,
         prefix: &[u8],
@@ -90,7 +94,7 @@ impl ReferenceTable {
     }
 }
 
-/// Builds the note of a publication's indexed ranges.
+/// Builds the note update that saves the key ranges over which a publication is indexed.
 pub(super) fn covered_note(publication: u64, covered: Option<&KeyRangeSet>) -> NoteUpdate {
     note(covered_name(publication), covered)
 }
@@ -101,7 +105,7 @@ fn note(name: Vec<u8>, ranges: Option<&KeyRangeSet>) -> NoteUpdate {
     (name.into(), ranges.map(KeyRangeSet::to_bytes).map(fits).map(Bytes::from))
 }
 
-/// Returns the name of a publication's coverage note.
+/// Returns the name of the note that holds the key ranges over which a publication is indexed.
 pub(super) fn covered_name(publication: u64) -> Vec<u8> {
     [COVERED_PREFIX, &publication.to_be_bytes()].concat()
 }

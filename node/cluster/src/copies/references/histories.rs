@@ -1,7 +1,11 @@
-//! The rows and notes of [histories](p2p_protocol::replication::history).
+//! Stores the references of [histories](p2p_protocol::replication::history) in the reference table.
 //!
-//! A history's note is deleted before its rows change, and written again afterwards. Index batches become durable in
-//! order, so after a crash the note is either true or missing, and a missing note causes a rebuild.
+//! A history is the set of live versions of one catalogue entry. A row references it once, with a span of version
+//! numbers. Each rebuild of a history starts a new *epoch*, and a later *sweep* removes the references of earlier
+//! epochs.
+//!
+//! A history's epoch note is deleted before its rows change, and written again afterwards. Index batches become durable
+//! in order, so after a crash the note is either accurate or missing, and a missing note causes a rebuild.
 
 use std::{
     collections::BTreeMap,
@@ -25,20 +29,23 @@ use super::{
     coverage::{covered_name, covered_note},
 };
 
-/// Prefix of the note with a history's epoch, followed by its id. It exists while the rows match the version notes.
+/// Prefix of the note that holds a history's epoch; the history's id follows it. The note exists only while the rows
+/// match the history's version notes.
 const HISTORY_PREFIX: &[u8] = b"history/";
-/// Prefix of the note with an indexed version's entry count and manifest, followed by the id and the version.
+/// Prefix of the note that holds an indexed version's manifest root and entry count. The history's id and the version
+/// number follow it.
 const VERSION_PREFIX: &[u8] = b"version/";
-/// Prefix of the note with the epoch below which a history's references await a sweep, followed by its id.
+/// Prefix of the note that schedules a sweep; the history's id follows it. References older than the epoch in the note
+/// are still to be removed.
 const SWEEP_PREFIX: &[u8] = b"sweep/";
 /// Name of the note with the highest epoch so far.
 const LAST_EPOCH: &[u8] = b"epoch";
 
-/// The epoch under which a history's rows are written.
+/// The epoch (rebuild generation) with which a history's references are written.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct HistoryEpoch {
     number: u32,
-    /// Whether a rebuild began this epoch while references of an earlier one may have existed.
+    /// Whether references from an earlier epoch may remain in the table and must be swept away.
     pub(crate) needs_sweep: bool,
 }
 
@@ -54,8 +61,8 @@ impl ReferenceTable {
         self.apply(Vec::new(), vec![(note_name(HISTORY_PREFIX, id), None)])
     }
 
-    /// Invalidates a history and returns a new epoch for it. All histories share one counter, so a late sweep cannot
-    /// hit a history that was removed and has returned. Blocks.
+    /// Invalidates a history and returns a new epoch for it. All histories share one epoch counter, so a delayed sweep
+    /// cannot remove the references of a history that was deleted and recreated. Blocks.
     pub(crate) fn begin_epoch(&self, id: u64) -> Result<HistoryEpoch, StoreError> {
         self.before_add()?;
         let _guard = self.lock_epochs();
@@ -69,7 +76,8 @@ impl ReferenceTable {
         Ok(HistoryEpoch { number, needs_sweep })
     }
 
-    /// Includes `versions` in the rows of added chunks, and excludes them from the rows of removed chunks. Blocks.
+    /// Adds `versions` to the version spans in the rows of added chunks, and removes them from the rows of removed
+    /// chunks. Blocks.
     pub(crate) fn change_spans(
         &self,
         by: Referrer,
@@ -84,8 +92,9 @@ impl ReferenceTable {
         }))
     }
 
-    /// Like [`change_spans`](Self::change_spans) for a few changes, and returns those that can matter to repair: a
-    /// chunk that leaves one version usually stays in others.
+    /// Like [`change_spans`](Self::change_spans) for a small number of changes, but also returns the row edits that can
+    /// affect repair. Most removals cannot, because a chunk removed from one version is usually still in other
+    /// versions.
     pub(crate) fn edit_spans(
         &self,
         by: Referrer,
@@ -127,7 +136,7 @@ impl ReferenceTable {
         self.write_notes(&notes)
     }
 
-    /// Deletes the epoch and the versions of a history. Any other id has none. Blocks.
+    /// Deletes the epoch note and version notes of a history. Does nothing if `id` is not a history. Blocks.
     pub(crate) fn forget_history(&self, id: u64) -> Result<(), StoreError> {
         if self.epoch_note(&note_name(HISTORY_PREFIX, id))?.is_some() {
             self.invalidate_history(id)?;
@@ -135,14 +144,15 @@ impl ReferenceTable {
         self.write_notes(&self.version_updates(id, &HistoryVersions::new())?)
     }
 
-    /// Returns the rebuilt histories that await a sweep, with their epochs. Blocks.
+    /// Returns the current epoch of each rebuilt history whose older references are still to be removed. Blocks.
     pub(crate) fn pending_sweeps(&self) -> Result<BTreeMap<u64, u32>, StoreError> {
         self.notes(SWEEP_PREFIX, |id, epoch| {
             Some((u64::from_be_bytes(id.try_into().ok()?), u32::from_be_bytes(epoch.try_into().ok()?)))
         })
     }
 
-    /// Sweeps a page of rows and returns the remaining range. After the last page the sweeps are done. Blocks.
+    /// Removes references of outdated epochs from one page of rows, and returns the remaining key range. After the last
+    /// page, `sweeps` are marked as done. Blocks.
     pub(crate) fn sweep(&self, sweeps: &BTreeMap<u64, u32>, range: &KeyRange) -> Result<Option<KeyRange>, StoreError> {
         let (page, now) = (self.rows(range)?, self.local_time());
         self.apply_all(self.with_spilled(page.rows)?.iter().flat_map(|scanned| {

@@ -1,4 +1,4 @@
-//! Stores chunks together with their acknowledgements, for this machine's writes and for those of peers.
+//! Stores chunks for local writes and for peers' uploads, and records each acknowledgement in the same commit.
 
 use std::sync::atomic::Ordering;
 
@@ -22,7 +22,7 @@ type PutResult = Result<PutOutcome, StoreError>;
 struct PlannedPut<'a> {
     chunk: PackedChunk,
     missing: bool,
-    /// `None` while there is no table.
+    /// The change to the chunk's row, or `None` while the reference table does not exist.
     change: Option<RowChange>,
     charge: Option<QuotaCharge<'a>>,
 }
@@ -42,7 +42,7 @@ impl ReferenceTable {
         self.put_all(vec![(chunk.packed(), missing)], target).await?.remove(0)
     }
 
-    /// Stores chunks as they are, each with the hint [`ChunkPut::missing`], and returns the outcome of each.
+    /// Stores already packed chunks, each with the hint [`ChunkPut::missing`], and returns the outcome of each put.
     pub(crate) async fn put_all(
         &self,
         chunks: Vec<(PackedChunk, bool)>,
@@ -73,7 +73,8 @@ impl ReferenceTable {
         self.put_all_from(peer, vec![chunk], PutTarget::Copies).await?.remove(0)
     }
 
-    /// Like [`put_from`](Self::put_from) for chunks that are stored as they are. Only a member may choose the `target`.
+    /// Like [`put_from`](Self::put_from) for several already packed chunks. `target` is honoured only in a private
+    /// network, where every peer is a member.
     pub(crate) async fn put_all_from(
         &self,
         peer: &PeerId,
@@ -110,7 +111,8 @@ impl ReferenceTable {
             return Ok(PlannedPut { chunk, missing: false, change: None, charge: None });
         }
         let entry = chunk.entry();
-        // Both decide the charge. An offer's lookups cannot be reused, because they were made without the lock.
+        // The row and the chunk's presence determine the quota charge. They are looked up again, because the lookups
+        // for the peer's earlier offer were made without `gc_lock`.
         let row = self.row(&entry.key())?;
         let missing = !self.holds(&entry)?;
         if missing && row.is_none() {
@@ -135,7 +137,7 @@ impl ReferenceTable {
         target: PutTarget,
     ) -> Result<Vec<PutResult>, StoreError> {
         let mut puts = Vec::with_capacity(planned.len());
-        // For each put that changes its row, the clock that it saves.
+        // For each put that changes its row, the local time that the change saves, if any.
         let mut clocks = Vec::with_capacity(planned.len());
         for put in &mut planned {
             let edits = put.change.take().map(|change| vec![edit(&put.chunk.entry(), change)]);

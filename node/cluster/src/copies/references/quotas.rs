@@ -1,13 +1,14 @@
-//! Upload quotas, which stop a peer from filling the store with chunks that are never published.
+//! Enforces upload quotas, which stop a peer from filling the store with chunks that are never published.
 //!
 //! Chunks are unreferenced until their add finishes, and until then they are charged to their uploader. A quota is a
 //! fraction of the free space plus all charged bytes. An add that exceeds it is refused as if the store were full, and
-//! the next nearest peer takes the copy. After publication, each node fetches its assigned chunks without a quota.
+//! the next closest peer takes the copy. After publication, each node fetches its assigned chunks without a quota.
 //!
-//! Identities cost nothing, so all new peers share one quota. Each established peer has its own, which an attacker with
-//! many identities cannot use up.
+//! Identities cost nothing to create, so all new peers share one quota. Each *established* (long-standing) peer has its
+//! own quota, which an attacker with many identities cannot use up.
 //!
-//! The members of a private network have no quota (law 17). Each of them could as well fill the store by publishing.
+//! The members of a private network have no quota, so that a quota never blocks the writes needed to empty a full
+//! store. Any member could just as well fill the store by publishing.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -25,20 +26,23 @@ use p2p_protocol::{
 
 use super::{MAX_EDITS, ReferenceTable, edit};
 
-/// Quota of an established peer, in quarters (a guess: its adds should reach it only when the disks are nearly full).
+/// Quota of a long-standing peer, in quarters of the available space. The value is a guess: the peer's adds should
+/// reach it only when the disks are nearly full.
 const ESTABLISHED_QUARTERS: u64 = 3;
-/// Quota shared by all new peers, in quarters. In a new network it covers all running adds.
+/// Quota shared by all new peers, in quarters of the available space. In a new network, all running adds share it.
 const STRANGER_QUARTERS: u64 = 2;
 /// Maximum number of tracked uploaders (about 100 KiB). Beyond it, only established peers are added.
 const MAX_UPLOADERS: usize = 4096;
-/// Maximum number of established peers, from this run and from earlier runs each. Matches the table of storing peers.
+/// Maximum number of established peers, applied separately to the peers of this run and of earlier runs. Matches the
+/// size of the table of storing peers.
 const MAX_ESTABLISHED: usize = 8192;
 /// Usage drifts (damaged chunks stay charged, a rebuilt table has no uploaders), so it is recounted when a quota is
 /// reached. Recounts are at least this far apart, and at least `RECOUNT_FACTOR` times the last one's duration.
 const RECOUNT_INTERVAL: Duration = Duration::from_secs(60);
 const RECOUNT_FACTOR: u32 = 20;
-/// The charges of earlier runs are counted once those of this run approach the free space divided by this. A count
-/// reads every row, which would delay the first save after each start by seconds in a store of a million files.
+/// Charges from earlier runs are counted only once this run's charges approach the free space divided by this number.
+/// Counting reads every row, which in a store of a million files would delay the first save after each start by
+/// seconds.
 const UNCOUNTED_DIVISOR: u64 = 64;
 
 /// Tracks unpublished bytes per uploader.
@@ -227,7 +231,7 @@ impl ReferenceTable {
         Ok(renewed)
     }
 
-    /// Says that the network is private, so that no peer has a quota.
+    /// Marks the network as private, which disables all upload quotas.
     pub fn trust_members(&self) {
         self.inner.quotas.usage().are_all_members = true;
     }
@@ -298,7 +302,8 @@ impl ReferenceTable {
         })
     }
 
-    /// Counts the charges of earlier runs, unless that is done or cannot matter much yet.
+    /// Counts the quota charges left by earlier runs, unless they are already counted or this run's charges are still
+    /// too small to matter.
     async fn count_earlier_usage(&self) -> Result<(), StoreError> {
         let charged: u64 = self.inner.quotas.usage().bytes.values().sum();
         if charged + MAX_CHUNK_BYTES as u64 >= self.inner.store.usage().free_bytes / UNCOUNTED_DIVISOR {
@@ -323,7 +328,7 @@ impl ReferenceTable {
         let (began, keys) = (now(), self.inner.keys.clone());
         // Charges made during the scan are kept, and may count twice until the next recount.
         let before = self.inner.quotas.usage().bytes.clone();
-        // A thread is refused only while the runtime shuts down.
+        // `spawn_blocking` fails to run the task only while the runtime shuts down.
         let scanned = tokio::task::spawn_blocking(move || scan_usage(&keys)).await.map_err(|_| StoreError::Closed)?;
         let found = scanned?;
         let mut usage = self.inner.quotas.usage();

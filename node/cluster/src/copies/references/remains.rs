@@ -1,11 +1,13 @@
-//! Law 17: the remains of a failed write give way, without waiting for their grace period.
+//! Deletes the chunks left by a failed write (its *remains*) before their grace period ends, so that they cannot keep a
+//! store full.
 //!
-//! Each acknowledgement is a *promise* to keep a chunk. The promises of a new chunk are counted from its arrival until a
-//! version references it. A write that fails [gives up](ReferenceTable::give_up) those that it got. A chunk with none
-//! left has been given up by its writer, is promised to no other write, and was in no version. It stays until room is
-//! short, so that an interrupted add can be resumed.
+//! Each acknowledgement is a *promise* to keep a chunk. The promises for a new chunk are counted from its arrival until
+//! a version references it. A write that fails [releases](ReferenceTable::give_up) the promises that it received. A
+//! chunk whose count reaches zero has been abandoned by its writer, is promised to no other write, and has never been
+//! part of a version. It is still kept until free space runs low, so that an interrupted add can be resumed.
 //!
-//! The counts are only in memory. A chunk without one, as after a restart, keeps its whole grace period.
+//! The counts are kept only in memory. A chunk without a count, for example after a restart, keeps its full grace
+//! period.
 
 use std::{collections::HashMap, sync::MutexGuard, time::Duration};
 
@@ -18,53 +20,57 @@ use p2p_protocol::{
 
 use super::ReferenceTable;
 
-/// Chunks that are counted, in 15 MiB of memory: 200 GiB in chunks of 1 MiB.
+/// Maximum number of chunks whose acknowledgements are counted. This takes 15 MiB of memory and covers 200 GiB in
+/// chunks of 1 MiB.
 const MAX_COUNTED: usize = 200_000;
-/// Small chunks make little room, so they are counted only while the table has fewer entries than this.
+/// Deleting small chunks frees little space, so they are tracked only while fewer than this many chunks are tracked.
 const MAX_COUNTED_SMALL: usize = 25_000;
 const SMALL_BYTES: u32 = 64 * 1024;
-/// Least time between two searches of a crowded table for outdated entries.
+/// Minimum interval between two scans for outdated entries when many chunks are tracked.
 const PRUNE_INTERVAL: Duration = Duration::from_secs(600);
-/// Room is short below the most that one session has in flight.
+/// Free space below which abandoned chunks are deleted. Equals the maximum number of bytes that one transfer session
+/// has in flight.
 const SPACE_BYTES: u64 = 64 << 20;
-/// Chunks deleted per step, during which no chunk is acknowledged.
+/// Maximum chunks deleted per step. Acknowledgements are blocked during a step.
 const STEP_CHUNKS: usize = 256;
-/// Stands for this machine as a writer.
+/// The uploader id that represents this machine's own writes.
 pub(super) const THIS_MACHINE: UploaderId = UploaderId(0);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum ChunkOrigin {
-    /// Its put has begun. It may turn out to be here already, with promises that are in no count.
+    /// A put of the chunk has begun. The chunk may turn out to be stored already, with acknowledgements that were not
+    /// counted.
     Expected,
-    /// It is new, and all its promises are counted.
+    /// The chunk is newly stored, so all its acknowledgements are counted.
     Arrived,
-    /// A second machine relies on it.
+    /// A second machine relies on the chunk, so it is never deleted early.
     Shared,
 }
 
 #[derive(Debug)]
 struct CountedChunk {
     origin: ChunkOrigin,
-    /// The machine that holds all `promises`.
+    /// The machine that received all the acknowledgements counted in `promises`.
     writer: UploaderId,
     promises: u32,
     since: LocalTime,
 }
 
-/// The promises of new chunks. They are added only under the shared `gc_lock`, so a deletion sees all.
+/// Counts the acknowledgements ("promises") given for each new chunk. Counts rise only under the shared `gc_lock`, so a
+/// deletion, which holds it exclusively, sees all of them.
 #[derive(Default, Debug)]
 pub(super) struct PromiseCounts {
     chunks: HashMap<Key, CountedChunk>,
-    /// The chunks whose count has reached 0, oldest first. It may have risen since.
+    /// The chunks whose count has dropped to 0, oldest first. A listed chunk's count may have risen again since.
     given_up: Vec<Key>,
     next_prune: LocalTime,
 }
 
 impl PromiseCounts {
-    /// Begins to count for a chunk that is about to be put, and seems to be absent.
+    /// Starts counting acknowledgements for a chunk that is about to be stored and appears to be absent.
     pub(super) fn expect(&mut self, entry: &ChunkRef, now: LocalTime, grace: Duration) {
         if self.chunks.len() >= MAX_COUNTED_SMALL && self.next_prune <= now {
-            // Refused puts, and copies of chunks that were referenced already, end in no other way.
+            // Entries for refused puts and for chunks that were already referenced are removed only by this expiry.
             self.chunks.retain(|_, chunk| now < chunk.since.plus(grace));
             self.next_prune = now.plus(PRUNE_INTERVAL);
         }
@@ -87,7 +93,7 @@ impl PromiseCounts {
         chunk.promises = chunk.promises.saturating_add(1);
     }
 
-    /// Ends the counts of chunks that are referenced or deleted.
+    /// Stops counting acknowledgements for chunks that have been referenced or deleted.
     pub(super) fn forget<'a>(&mut self, keys: impl IntoIterator<Item = &'a Key>) {
         for key in keys {
             self.chunks.remove(key);
@@ -99,7 +105,8 @@ impl PromiseCounts {
         }
     }
 
-    /// Takes back a promise, unless the count began after `latest_start` and so cannot contain it.
+    /// Releases one acknowledgement. Does nothing if counting began after `latest_start`, because the count then cannot
+    /// include that acknowledgement.
     fn give_up(&mut self, key: Key, writer: UploaderId, latest_start: LocalTime) {
         let Some(chunk) = self.chunks.get_mut(&key) else { return };
         if chunk.writer != writer || chunk.promises == 0 || chunk.since > latest_start {
@@ -110,7 +117,8 @@ impl PromiseCounts {
             return;
         }
         self.given_up.push(key);
-        // A write that fails again and again lists the same chunks each time.
+        // A write that fails repeatedly lists the same chunks each time, so the list is deduplicated when it grows too
+        // long.
         if self.given_up.len() > 2 * self.chunks.len() {
             self.given_up = self.chunks.keys().copied().filter(|key| self.is_given_up(key)).collect();
         }
@@ -120,7 +128,7 @@ impl PromiseCounts {
         self.chunks.get(key).is_some_and(|chunk| chunk.origin == ChunkOrigin::Arrived && chunk.promises == 0)
     }
 
-    /// Takes the chunks that were given up last, which a resumed add needs last.
+    /// Removes and returns the most recently abandoned chunks, because a resumed add would need these last.
     fn take_given_up(&mut self) -> Vec<Key> {
         let mut keys = self.given_up.split_off(self.given_up.len().saturating_sub(STEP_CHUNKS));
         keys.retain(|key| self.is_given_up(key));
@@ -133,14 +141,16 @@ impl ReferenceTable {
         lock(&self.inner.promises)
     }
 
-    /// Takes back one promise of each chunk from a peer, or else from this machine. The oldest was made `age` ago.
+    /// Releases one acknowledgement of each chunk on behalf of `peer`, or of this machine if `peer` is `None`. `age` is
+    /// the age of the oldest of these acknowledgements.
     pub(crate) fn give_up(&self, peer: Option<&PeerId>, hashes: &[Multihash], age: Duration) {
         let (_, started) = self.inner.started;
-        // The promises of an earlier run are in no count.
+        // Acknowledgements given before this node last started were not counted, so they cannot be released.
         let Some(made) = self.local_time().0.checked_sub(age.as_secs()).filter(|made| *made >= started.0) else {
             return;
         };
-        // A chunk that has expired and come again is counted from a whole grace period after the promise, or later.
+        // If a chunk expired and was stored again, its new count began at least a full grace period after the
+        // acknowledgement. This bound excludes such counts.
         let latest_start = LocalTime(made).plus(self.inner.grace / 2);
         let writer = peer.map_or(THIS_MACHINE, UploaderId::from);
         let mut promises = self.promises();
@@ -149,7 +159,7 @@ impl ReferenceTable {
         }
     }
 
-    /// Makes sure that none of these chunks goes early.
+    /// Ensures that none of these chunks is deleted before its grace period ends.
     pub(crate) async fn keep_whole_grace(&self, hashes: &[Multihash]) {
         let _guard = self.inner.gc_lock.read().await;
         let mut promises = self.promises();
@@ -160,7 +170,8 @@ impl ReferenceTable {
         }
     }
 
-    /// Deletes remains while room is short. The caller must not hold the `gc_lock`.
+    /// Deletes chunks abandoned by failed writes for as long as free space is low. The caller must not hold the
+    /// `gc_lock`.
     pub(crate) async fn make_space(&self) {
         while self.has_remains() && self.is_short_of_space() {
             if let Err(error) = self.free_some_remains().await {
@@ -169,7 +180,7 @@ impl ReferenceTable {
         }
     }
 
-    /// Deletes all remains, and returns their number and their payload.
+    /// Deletes all chunks abandoned by failed writes, and returns their number and total payload size.
     pub(crate) async fn free_remains(&self) -> Result<RemovedChunks, StoreError> {
         let mut freed = RemovedChunks::default();
         while self.has_remains() {
@@ -210,8 +221,9 @@ mod tests {
 
     use super::*;
 
-    /// `n`: a put that is new; `e`: one that finds the chunk, or a renewal; `g`: giving up; `s`: giving up a promise
-    /// from before the count; `v`: a version references the chunk. Capitals are the steps of another machine.
+    /// Each letter of a test case is one step. `n`: a put of a new chunk; `e`: a put of an existing chunk, or a
+    /// renewal; `g`: releasing an acknowledgement; `s`: releasing an acknowledgement from before counting began; `v`: a
+    /// version references the chunk. Capital letters are the steps of another machine.
     #[test]
     fn a_chunk_goes_only_when_all_its_promises_are_given_up() {
         let entry = ChunkRef { cid: Cid::of(Codec::Raw, b"a"), length: 1 };

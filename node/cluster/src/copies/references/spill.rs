@@ -1,8 +1,9 @@
-//! References that do not fit their row: each is a note of its own, so that no number of names is special.
+//! Stores the references that overflow a chunk's row, so that any number of names can share a chunk.
 //!
-//! A row holds sixteen references, among them one that wants the most copies, and flags that say whether more exist. So
-//! a query of a chunk's role reads only the row. Notes sort by chunk and then by wanted copies, which lets a
-//! change read a few of them, however many there are. A count would be smaller, but could not be repeated after a crash.
+//! A row holds up to sixteen references, including one that wants the most copies, and flags that indicate whether more
+//! exist. Deciding how to treat a chunk therefore requires only its row. Each further reference is *spilled* to a
+//! separate note. The notes sort by chunk and then by wanted copies, so a change reads only a few of them, however many
+//! there are. A reference count would be smaller, but its updates could not be repeated safely after a crash.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -22,9 +23,10 @@ use p2p_protocol::{
 
 use super::{MAX_EDITS, ReferenceTable};
 
-/// Prefix of the notes, followed by the chunk's key and the reference's [place](RowReference::place).
+/// Prefix of the overflow notes, followed by the chunk's key and the reference's [sort position](RowReference::place).
 const PREFIX: &[u8] = b"more/";
-/// Notes read at a time. One change takes at most three out of the spill, so the fourth shows whether any stay.
+/// Number of overflow notes read at a time. One change removes at most three of them, so the fourth shows whether any
+/// remain.
 const SAMPLE: usize = 4;
 
 impl ReferenceTable {
@@ -46,7 +48,7 @@ impl ReferenceTable {
         left.into_iter().try_for_each(|(key, change)| self.change_spilled(key, change))
     }
 
-    /// Applies a change to a row and its notes, atomically.
+    /// Applies a change atomically to a row and its overflow notes.
     fn change_spilled(&self, key: &Key, change: &RowChange) -> Result<(), StoreError> {
         let (Some(referrer), Some(mut row)) = (change.referrer(), self.row(key)?) else { return Ok(()) };
         let read = self.sample(key, referrer)?;
@@ -58,7 +60,8 @@ impl ReferenceTable {
         self.apply(vec![row_edit(*key, &RowChange::SetReferences(row))], notes.into_iter().collect())
     }
 
-    /// Returns by name the notes of one referrer, and the first few of each number of copies.
+    /// Returns a sample of a chunk's overflow notes, keyed by note name: the notes of `referrer`, and the first few
+    /// notes for each number of copies.
     fn sample(&self, key: &Key, referrer: u64) -> Result<BTreeMap<Bytes, RowReference>, StoreError> {
         let (prefix, mut found) = (prefix(key), BTreeMap::new());
         let read = |place: &[u8]| {
@@ -80,8 +83,8 @@ impl ReferenceTable {
         Ok(found)
     }
 
-    /// Returns rows with all of their references, for those who look for a referrer. They cannot be written back.
-    /// Blocks.
+    /// Adds the overflow references to each row, for callers that search for a particular referrer. The returned rows
+    /// must not be written back. Blocks.
     pub(crate) fn with_spilled(&self, mut rows: Vec<ScannedRow>) -> Result<Vec<ScannedRow>, StoreError> {
         for ScannedRow { key, row, .. } in rows.iter_mut().filter(|scanned| scanned.row.has_more()) {
             let notes =
@@ -91,8 +94,9 @@ impl ReferenceTable {
         Ok(rows)
     }
 
-    /// Gives up a table in which an earlier release has dropped references, so that it is rebuilt. That release set the
-    /// same flags and wrote no notes. Reads all rows once after it has run. Blocks.
+    /// Discards the table if an earlier release has dropped references from it, so that it is rebuilt. Such a release
+    /// set the overflow flags but wrote no overflow notes. All rows are scanned once after such a release has run.
+    /// Blocks.
     pub(crate) fn discard_if_overflowed(&self) -> Result<(), StoreError> {
         let mut next = Some(KeyRange::ALL).filter(|_| self.is_built() && !self.inner.is_whole.load(Ordering::Acquire));
         while let Some(range) = next {
@@ -107,7 +111,7 @@ impl ReferenceTable {
         Ok(())
     }
 
-    /// Records with the next change that no reference is missing.
+    /// Marks the table as having lost no references. The mark is persisted with the next change.
     pub(super) fn mark_whole(&self) {
         self.inner.is_whole.store(true, Ordering::Release);
         self.inner.saved_clock.store(u64::MAX, Ordering::Release);
@@ -186,7 +190,7 @@ mod tests {
         table.notes(PREFIX, |name, _| Some((name.to_vec(), ()))).expect("it reads").len()
     }
 
-    /// The model is a row that holds any number of references.
+    /// Compares a row and its overflow notes with a model: a row that can hold any number of references.
     #[test]
     fn a_row_and_its_notes_are_a_set_of_references() {
         for seed in 0..30 {
@@ -195,7 +199,7 @@ mod tests {
             for step in 0..120 {
                 let mut draw = || {
                     let (publication, kind) = (rng.next_u64() % 60, rng.next_u64() % 10);
-                    // Some seeds have mostly pins.
+                    // Some seeds produce mostly pin references.
                     let copies = [3, 2, PIN, 5, PIN, PIN, 1][((publication + seed) % (2 + seed % 6)) as usize];
                     let by =
                         Referrer { publication, copies: if seed % 5 == 0 && publication > 3 { PIN } else { copies } };

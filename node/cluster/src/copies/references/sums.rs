@@ -1,9 +1,12 @@
-//! Cached key sums, bucketed by the first 16 key bits, so that audits compare sets without reading every row.
+//! Caches sums of chunk keys, so that audits can compare chunk sets without reading every row.
 //!
-//! For each number of copies, a bucket holds the sum of the published keys that are stored here, and that of the others
-//! if there are any. A changed bucket is rescanned when it is next needed. A key range costs its whole buckets plus a
-//! scan at each end. Memory: up to 65,536 buckets of 16 bytes, plus 48 per sum; 4 MiB if all publications want the
-//! same number.
+//! Keys are grouped into buckets by their first 16 bits. For each number of copies, a bucket holds the sum of the
+//! published keys that are stored locally, and a second sum for those that are not, if any. A changed bucket is
+//! rescanned when it is next needed. A query over a key range adds up the buckets that lie wholly inside it, and scans
+//! the bucket at each end.
+//!
+//! Memory use is up to 65,536 buckets of 16 bytes, plus 48 bytes per sum: 4 MiB if all publications want the same
+//! number of copies.
 
 mod cache;
 
@@ -30,7 +33,8 @@ use super::ReferenceTable;
 
 /// Buckets whose rows are cached during one request. Each has a few hundred rows.
 const MAX_CACHED_BUCKETS: usize = 64;
-/// A seek costs about as much as reading this many rows, so a scan reads through shorter runs of fresh rows.
+/// A seek costs about as much as reading this many rows, so a refresh reads through shorter runs of up-to-date rows
+/// instead of skipping them.
 const SEEK_COST_ROWS: u64 = 8;
 /// Number of following buckets checked for staleness before a scan.
 const LOOKAHEAD_BUCKETS: u16 = 4096;
@@ -105,7 +109,7 @@ impl ReferenceTable {
     fn refresh_sums(&self, sums: &mut SumCache, bucket: u16, last: u16) -> Result<(), StoreError> {
         let limit = last.min(bucket.saturating_add(LOOKAHEAD_BUCKETS));
         let mut upto = bucket;
-        // Fresh rows since the last stale bucket.
+        // Number of up-to-date rows since the last stale bucket.
         let mut between = 0;
         let mut from = Some(bucket);
         while between < SEEK_COST_ROWS
@@ -136,7 +140,7 @@ fn bucket_of(key: &Key) -> u16 {
     u16::from_be_bytes([key.0[0], key.0[1]])
 }
 
-/// The rows of a common range as a set. Each query sees the current table.
+/// A set view of the rows in the key range that two peers share. Each query sees the current table.
 #[derive(Debug)]
 pub struct RowSet<'a> {
     table: &'a ReferenceTable,
@@ -157,8 +161,8 @@ impl RowSet<'_> {
         self.failed.into_inner().map_or(Ok(()), Err)
     }
 
-    /// Returns the time spent waiting for the cache and refreshing it. Changes to the table cause that work, once, so
-    /// it says nothing about the cost of a query.
+    /// Returns the time spent waiting for the sum cache and refreshing it. That work is caused by changes to the table
+    /// and is done only once, so it does not reflect the cost of a query.
     pub(crate) fn upkeep(&self) -> Duration {
         self.upkeep.get()
     }
@@ -226,14 +230,15 @@ impl RowSet<'_> {
         sum
     }
 
-    /// Returns the buckets from the start of `asked` on in which it, or a common range, begins or ends.
+    /// Returns the buckets that contain a boundary of `asked` or of a common range, ignoring buckets before the start
+    /// of `asked`.
     fn edge_buckets(&self, asked: &KeyRange) -> BTreeSet<u16> {
         let common = (1..=MAX_REPLICAS).filter_map(|copies| self.common.for_copies(copies)).flat_map(KeyRangeSet::iter);
         let bounds = common.chain([*asked]).flat_map(|range| [Some(range.from), range.to]).flatten();
         bounds.map(|key| bucket_of(&key)).filter(|bucket| *bucket >= bucket_of(&asked.from)).collect()
     }
 
-    /// Returns a bit for each number of copies whose common range contains the start of `bucket`.
+    /// Returns a bit mask in which bit `n` is set if the common range for `n` copies contains the start of `bucket`.
     fn included_copies(&self, bucket: u16) -> u32 {
         let start = bucket_range(bucket).from;
         (1..=MAX_REPLICAS).filter(|copies| self.common.contains(&start, *copies)).map(|copies| 1 << copies).sum()
@@ -259,7 +264,8 @@ impl RowSet<'_> {
             for prefix in self.table.inner.keys.take_changed()? {
                 sums.mark_stale(prefix);
             }
-            // The buckets between two edges are alike, so keys are compared only once for all of them.
+            // All buckets between two range boundaries lie in the same ranges, so the range check is done only once for
+            // all of them.
             let mut edges = self.edge_buckets(&asked).into_iter().peekable();
             let (mut included, mut from) = (None, Some(bucket_of(&asked.from)));
             while let Some(bucket) = from.and_then(|from| sums.next_in_use(from, last)) {

@@ -75,7 +75,7 @@ async fn renewed_rewritten_or_referenced_chunks_are_not_freed() {
     assert!(entries[300..].iter().all(|entry| table.row(&entry.key()).expect("read").is_none()));
 }
 
-/// The local time survives a kill.
+/// The local clock survives the process being killed.
 #[tokio::test(start_paused = true)]
 async fn clock_is_saved_with_the_rows_and_resumes_after_reopening() {
     let table = ReferenceTable::open(Store::in_memory(1 << 30)).expect("open");
@@ -102,7 +102,7 @@ async fn clock_is_saved_with_the_rows_and_resumes_after_reopening() {
     assert_eq!(later.local_time(), table.local_time());
 }
 
-/// A kill right after the reply must not lose the renewal time.
+/// Killing the process right after the reply must not lose the renewal time.
 #[tokio::test(start_paused = true)]
 async fn renewal_is_durable_before_it_is_acknowledged() {
     let (here, left) = (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("a directory"));
@@ -192,7 +192,7 @@ async fn concurrently_acknowledged_chunks_are_not_freed() {
 async fn pending_acknowledgement_blocks_deletion() {
     for how in [AckMethod::Put, AckMethod::PutFrom, AckMethod::Renew, AckMethod::RenewFor] {
         let mut waits = 0;
-        // On a busy machine the write may finish before the future has to wait.
+        // The attempt is repeated, because on a busy machine the write may finish before the future has to wait.
         for _ in 0..20 {
             let directory = tempfile::tempdir().expect("a directory");
             let store = Store::open(directory.path(), Some(1 << 30)).expect("open");

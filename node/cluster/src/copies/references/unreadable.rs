@@ -1,4 +1,6 @@
-//! Notes on the manifests that cannot be read. They are lost with the table, which only begins the wait anew.
+//! Persists which manifests cannot be read, and since when.
+//!
+//! These notes are lost if the reference table is lost, which merely restarts the time spent waiting for each manifest.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +9,8 @@ use p2p_protocol::replication::LocalTime;
 
 use super::{NoteUpdate, ReferenceTable};
 
-/// Followed by the two numbers of the key. The value is the time, and a byte that is 1 if the manifest is given up.
+/// Prefix of the notes, followed by the two fields of `UnreadableKey`. The value is the time since which the manifest
+/// has been unreadable, and a byte that is 1 if this node has stopped waiting for it.
 const PREFIX: &[u8] = b"unreadable/";
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

@@ -1,7 +1,9 @@
-//! Law 17: acknowledged writes that wait for their publication protect what they need, and nothing else.
+//! Protects the chunks needed by writes that are acknowledged but not yet published. Other chunks remain deletable, so
+//! that a full store can always be emptied.
 //!
-//! A write only notes its time, because most are published within seconds. Before a chunk is deleted whose grace period
-//! was running then, the writer is asked which chunks it needs. Without an answer all such chunks stay.
+//! A write records only its start time, because most writes are published within seconds. Before deleting a chunk whose
+//! grace period was still running at that time, garbage collection asks the writer which chunks it needs. If the writer
+//! does not answer, all such chunks are kept.
 
 use std::{
     collections::HashSet,
@@ -14,7 +16,8 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::ReferenceTable;
 
-/// The chunks that waiting writes need, at about 16 bytes each. A false match keeps a chunk a little longer.
+/// The set of chunks that unpublished writes need, stored as hash prefixes at about 16 bytes each. A false positive
+/// only keeps a chunk a little longer.
 #[derive(Default, Debug)]
 pub struct NeededChunks(HashSet<[u8; 8]>);
 
@@ -29,7 +32,8 @@ impl NeededChunks {
     }
 }
 
-/// Takes the chunks of all writes that waited when it was sent. It is dropped if they cannot be listed.
+/// Reply channel for the chunks needed by all writes that were unpublished when the request was sent. The writer drops
+/// it if it cannot list them.
 pub type NeededChunksReply = oneshot::Sender<Arc<NeededChunks>>;
 
 impl ReferenceTable {
@@ -43,15 +47,16 @@ impl ReferenceTable {
         (seconds != u64::MAX).then_some(LocalTime(seconds))
     }
 
-    /// Returns the questions that the owner of the waiting writes is to answer.
+    /// Registers the caller as the owner of the unpublished writes, and returns the channel on which it is asked which
+    /// chunks they need.
     pub fn questions_to_writer(&self) -> mpsc::Receiver<NeededChunksReply> {
         let (sender, questions) = mpsc::channel(1);
         *lock(&self.inner.writer) = Some(sender);
         questions
     }
 
-    /// Returns what the writes that wait now need, or `None` if that is unknown. The writer may be storing chunks, so
-    /// the caller must not hold the `gc_lock`.
+    /// Returns the chunks that the currently unpublished writes need, or `None` if that is unknown. The writer may be
+    /// storing chunks, so the caller must not hold the `gc_lock`.
     pub(crate) async fn needed_by_waiting(&self) -> Option<Arc<NeededChunks>> {
         let writer = lock(&self.inner.writer).clone()?;
         let (reply, answer) = oneshot::channel();

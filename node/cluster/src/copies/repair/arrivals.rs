@@ -1,4 +1,5 @@
-//! Notices machines that connect. A laptop with the last copy may be gone again before a backoff of an hour ends.
+//! Detects newly connected peers, so that failed fetches can be retried at once. A laptop with the last copy of a chunk
+//! may go offline again before a backoff of an hour ends.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -7,7 +8,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::RepairDeps;
 
-/// Also the least time between two retries that arrivals cause.
+/// Interval between checks for new peers, and therefore the minimum time between the retries that they trigger.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(super) struct PeerArrivals {
@@ -20,7 +21,8 @@ impl PeerArrivals {
         Self { connected: BTreeSet::new(), next_check: Instant::now() + CHECK_INTERVAL }
     }
 
-    /// Waits until a peer has connected. Strangers do not count, because they could defeat every backoff. Cancel-safe.
+    /// Waits until a member or a long-standing peer has connected. Unknown peers are ignored, because by connecting
+    /// repeatedly they could defeat every backoff. Cancel-safe.
     pub(super) async fn next(&mut self, deps: &RepairDeps) {
         loop {
             sleep_until(self.next_check).await;

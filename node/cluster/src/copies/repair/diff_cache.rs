@@ -1,7 +1,7 @@
-//! Keeps the small differences between consecutive versions in memory.
+//! Caches small differences between the manifests of consecutive versions in memory.
 //!
-//! A version is compared with its predecessor when it arrives, and again when that predecessor is dropped. A kept
-//! difference spares the second comparison, which would fetch the same nodes of both manifests from other machines.
+//! A version is compared with its predecessor when it arrives, and again when that predecessor is dropped. The cache
+//! avoids the second comparison, which would fetch the same nodes of both manifests from other machines.
 
 use std::{
     collections::VecDeque,
@@ -13,12 +13,13 @@ use p2p_protocol::{
     replication::KeyRangeSet,
 };
 
-/// Changes of all kept differences: 2.5 MiB, or some 400 versions that each change one file in a million.
+/// Maximum total number of changes in the cache: 2.5 MiB, or about 400 versions that each change one file in a million.
 const MAX_CHANGES: usize = 32 * 1024;
-/// Number of kept differences, which are searched one by one.
+/// Maximum number of cached differences. Lookups search them linearly.
 const MAX_DIFFS: usize = 512;
 
-/// A comparison. Manifests are content-addressed, so its result never changes.
+/// Identifies a comparison of two manifests over a set of key ranges. Manifests are content-addressed, so its result
+/// never changes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct DiffQuery {
     pub(super) old: Option<ManifestRef>,

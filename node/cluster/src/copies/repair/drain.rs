@@ -1,7 +1,8 @@
-//! Drain: peers take over this node's replicas while it can still serve them.
+//! Drains this node: lets peers take over its replicas while it can still serve them.
 //!
-//! A draining node announces that it is draining. Peers treat it as gone and fetch their newly assigned chunks at their
-//! own pace; nothing is pushed. This node only polls their progress. The drain persists until it is cancelled.
+//! A draining node announces its state. Peers then exclude it from every replica set and fetch their newly assigned
+//! chunks at their own pace; nothing is pushed. This node only polls their progress. The drain persists until it is
+//! cancelled.
 
 use std::{
     cmp::Reverse,
@@ -33,11 +34,11 @@ pub(crate) const FORMATS: StoredFormats = &[&DRAINING];
 /// Initial interval between polls of the peers. It doubles up to `MAX_POLL_INTERVAL`.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(8);
-/// How long a drain waits while no peer could take a copy. It outlasts a peer's restart.
+/// How long a drain keeps waiting while no peer can accept a copy. This is longer than a peer takes to restart.
 const STUCK_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum number of peers queried concurrently.
 const MAX_CONCURRENT_QUERIES: usize = 8;
-/// Chunks that peers read back at once.
+/// Maximum number of chunks that peers are asked to verify on their disks at the same time.
 const MAX_CONCURRENT_READS: usize = 32;
 
 /// Summary of the copies that peers hold of this node's chunks.
@@ -133,12 +134,14 @@ impl RepairService {
         }
     }
 
-    /// A chunk has no row until its version is indexed, and a hand-over would pass it by.
+    /// Waits until the indexer is idle. A chunk is unreferenced until its version is indexed, so a hand-over would skip
+    /// it.
     async fn wait_until_indexed(&self) -> Result<(), RepairError> {
         loop {
-            // The indexer hears of a version a moment after its writer has returned.
+            // The indexer learns of a new version shortly after the call that wrote it has returned.
             sleep(POLL_INTERVAL).await;
-            // The answer shows that the table is there, and that its loops have had their turn.
+            // A reply to this query proves that the reference table exists and that the indexer and the repair loop
+            // have had a chance to run.
             self.overview().await?;
             if !self.is_draining() {
                 return Err(RepairError::DrainCancelled);
@@ -199,14 +202,15 @@ impl RepairService {
         }
     }
 
-    /// Queries the assigned peers and returns the rows that are handed over, with their number of copies.
+    /// Asks the peers that should now store each chunk whether they have it. Returns the keys that have been handed
+    /// over, with their number of copies.
     async fn query_copies(&self, rows: &[ScannedRow]) -> BTreeMap<Key, u8> {
         let others = self.successors();
         let mut queries: BTreeMap<PeerId, Vec<(Key, Multihash)>> = BTreeMap::new();
         let mut members: BTreeMap<Key, Vec<PeerId>> = BTreeMap::new();
         for ScannedRow { key, row, .. } in rows {
             let k = usize::from(row.copies());
-            // The next nearest peer replaces a full peer.
+            // A full peer does not count towards k, so the next closest peer is asked as well.
             let (mut asked, mut with_space) = (Vec::new(), 0);
             for peer in self.deps.locate.candidates_cached(key, k) {
                 if with_space == k {
@@ -246,7 +250,8 @@ impl RepairService {
         confirmed
     }
 
-    /// Has each holder read its copy, which an offer does. One that finds it damaged fetches it again.
+    /// Asks each peer to verify its copy, and returns the keys whose copy was not confirmed intact. An offer makes the
+    /// peer read and hash its copy; a peer that finds it damaged fetches it again.
     async fn unreadable_of(&self, copies: Vec<(PeerId, ChunkRef)>) -> Vec<Key> {
         let reads = stream::iter(copies).map(|(holder, entry)| async move {
             let reply = self.deps.transfer.offer(holder, entry.cid, entry.length).await;
@@ -256,8 +261,9 @@ impl RepairService {
     }
 }
 
-/// Returns the number of copies among `asked` (nearest first) once it reaches `wanted` or every peer with space has a
-/// copy. Only full peers may lack it. `state_of` returns whether a peer has the chunk and whether it is full.
+/// Returns the number of copies among the `asked` peers (closest first) once it reaches `wanted`, or once every peer
+/// with free space has a copy. Returns `None` while a peer with free space still lacks the chunk. `state_of` returns
+/// whether a peer has the chunk and whether it is full.
 fn confirmed_copies(
     asked: &[PeerId],
     wanted: u8,

@@ -1,4 +1,5 @@
-//! Drives the repair loop: feeds it peer changes and runs its scans, requests, fetches and deletions.
+//! Performs the I/O for the repair loop state machine: feeds it peer changes, and runs the table scans, peer queries,
+//! fetches and deletions that it requests.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -42,18 +43,18 @@ use crate::{copies::audit::ViewSnapshot, names::catalogue_sync::CompletedCatalog
 
 /// Interval at which the store is polled for space, damaged chunks and new chunks. A poll takes microseconds.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
-/// Minimum interval between counts of copies.
+/// Minimum interval between two recounts of how many copies the assigned chunks have.
 const COUNT_INTERVAL: Duration = Duration::from_secs(1);
 /// Known holders tried for a chunk before falling back to a general fetch.
 const MAX_SOURCES: usize = 3;
-/// Damaged chunks handled per poll. The next full scan finds the rest missing.
+/// Maximum damaged chunks handled per poll. The next full scan detects the rest as missing.
 const MAX_DAMAGED: usize = 4096;
 
 /// The channels of one run of the repair loop.
 pub(super) struct RepairChannels {
     pub(super) inputs: mpsc::Sender<RepairInput>,
     pub(super) incoming: mpsc::Receiver<RepairInput>,
-    /// Tells the indexer this node's rank.
+    /// Sends the indexer this node's rank: for any key, how many storing peers are closer to it than this node.
     pub(super) rank: watch::Sender<Option<PeerRank>>,
     pub(super) acquaintances: watch::Receiver<PeerAcquaintance>,
 }
@@ -68,7 +69,7 @@ pub(super) struct RepairDriver<'a> {
     catalogue_syncs: broadcast::Receiver<CompletedCatalogueSync>,
     topology: watch::Receiver<u64>,
     member_list: watch::Receiver<()>,
-    /// The absent peers that were reported as having left.
+    /// The disconnected peers that were reported to the repair loop as having left the network.
     retired: BTreeSet<PeerId>,
     rank: watch::Sender<Option<PeerRank>>,
     /// Storing peers as last reported to the repair loop: whether connected, and their flags.
@@ -87,7 +88,8 @@ pub(super) struct RepairDriver<'a> {
     arrivals: PeerArrivals,
     clock_timer: Interval,
     poll_timer: Interval,
-    /// The first discovery round, while it runs. This node's rank is unknown until it ends.
+    /// The first peer discovery round, while it runs. Until it ends, this node cannot tell for which keys it is among
+    /// the closest peers.
     discovering: Option<BoxFuture<'static, ()>>,
     /// Outputs deferred until discovery ends, because a node with a partial view would fetch other peers' chunks.
     /// Bounded by the few scans and requests that the state machine keeps in flight.
@@ -98,7 +100,7 @@ pub(super) struct RepairDriver<'a> {
     pending_queries: Vec<RepairQuery>,
     /// Whether this node is draining, as last reported to the repair loop.
     draining: bool,
-    /// View version and maximum copies last passed to the audit service.
+    /// The version of the peer view and the maximum number of copies that were last passed to the audit service.
     audit_view: Option<(u64, u8)>,
     /// Cached copy counts, refreshed at `next_count`.
     copies: CopyCounts,
@@ -176,8 +178,8 @@ impl<'a> RepairDriver<'a> {
             if before == Some((*connected, *flags)) {
                 continue;
             }
-            // Absence counts from the disconnect, not from the last byte: an idle peer is silent for minutes, which
-            // would use up most of the repair delay before a restart.
+            // A peer counts as offline from the disconnect, not from its last received byte. An idle peer is silent for
+            // minutes, so most of the repair delay would otherwise have passed before the peer even began to restart.
             match (before.map(|(connected, _)| connected), connected) {
                 (Some(true), false) => self.pending.push_back(RepairInput::Left(*peer, now())),
                 (None, false) => self.pending.push_back(RepairInput::Remembered(*peer)),
@@ -189,7 +191,7 @@ impl<'a> RepairDriver<'a> {
             if *connected {
                 self.pending.push_back(RepairInput::Left(*peer, now()));
             }
-            // It has become light or is locked out, so waiting for its return is of no use.
+            // The peer has become a light machine or is locked out, so repair should not wait for it to return.
             if self.deps.locate.connected().contains(peer) || self.deps.catalogue.is_excluded(peer) {
                 self.pending.push_back(RepairInput::Flags(*peer, PeerFlags { storing: false, ..*flags }));
             }
@@ -260,7 +262,7 @@ impl StateMachineIo<RepairLoop> for RepairDriver<'_> {
                 async move { Some(RepairInput::Audited(peer, deps.audit.compare(peer).await)) }.boxed()
             }
             RepairOutput::Evict(entries) => {
-                // The proofs are valid only for the current view.
+                // The peers' proofs of possession justify an eviction only while the peer view is unchanged.
                 let view = deps.audit.view();
                 evict(deps, entries, view).boxed()
             }
@@ -282,14 +284,15 @@ impl StateMachineIo<RepairLoop> for RepairDriver<'_> {
                 Ok(()) = self.acquaintances.changed() => self.update_acquaintances(),
                 compared = self.catalogue_syncs.recv() => match compared {
                     Ok(CompletedCatalogueSync { peer, started }) => return Some(RepairInput::CaughtUp(peer, started)),
-                    // A missed catch-up is repeated if garbage collection needs it.
+                    // A missed event is harmless: the catalogue sync is repeated if garbage collection needs it.
                     Err(RecvError::Lagged(_)) => {}
                     Err(RecvError::Closed) => return None,
                 },
                 Some(input) = self.incoming.recv() => return Some(input),
-                // Answers would be wrong before the peers are known.
+                // Queries wait until discovery has finished, because their answers depend on the set of peers.
                 Some(query) = self.queries.recv(), if self.discovering.is_none() => {
-                    // Any input will do: queries are answered after it is handled.
+                    // Queries are answered after the state machine has handled an input, so a query without its own
+                    // input sends a space update.
                     let input = query.input().unwrap_or_else(|| space_input(&self.deps));
                     self.pending_queries.push(query);
                     return Some(input);
@@ -302,7 +305,8 @@ impl StateMachineIo<RepairLoop> for RepairDriver<'_> {
                 }
                 Some(()) = OptionFuture::from(self.discovering.as_mut()) => {
                     self.discovering = None;
-                    // All peers are reported again as seen now, after which the view is published.
+                    // Clearing the map makes `update_peers` report every peer again, as seen now. The peer view is
+                    // published after that.
                     self.peers.clear();
                     self.update_peers();
                     self.poll_store();
@@ -378,8 +382,8 @@ impl StateMachineIo<RepairLoop> for RepairDriver<'_> {
     }
 }
 
-/// Returns the store's usage and capacity. As in greetings, the capacity is limited by free disk space, so freeing disk
-/// space ends the full state.
+/// Returns the store's usage and capacity as an input for the repair loop. As in the handshake, the capacity is limited
+/// by free disk space, so freeing disk space makes the node accept chunks again.
 fn space_input(deps: &RepairDeps) -> RepairInput {
     let usage = deps.store.usage();
     let capacity = usage.capacity_bytes.min(usage.disk_bytes.saturating_add(usage.free_bytes));
@@ -435,8 +439,8 @@ impl Drop for PullReservation {
     }
 }
 
-/// Returns the peers to ask for a chunk in turn. If all its `holders` are far, a near peer may have fetched it from
-/// them meanwhile, and then it need not cross that link again.
+/// Returns the peers to ask for a chunk, in order. If all its `holders` are outside the local network, local peers are
+/// tried first: one of them may have fetched the chunk meanwhile, which saves a second transfer over the slow link.
 fn sources(deps: &RepairDeps, key: &Key, mut holders: Vec<PeerId>) -> Vec<PeerId> {
     let is_far = |peer: &PeerId| deps.transfer.is_far(*peer);
     holders.sort_by_cached_key(is_far);
@@ -450,9 +454,10 @@ fn sources(deps: &RepairDeps, key: &Key, mut holders: Vec<PeerId>) -> Vec<PeerId
     [near, holders].concat()
 }
 
-/// Fetches a chunk that has so many `copies`, trying the holders in `from` before any other peer.
+/// Fetches a chunk, trying the known holders in `from` before a general fetch. `copies` is the chunk's wanted number of
+/// copies.
 async fn fetch_missing(deps: &RepairDeps, entry: ChunkRef, from: Vec<PeerId>, copies: u8) -> Option<Chunk> {
-    // A download may have stored it during the wait for the line.
+    // A download may have stored the chunk while this fetch was waiting for bandwidth.
     if let Ok(Some(chunk)) = deps.store.get(&entry.cid.hash).await {
         return Some(chunk);
     }
@@ -473,7 +478,7 @@ async fn pull(
     repaired: Arc<AtomicU64>,
 ) -> Option<RepairInput> {
     let (key, began) = (entry.key(), now());
-    // An add or a download may have brought it since it was queued.
+    // An add or a download may have stored the chunk since this fetch was queued.
     if deps.references.holds(&entry).unwrap_or(false) {
         return Some(RepairInput::Pulled(key, PullOutcome::Stored));
     }
@@ -500,10 +505,11 @@ async fn pull(
     Some(RepairInput::Pulled(key, outcome))
 }
 
-/// Evicts copies that k nearer peers have proved, unless the view has changed or they are no longer merely
-/// cached.
+/// Evicts local copies for which k closer peers have proved possession. A chunk is skipped if the peer view has changed
+/// since the proofs, or if the chunk is no longer just a cached copy.
 async fn evict(deps: RepairDeps, entries: Vec<ChunkRef>, proved: Option<Arc<ViewSnapshot>>) -> Option<RepairInput> {
-    // The outbox has its own rule, which also knows the writes that wait (`replicate/outbox.rs`).
+    // A light machine's outbox is emptied by `replicate/outbox.rs` instead, which also takes unpublished writes into
+    // account.
     if deps.store.is_outbox() {
         return None;
     }
@@ -517,8 +523,8 @@ async fn evict(deps: RepairDeps, entries: Vec<ChunkRef>, proved: Option<Arc<View
     Some(space_input(&deps))
 }
 
-/// Returns a predicate that allows an eviction only if the view is still `proved` and enough peers are nearer to hold
-/// all wanted copies.
+/// Returns a predicate that allows an eviction only if the peer view is still `proved` (the view when the proofs were
+/// obtained), and enough peers are closer to the key than this node to hold all wanted copies.
 fn eviction_guard(
     proved: Option<Arc<ViewSnapshot>>,
     local: PeerId,

@@ -1,4 +1,4 @@
-//! Garbage collection on request. The repair loop deletes the same chunks by itself, a little later.
+//! Runs garbage collection on request. The repair loop would delete the same chunks automatically a little later.
 //!
 //! Rows are read page by page, with the same rule and final check as in the repair loop. Only the deletions block other
 //! work.
@@ -15,9 +15,10 @@ use tokio::{
 use super::{RepairDeps, RepairError, RepairService, query::RepairQuery};
 use crate::copies::references::RowPage;
 
-/// How long to wait for catch-ups before leaving the affected chunks to the repair loop (a guess).
+/// How long to wait for catalogue syncs with peers before leaving the affected chunks to the repair loop. The value is
+/// a guess.
 const CATALOGUE_SYNC_TIMEOUT: Duration = Duration::from_secs(10);
-/// Interval between checks of whether the repair loop has seen the catch-ups.
+/// Interval between checks of whether the repair loop has seen the completed catalogue syncs.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Result of a garbage collection.
@@ -27,18 +28,19 @@ pub struct GcOutcome {
     pub chunks: u64,
     /// Bytes deleted.
     pub bytes: u64,
-    /// Unreferenced chunks that remain, because their grace period is running or a catch-up with a recently seen peer
-    /// is outstanding.
+    /// Number of unreferenced chunks that were kept, because their grace period is still running or a catalogue sync
+    /// with a recently seen peer is outstanding.
     pub kept: u64,
     /// Bytes of the remaining chunks whose grace period is running.
     pub bytes_in_grace: u64,
-    /// Time until the first of these grace periods ends.
+    /// Time until the earliest running grace period of a kept chunk ends.
     pub next_expiry: Option<Duration>,
-    /// Bytes of the remaining chunks that only wait for a catch-up or a manifest.
+    /// Bytes of the kept chunks whose grace period has ended, but whose deletion waits for a catalogue sync or for an
+    /// unreadable manifest.
     pub bytes_overdue: u64,
-    /// Bytes that pins keep here.
+    /// Bytes of the local chunks that are pinned.
     pub bytes_pinned: u64,
-    /// Bytes of the other chunks here that are still needed.
+    /// Bytes of the local chunks that are not pinned but are still referenced by a publication.
     pub bytes_published: u64,
 }
 
@@ -61,7 +63,8 @@ impl RepairService {
         let mut collected = GcOutcome { chunks: remains.chunks, bytes: remains.bytes, ..GcOutcome::default() };
         let (mut checked, mut next) = (0, Some(KeyRange::ALL));
         while let Some(range) = next {
-            // Asked for each page, because a version that cannot be read may arrive meanwhile.
+            // The limit is queried again for each page, because a version with an unreadable manifest may arrive in the
+            // meantime.
             let limit = self.query(RepairQuery::GcLimit).await?;
             let RowPage { rows, rest } = deps.rows(range).await?;
             let time = deps.references.local_time();
@@ -86,7 +89,7 @@ impl RepairService {
                 deps.references.free(&entries, grace).await?;
                 for entry in &entries {
                     if deps.references.holds(entry)? {
-                        // The chunk was acknowledged or referenced since the scan, or a waiting write needs it.
+                        // The chunk was acknowledged or referenced since the scan, or an unpublished write needs it.
                         collected.kept += 1;
                     } else {
                         collected.chunks += 1;
@@ -108,8 +111,11 @@ impl RepairService {
         Ok(collected)
     }
 
-    /// Catches up with all connected storing peers and returns the barrier: this node knows what was published
-    /// before it. An unreadable manifest does not hold it back, or the trash could never end that version.
+    /// Syncs the catalogue with all connected storing peers and returns the *barrier*: a local time such that this node
+    /// knows everything published before it.
+    ///
+    /// An unreadable manifest does not hold the barrier back. Otherwise the version with that manifest could never
+    /// expire from the trash.
     pub(crate) async fn barrier(&self) -> Result<LocalTime, RepairError> {
         let (begun, began) = (self.deps.references.local_time(), Instant::now());
         let mut compared = self.deps.catalogue_sync.subscribe();
@@ -124,11 +130,12 @@ impl RepairService {
                 waiting.retain(|(peer, ..)| *peer != done.peer || done.started < asked);
             }
         };
-        // A peer that does not answer simply holds the barrier back.
+        // A timeout is not an error: a peer that does not answer merely keeps the barrier from advancing.
         let _ = timeout(CATALOGUE_SYNC_TIMEOUT, comparing).await;
         loop {
             let barrier = self.query(RepairQuery::GcBarrier).await?;
-            // The results of the catch-ups take a moment to reach the repair loop.
+            // The results of the catalogue syncs take a moment to reach the repair loop, so the barrier is polled until
+            // it reflects them.
             let known = barrier >= begun;
             if known || began.elapsed() >= CATALOGUE_SYNC_TIMEOUT || !waiting.is_empty() || !self.all_connected() {
                 return Ok(barrier);
@@ -137,13 +144,16 @@ impl RepairService {
         }
     }
 
-    /// Returns the barrier if it has passed `due`. Housekeeping that fell due until then may go ahead, although the
-    /// machines were never connected at once: each has caught up since, or has been awaited for seven grace periods.
+    /// Returns the barrier (the time before which this node knows all publications) if it has reached `due`.
+    ///
+    /// Maintenance that was due by then may proceed, even if the machines were never all connected at the same time:
+    /// each has either synced its catalogue since then, or has been awaited for seven grace periods.
     #[boxed]
     pub async fn barrier_past(&self, due: LocalTime) -> Option<LocalTime> {
         let RepairDeps { catalogue, catalogue_sync, .. } = &self.deps;
         let shared = catalogue.member_list();
-        // Before its first catch-up, a data directory from a backup would sign an old version again.
+        // A catalogue sync must have completed first. Otherwise a data directory restored from a backup could sign an
+        // old version again.
         let retired = shared.lock().retired();
         let has_members = catalogue_sync
             .members_at_start()
@@ -152,7 +162,8 @@ impl RepairService {
         if has_members && !catalogue.ledger().has_compared(Duration::ZERO).await {
             return None;
         }
-        // The repair loop knows only the machines of this run, and of the hour before it.
+        // The member list is consulted too, because the repair loop knows only the machines seen during this run or in
+        // the hour before it.
         let longest = self.settings.grace.saturating_mul(GC_WAIT_GRACES).as_secs();
         let absent = {
             let member_list = shared.current();

@@ -1,4 +1,4 @@
-//! The pins of an archive's held versions, as last reported to the indexer.
+//! Reports to the indexer the pins that protect the withdrawn versions retained by an archive.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,17 +15,18 @@ use p2p_protocol::{
 use super::pins::PinChange;
 use crate::copies::archive::ArchiveRecords;
 
-/// On a machine that is no archive it reports nothing.
+/// The pins of an archive's retained versions, as last reported to the indexer. Reports nothing on a machine that is
+/// not an archive.
 #[derive(Debug)]
 pub(super) struct HeldPins {
     archive: Option<ArchiveRecords>,
     reported: BTreeMap<EntryKey, BTreeSet<u64>>,
 }
 
-/// A page of a replay.
+/// One page of a replay, in which the indexer re-reads all live publications and retained versions.
 pub(super) enum ReplayPage {
     Live(Vec<Publication>),
-    /// The entries that have held versions.
+    /// Catalogue entries that have versions retained by the archive.
     Held(BTreeSet<EntryKey>),
 }
 
@@ -34,7 +35,7 @@ impl HeldPins {
         Self { archive, reported: BTreeMap::new() }
     }
 
-    /// Streams all entries that may have held versions.
+    /// Streams all catalogue entries for which the archive may retain versions.
     pub(super) fn pages(&self) -> BoxStream<'static, Result<ReplayPage, StoreError>> {
         let Some(archive) = self.archive.clone() else { return stream::empty().boxed() };
         let next = |(archive, mut cursor): (ArchiveRecords, _)| async move {
@@ -45,7 +46,8 @@ impl HeldPins {
         stream::try_unfold((archive, None), next).boxed()
     }
 
-    /// Waits for entries whose held versions have changed by themselves. Cancel-safe.
+    /// Waits until the retained versions of some entries change without a change to the catalogue, and returns those
+    /// entries. Cancel-safe.
     pub(super) async fn next_pruned(&self) -> BTreeSet<EntryKey> {
         match &self.archive {
             Some(archive) => archive.next_pruned().await,
@@ -53,7 +55,7 @@ impl HeldPins {
         }
     }
 
-    /// Returns the changes that the withdrawal of a version causes.
+    /// Returns the pin changes caused by `version` leaving the catalogue.
     pub(super) fn on_dropped(&mut self, version: &Publication) -> Result<Vec<PinChange>, StoreError> {
         match &self.archive {
             Some(archive) if archive.on_dropped(version)? => self.refresh([version.key()].into()),
@@ -61,7 +63,8 @@ impl HeldPins {
         }
     }
 
-    /// Reads the held versions of `entries` again. New pins come first, so that shared chunks stay referenced.
+    /// Re-reads the retained versions of `entries` and returns the pin changes. New pins come before expired pins, so
+    /// that shared chunks stay referenced.
     pub(super) fn refresh(&mut self, entries: BTreeSet<EntryKey>) -> Result<Vec<PinChange>, StoreError> {
         let Some(archive) = &self.archive else { return Ok(Vec::new()) };
         let read = entries.into_iter().map(|entry| Ok((entry, archive.sources(&entry)?)));

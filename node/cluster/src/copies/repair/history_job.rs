@@ -1,4 +1,5 @@
-//! Brings the rows of a [history](p2p_protocol::replication::history) in line with its live versions.
+//! Updates the reference table to match the live versions of one catalogue entry (a
+//! [history](p2p_protocol::replication::history)).
 
 use std::{sync::Arc, time::Duration};
 
@@ -23,12 +24,14 @@ use super::{
 };
 use crate::copies::references::{HistoryEpoch, ReferenceTable};
 
-/// Changes that are collected before they are written. A small difference thus takes one write.
+/// Number of row changes collected before they are written, so that a small difference between versions takes one
+/// write.
 const WRITE_CHANGES: usize = 1024;
-/// How long an update yields to bursts of reads and writes. Repair waits for it, and a server may never be quiet.
+/// Maximum time for which an update defers to bursts of foreground reads and writes. The limit is needed because repair
+/// waits for the update, and a server may never be idle.
 const MAX_YIELD: Duration = Duration::from_secs(120);
 
-/// One update of a history.
+/// One update of the reference table for a history (the live versions of one catalogue entry).
 #[derive(Debug)]
 pub(super) struct HistoryJob<'a> {
     deps: &'a RepairDeps,
@@ -36,12 +39,13 @@ pub(super) struct HistoryJob<'a> {
     source: &'a IndexerSource,
     /// Key ranges to index. Stored chunks outside them are indexed too.
     ranges: Arc<KeyRangeSet>,
-    /// The first [`WRITE_CHANGES`] changes at most. The keys of the others are `touched`.
+    /// The row edits for at most the first [`WRITE_CHANGES`] changes. For later changes, only the keys are recorded, in
+    /// `touched`.
     pub(super) edits: Vec<RowEdit>,
     pub(super) touched: TouchedKeys,
-    /// Whether a reference may have ended.
+    /// Whether a reference may have been removed.
     pub(super) removed: bool,
-    /// Whether a rebuild has left references to [`sweep`].
+    /// Whether a rebuild has left outdated references for [`sweep`] to remove.
     pub(super) needs_sweep: bool,
     pub(super) gaps: ManifestGaps,
     began: Instant,
@@ -69,8 +73,8 @@ impl<'a> HistoryJob<'a> {
         }
     }
 
-    /// Indexes the live versions, from scratch with `rebuild`. Returns `false` if one of them could not be read in
-    /// full.
+    /// Indexes the history's live versions, from scratch if `rebuild` is set. Returns `false` if any version's manifest
+    /// could not be read in full.
     pub(super) async fn update(&mut self, rebuild: bool) -> Result<bool, StoreError> {
         let (id, catalogue, source) = (self.source.publication, self.deps.catalogue.clone(), self.source.clone());
         let archive = self.deps.archive.clone().filter(|_| source.copies == PIN);
@@ -94,7 +98,8 @@ impl<'a> HistoryJob<'a> {
         let epoch = match saved_epoch.filter(|_| !update.is_rebuild()) {
             Some(epoch) => epoch,
             None => {
-                // The update may have lacked a version that has ended, which a rebuild does not need.
+                // The incremental update may have failed to read the manifest of a dropped version. A rebuild does not
+                // need that manifest, so the recorded gaps are cleared.
                 self.gaps.clear();
                 tracing::debug!(id, "indexing a history from scratch");
                 let epoch = self.with_table(move |table| table.begin_epoch(id)).await?;
@@ -110,7 +115,8 @@ impl<'a> HistoryJob<'a> {
         Ok(update.is_complete())
     }
 
-    /// Removes the history's references. Returns `false` if that takes a purge.
+    /// Removes the history's references incrementally. Returns `false` if that is impossible, in which case they must
+    /// be purged by a full table scan.
     pub(super) async fn remove(&mut self) -> Result<bool, StoreError> {
         let id = self.source.publication;
         let Some((epoch, indexed)) = self.with_table(move |table| table.indexed_history(id)).await? else {
@@ -149,7 +155,7 @@ impl<'a> HistoryJob<'a> {
             return Ok(StepOutcome::Applied);
         };
         let query = DiffQuery { old: step.old, new: step.new, ranges: ranges.clone() };
-        // A rebuild reads the manifests, so that it notices a lost one.
+        // A rebuild bypasses the cache and reads the manifests, so that it notices if a manifest is lost.
         if !rebuild && let Some(changes) = self.diffs.take(&query) {
             tracing::debug!(changes = changes.len(), "reusing the difference of two versions");
             return self.write(epoch, step.span, changes).await.map(|()| StepOutcome::Applied);
@@ -172,7 +178,8 @@ impl<'a> HistoryJob<'a> {
             if changes.len() >= WRITE_CHANGES {
                 started = true;
                 self.write(epoch, step.span, std::mem::take(&mut changes)).await?;
-                // Each large update ends in a scan of all rows, so the versions of a first sync should share one.
+                // Each large update ends in a scan of all rows. Pausing during a burst of writes lets the many versions
+                // of an initial sync share one update.
                 if self.source.copies != PIN && self.began.elapsed() < MAX_YIELD {
                     self.deps.transfer.throttle().pause_in_burst().await;
                 }
@@ -230,7 +237,8 @@ impl<'a> HistoryJob<'a> {
     }
 }
 
-/// Ends the references that completed rebuilds did not renew, in one scan for all. Returns whether a scan was needed.
+/// Removes the outdated references left by all completed history rebuilds, in a single table scan. Returns whether a
+/// scan was needed.
 pub(super) async fn sweep(deps: &RepairDeps) -> Result<bool, StoreError> {
     let table = deps.references.clone();
     let sweeps = Arc::new(deps.blocking.run(move || table.pending_sweeps()).await??);

@@ -1,4 +1,4 @@
-//! Reads a publication's listing over some key ranges and updates the reference table.
+//! Reads a publication's chunk list for given key ranges, and adds or removes its references in the reference table.
 
 use std::sync::Arc;
 
@@ -15,7 +15,8 @@ use crate::copies::{
     references::{InlineUpdate, ReferenceTable},
 };
 
-/// Number of peers asked first for a pin's manifest: the usual number of copies, whatever its publication wants.
+/// Number of closest peers that are asked first for a pin's manifest. This is the default number of copies, regardless
+/// of how many the pinned publication wants.
 const PINNED_HOLDERS: u8 = 3;
 
 /// How the entries of a listing are applied to the reference table.
@@ -27,8 +28,8 @@ pub(super) enum IndexMode {
     Remove,
 }
 
-/// Keys changed by an index job, tracked while they are few. Otherwise a new node would rescan its whole key range once
-/// per publication.
+/// The keys changed by an index job, tracked individually up to `MAX_TOUCHED_KEYS`. Without this list, a new node would
+/// rescan its whole key range once per publication.
 #[derive(Debug, Default)]
 pub(super) struct TouchedKeys {
     keys: Vec<Key>,

@@ -1,4 +1,5 @@
-//! Tells the verdict whether the reference table is whole. A chunk without a row is missed by no comparison.
+//! Tracks whether the reference table is fully indexed, for the health verdict. Comparisons with peers cannot detect a
+//! missing chunk that has no row yet.
 
 use std::sync::{Arc, Mutex};
 
@@ -8,15 +9,16 @@ use p2p_protocol::replication::indexer::{IndexerInput, ManifestIndexer};
 #[derive(Clone, Copy, Default, Debug)]
 pub(super) struct IndexProgress {
     pub(super) is_reading: bool,
-    /// A read has failed since the indexer was last idle.
+    /// Whether reading a manifest has failed since the indexer was last idle.
     has_failed: bool,
-    /// That read had to wait for another try. Unlike the pause of garbage collection, this cannot be given up.
+    /// Whether a failed manifest read has had to wait for a retry. Giving up on the manifest resumes garbage
+    /// collection, but does not clear this flag.
     pub(super) is_stuck: bool,
-    /// How often the indexer was asked to read the catalogue anew.
+    /// Number of times that the indexer was asked to re-read the whole catalogue.
     pub(super) replays: u64,
 }
 
-/// Written by the indexer's driver. Cheap to clone.
+/// Shared handle to the indexing progress, which the indexer's driver updates. Cheap to clone.
 #[derive(Clone, Default, Debug)]
 pub(super) struct SharedIndexProgress(Arc<Mutex<IndexProgress>>);
 

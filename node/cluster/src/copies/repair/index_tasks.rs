@@ -1,4 +1,5 @@
-//! The operations that the indexer driver runs concurrently. Each changes rows and then tells the repair loop.
+//! Defines the tasks that the indexer driver runs concurrently. Each task changes rows of the reference table and then
+//! notifies the repair loop.
 
 use std::sync::Arc;
 
@@ -18,7 +19,7 @@ use super::{
     unreadable::UnreadableVersions,
 };
 
-/// What all reads of one run of the indexer share. Cheap to clone.
+/// State shared by all manifest reads during one run of the indexer. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct IndexerShared {
     /// Notified after a rebuild of a history.
@@ -27,7 +28,8 @@ pub(super) struct IndexerShared {
     pub(super) unreadable: UnreadableVersions,
 }
 
-/// Updates a history over `covers`, from scratch if `ranges` is not empty. Without `covers`, removes it from `ranges`.
+/// Updates a history's references over the key ranges `covers`, rebuilding them from scratch if `ranges` is not empty.
+/// If `covers` is `None`, removes the history's references from `ranges` instead.
 pub(super) async fn index_history(
     deps: RepairDeps,
     repair_tx: mpsc::Sender<replication::RepairInput>,
@@ -46,13 +48,14 @@ pub(super) async fn index_history(
     if job.needs_sweep {
         sweep_due.notify_one();
     }
-    // The repair loop lives as long as the senders.
+    // The send error can be ignored, because the repair loop outlives the senders.
     let _ = repair_tx.send(replication::RepairInput::Edited(begun, job.edits)).await;
     notify_repair(&repair_tx, !job.removed, job.touched.changed(indexed).iter()).await;
     Some(IndexerInput::Done { publication: source.publication, complete })
 }
 
-/// Sweeps at the start, and then whenever `due` is notified. Never returns.
+/// Removes outdated references left by history rebuilds: once at the start, and then whenever `due` is notified. Never
+/// returns.
 pub(super) async fn run_sweeps(deps: RepairDeps, repair_tx: mpsc::Sender<replication::RepairInput>, due: Arc<Notify>) {
     loop {
         if warn_on_error(sweep(&deps).await) {
@@ -84,7 +87,7 @@ pub(super) async fn index_inline(
     }
 }
 
-/// Removes the references of `ids` by a scan.
+/// Removes all references of the publications `ids` by scanning the whole table.
 pub(super) async fn purge(
     deps: RepairDeps,
     repair_tx: mpsc::Sender<replication::RepairInput>,
@@ -106,7 +109,7 @@ pub(super) async fn notify_repair(
     add: bool,
     ranges: impl Iterator<Item = KeyRange>,
 ) {
-    // The repair loop lives as long as the senders.
+    // Send errors can be ignored, because the repair loop outlives the senders.
     if !add {
         let _ = repair_tx.send(replication::RepairInput::Unreferenced).await;
     }
@@ -115,7 +118,7 @@ pub(super) async fn notify_repair(
     }
 }
 
-/// Logs an error, which counts as `false`.
+/// Unwraps `outcome`. An error is logged and returned as `false`.
 pub(super) fn warn_on_error(outcome: Result<bool, StoreError>) -> bool {
     outcome.unwrap_or_else(|error| {
         tracing::warn!(%error, "cannot update the local index for published or pinned content");

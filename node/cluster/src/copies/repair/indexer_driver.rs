@@ -1,4 +1,7 @@
 //! Drives the manifest indexer: feeds it catalogue and pin changes and reads the manifests that it requests.
+//!
+//! A *replay* feeds the indexer all live publications again, page by page. It runs at startup, and whenever changes may
+//! have been missed.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -53,20 +56,21 @@ const PENDING_LIMIT: usize = 1024;
 /// Minimum interval between checkpoints. After a kill, each change since the last checkpoint causes 1/64 of all
 /// publications to be re-indexed.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(30);
-/// Pause between consecutive replays, as a multiple of the last one's duration. Limits them to a quarter of a core.
+/// Pause between consecutive catalogue replays, as a multiple of the previous replay's duration. Limits replays to a
+/// quarter of a core.
 const REPLAY_PAUSE_FACTOR: u32 = 3;
 
 /// Channels on which the indexer driver receives events.
 pub(super) struct IndexerReceivers {
     /// Publications that become live or stop being live.
     pub(super) liveness: broadcast::Receiver<LiveChange>,
-    /// This node's rank among the peers in view.
+    /// This node's rank: for any key, how many storing peers are closer to it than this node.
     pub(super) ranks: watch::Receiver<Option<PeerRank>>,
     /// Requests to check the reference table.
     pub(super) checks: mpsc::Receiver<TableCheck>,
     /// Incremented whenever the pin records change.
     pub(super) pins: watch::Receiver<u64>,
-    /// Changes when a name gets another number of copies.
+    /// Signalled when a name's wanted number of copies changes.
     pub(super) copy_rules: watch::Receiver<()>,
 }
 
@@ -93,11 +97,12 @@ pub(super) struct IndexerDriver {
     /// Pages of live publications, while a replay is running.
     replay: Option<BoxStream<'static, Result<ReplayPage, StoreError>>>,
     replay_start: Instant,
-    /// Whether the first replay has finished. Nothing is decided before that.
+    /// Whether the first replay of the catalogue has finished. The indexer makes no decisions before that.
     replayed: bool,
     /// Whether another replay follows the current one.
     replay_again: bool,
-    /// What becomes of the pause of garbage collection when the replay ends.
+    /// The garbage collection pause state to send to the repair loop when the replay ends. `Some(None)` resumes garbage
+    /// collection.
     pause_after_replay: Option<Option<GcPause>>,
     /// Latest garbage collection pause not yet sent to the repair loop.
     gc_pause: Option<Option<GcPause>>,
@@ -109,15 +114,16 @@ pub(super) struct IndexerDriver {
     previous: Option<PreviousIndex>,
     /// Whether rows may have stale references. They are checked once the indexer is idle.
     drifted: bool,
-    /// Whether a pin ended just before a kill, so that the publications of its root were not re-indexed. A table check
-    /// follows once the indexer is idle.
+    /// Whether a pin was removed just before the process was killed, so that the publications of its root were not
+    /// re-indexed. If so, a table check runs once the indexer is idle.
     unpinned: bool,
     /// Whether a checkpoint is needed. It is written only when everything is indexed.
     dirty: bool,
     checkpoint_at: Instant,
-    /// Publications that an earlier run indexed in part. They leave stale references if they end before re-indexing.
+    /// Publications that an earlier run indexed only partly. They leave stale references if they are dropped before
+    /// being re-indexed.
     half_indexed: BTreeSet<u64>,
-    /// Table check that is waiting for the live ids.
+    /// A requested table check that is waiting for the indexer to list the ids of the live publications.
     check: Option<TableCheck>,
     /// Publications with inline listings, collected for the next batch.
     inline: Vec<InlineJob>,
@@ -126,7 +132,7 @@ pub(super) struct IndexerDriver {
     batch: Option<BoxFuture<'static, IndexerInput>>,
     /// Operations in flight, bounded by the state machine.
     running: FuturesUnordered<BoxFuture<'static, Option<IndexerInput>>>,
-    /// Sweeps the rows after rebuilds of histories, which notify `sweep_due`.
+    /// Task that removes outdated references after a history is rebuilt. A rebuild wakes it through `sweep_due`.
     sweeper: BoxFuture<'static, ()>,
     shared: IndexerShared,
     progress: SharedIndexProgress,
@@ -164,7 +170,8 @@ impl IndexerDriver {
             replay_start: now(),
             replayed: false,
             replay_again: false,
-            // The indexer clears this if it reports unindexed publications.
+            // By default, garbage collection resumes after the replay. This is cleared if the indexer reports unindexed
+            // publications.
             pause_after_replay: Some(None),
             gc_pause: None,
             pending: 0,
@@ -227,7 +234,8 @@ impl IndexerDriver {
         }
     }
 
-    /// Reports the changes of an archive's pins. After a failure a replay finds them.
+    /// Reports changes to an archive's pins to the indexer. If they could not be read, requests a replay, which will
+    /// find them.
     fn apply_held(&mut self, changes: Result<Vec<pins::PinChange>, StoreError>) {
         match changes {
             Ok(changes) => self.apply_pin_changes(changes),
@@ -238,8 +246,10 @@ impl IndexerDriver {
         }
     }
 
-    /// Re-indexes the publications of a root that is no longer pinned. Outside the assigned ranges, only chunks stored
-    /// at indexing time get a reference, so a chunk fetched for the pin would be deleted, though it may be the last
+    /// Re-indexes the publications of a root that is no longer pinned.
+    ///
+    /// Outside the assigned key ranges, a publication references only the chunks that were stored here when it was
+    /// indexed. Without re-indexing, a chunk fetched later for the pin would be deleted, even though it may be the last
     /// copy.
     fn verify_unpinned(&mut self, root: &Cid) {
         let listing = self.deps.catalogue.by_root(root);
@@ -272,16 +282,18 @@ impl IndexerDriver {
                 warn_on_error(self.reload_pins().map(|()| true));
                 self.replayed = true;
                 self.inputs.push_back(IndexerInput::ReplayEnd);
-                // If the previous run indexed the whole keyspace, no row depended on a pin.
+                // If the previous run indexed the whole keyspace, no published chunk was protected only by a pin.
                 let narrow = self.previous.as_ref().is_none_or(|previous| !covers_all(previous.ranges.values()));
-                // This node's rank is not known yet, so nothing has been indexed in this run.
+                // The saved checkpoint still applies: this node's rank is not known yet, so nothing has been indexed in
+                // this run.
                 let previous =
                     self.previous.take().map(|previous| IndexerInput::Checkpoint(Box::new(previous.checkpoint.digest)));
                 self.inputs.extend(previous);
                 // The indexer does not know the leftover publications, and their manifests may be gone, so they are
                 // purged by a scan.
                 let unknown = std::mem::take(&mut self.covered);
-                // Full coverage indicates a pin, except in a network where every publication has it.
+                // A leftover id that covers the whole keyspace belonged to a pin, unless all publications were indexed
+                // over the whole keyspace.
                 self.unpinned = narrow && unknown.values().any(|covered| **covered == KeyRangeSet::all());
                 self.inputs.extend(unknown.into_keys().map(|id| IndexerInput::Stale(vec![id])));
                 if let Some(pause) = self.pause_after_replay.take() {
@@ -313,7 +325,8 @@ impl IndexerDriver {
                 Err(error) => {
                     tracing::warn!(%error, "cannot check the local index against the catalogue");
                     let again = done.is_none();
-                    // A requester gets no answer and retries by itself.
+                    // If the check was requested, dropping `done` tells the requester that it failed, and the requester
+                    // retries.
                     drop(done);
                     sleep(RETRY_DELAY).await;
                     again.then_some(IndexerInput::ListLive)
@@ -364,7 +377,8 @@ impl IndexerDriver {
         };
         self.replay_again = false;
         self.inputs.push_back(IndexerInput::ReplayStart);
-        // A version that is dropped between the two is held by the event of its drop.
+        // Retained versions are read before live versions. A version that is dropped between the two reads is not
+        // missed, because its drop event makes the archive retain it.
         let pages = self.held.pages().chain(self.deps.catalogue.signed_live_pages().map_ok(ReplayPage::Live));
         self.replay_start = now() + pause;
         self.replay = Some(stream::once(sleep(pause)).map(|()| Ok(ReplayPage::Live(Vec::new()))).chain(pages).boxed());
@@ -393,8 +407,8 @@ impl IndexerDriver {
         });
     }
 
-    /// Purges an ended publication whose references the indexer may not know: an earlier run was interrupted, or the
-    /// replay has not reached it.
+    /// Purges the references of a dropped publication that the indexer may not know about, because an earlier run was
+    /// interrupted while indexing it or the replay has not reached it.
     fn on_ceased(&mut self, id: u64) {
         if self.half_indexed.remove(&id) | self.covered.remove(&id).is_some() {
             self.inputs.push_back(IndexerInput::Stale(vec![id]));
@@ -498,7 +512,8 @@ impl StateMachineIo<ManifestIndexer> for IndexerDriver {
                 };
                 self.running.push(narrowing.boxed());
             }
-            // Publications not yet replayed may be unindexed too.
+            // Relaxing the garbage collection pause is deferred until the replay ends, because publications not yet
+            // replayed may be unindexed too.
             IndexerOutput::PauseGc(pause @ (None | Some(GcPause::Unreadable))) if self.replay.is_some() => {
                 self.pause_after_replay = Some(pause);
             }
@@ -514,7 +529,8 @@ impl StateMachineIo<ManifestIndexer> for IndexerDriver {
             if let Some(input) = self.inputs.pop_front() {
                 return Some(input);
             }
-            // The first replay runs before any decision. Later input is paced by the indexing.
+            // The first replay runs to its end before the indexer decides anything. After that, new publications are
+            // read only while fewer than `PENDING_LIMIT` wait to be indexed.
             let repair_tx = self.repair_tx.clone();
             let (replayed, more) = (self.replayed, !self.replayed || self.pending < PENDING_LIMIT);
             tokio::select! {
@@ -594,7 +610,7 @@ impl StateMachineIo<ManifestIndexer> for IndexerDriver {
             self.max_copies = indexer.max_copies();
             let (repair_tx, max) = (self.repair_tx.clone(), self.max_copies);
             let sending = async move {
-                // The repair loop lives as long as this driver.
+                // The send error can be ignored, because the repair loop lives as long as this driver.
                 let _ = repair_tx.send(replication::RepairInput::MaxCopies(max)).await;
                 None
             };

@@ -1,7 +1,8 @@
-//! This node's pins: their log records and the changes reported to the indexer.
+//! Stores this node's pins as log records, and reports changes to them to the indexer.
 //!
-//! The record is written first. The indexer then treats the pin as a publication over the whole keyspace, so its chunks
-//! are fetched and never deleted. After a crash in between, the next start reads the records again.
+//! A pin's record is written first. The indexer then treats the pin as a publication that covers the whole keyspace, so
+//! its chunks are fetched and never deleted. After a crash between the two steps, the next start reads the records
+//! again.
 
 use std::collections::BTreeMap;
 
@@ -129,8 +130,8 @@ pub enum PinContent {
     Current(Box<Publication>),
     /// The name was removed in an open network, which ends the pin.
     Removed,
-    /// The catalogue has overflowed or has not received the name again yet. The pin keeps its last content, or after a
-    /// restart its original content.
+    /// The name cannot be resolved, because the catalogue has overflowed or has not yet received the name again. The
+    /// pin keeps its last content, or its original content after a restart.
     Unknown,
 }
 
@@ -149,7 +150,8 @@ impl RepairService {
             }
             store.put_record(key, target.value().ok_or(RepairError::Unpinnable)?).await?;
         }
-        // An existing record is signalled too, because the earlier call may have been cancelled before this point.
+        // The indexer is notified even if the record already existed, because the earlier call may have been cancelled
+        // before this point.
         self.pins.send_modify(|changes| *changes += 1);
         Ok(())
     }
@@ -217,7 +219,8 @@ pub struct PinBacklog {
     pub unpinned: usize,
 }
 
-/// Returns the readable pins, or fails if the store does. No chunk goes while another is unreadable.
+/// Returns the pins whose records are readable, or fails if the store fails. Skipping the others is safe, because no
+/// chunk is deleted while a pin record is unreadable.
 pub fn load_pins(store: &Store) -> Result<Vec<PinTarget>, StoreError> {
     Ok(PINS.page(store, PIN_PREFIX, None, MAX_PINS)?.into_iter().map(|(_, target)| target).collect())
 }
@@ -229,9 +232,9 @@ pub(super) enum PinChange {
     Live(IndexerSource),
     /// Id and root of content that is no longer pinned. Publications of the root may still reference its chunks.
     Gone(u64, Cid),
-    /// Id of versions that an archive holds no longer.
+    /// Id of a pin for versions that the archive no longer retains.
     Expired(u64),
-    /// Root of content that a pin has left for a newer version, under the same id.
+    /// The previous root of a pin that has moved to a newer version and kept its id.
     Superseded(Cid),
     /// The name was removed, so the pin's record must be deleted.
     NameRemoved(PinTarget),
@@ -274,7 +277,7 @@ impl PinTracker {
         Ok(changes)
     }
 
-    /// Updates the pins on the name of a publication that became live or ended.
+    /// Updates the pins that follow the name of `publication`, which has just become live or been dropped.
     pub(super) fn on_publication(&mut self, publication: &Publication, catalogue: &Catalogue) -> Vec<PinChange> {
         let mut changes = Vec::new();
         self.pins.retain(|_, pin| !pin.target.follows(publication) || pin.refresh(catalogue, &mut changes));
@@ -322,13 +325,15 @@ impl TrackedPin {
     }
 }
 
-/// Returns a pin's id in the reference table. It changes with the content, unless that has a prefix tree.
+/// Returns a pin's id in the reference table. The id changes with the pinned content, unless the content has a
+/// prefix-tree manifest.
 fn id(target: &PinTarget, content: &Publication) -> u64 {
     if content.listing.prefix_tree(content.chunks).is_some() {
         return short_hash(&target.key());
     }
     let bytes = [&target.key()[..], &content.version.to_be_bytes(), &content.root.to_bytes()].concat();
-    // The prefix "pin/" separates these bytes from a publication's, which start with a hash.
+    // These bytes start with "pin/", so they cannot equal the bytes hashed for a publication's id, which start with a
+    // hash.
     short_hash(&bytes)
 }
 

@@ -1,6 +1,8 @@
-//! Queries to the repair loop: the role of a chunk on this node, the garbage collection barrier, an overview.
+//! Lets other services query the repair loop for a chunk's role on this node, the garbage collection barrier, or an
+//! overview of its state.
 //!
-//! Only the repair loop knows which peers are near, full or missing chunks. It answers between two inputs.
+//! Only the repair loop knows which peers are closest to a key, are full, or lack chunks. It answers queries between
+//! two inputs.
 
 use std::{
     collections::BTreeMap,
@@ -17,8 +19,8 @@ use tokio::{sync::oneshot, time::timeout};
 
 use super::{RepairError, RepairService};
 
-/// The repair loop answers once the first discovery round (at most ten seconds) is over. A timeout means that there is
-/// no table.
+/// Timeout of a query. The repair loop answers once the first discovery round (at most ten seconds) is over, so a
+/// timeout means that the reference table does not exist.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Why this node stores a chunk.
@@ -51,13 +53,14 @@ pub struct RepairOverview {
     pub indexing: bool,
     /// Whether a manifest could not be read. Its chunks have no rows, and are not counted as missing.
     pub lacks_manifest: bool,
-    /// Whether this node has no room. It then fetches nothing, and counts nothing as missing.
+    /// Whether this node is out of free space. It then fetches nothing, and counts no chunks as missing.
     pub is_full: bool,
     /// Assigned chunks that this node lacks.
     pub missing: usize,
-    /// Assigned chunks that no connected peer has either.
+    /// Number of missing assigned chunks that no connected peer has.
     pub unavailable: u64,
-    /// The peers that have chunks assigned, each with the time at which its absence leads to repair.
+    /// The peers that have chunks assigned, each with the time at which repair replaces its copies if it is offline
+    /// until then.
     pub repair_at: BTreeMap<PeerId, Instant>,
     /// Peers that recently failed a proof.
     pub distrusted: Vec<PeerId>,
@@ -84,9 +87,10 @@ impl RepairOverview {
 /// A query to the repair loop, with its reply channel.
 #[derive(Debug)]
 pub(super) enum RepairQuery {
-    /// Asks for the time since which every awaited peer has caught up.
+    /// Asks for the garbage collection barrier: the latest time since which every awaited peer has completed a
+    /// catalogue sync.
     GcBarrier(oneshot::Sender<LocalTime>),
-    /// Asks for the time since which all of these peers have caught up.
+    /// Asks for the latest time since which each of the given peers has completed a catalogue sync.
     CaughtUpWith(Vec<PeerId>, oneshot::Sender<LocalTime>),
     /// Asks which expired chunks may be deleted.
     GcLimit(oneshot::Sender<GcLimit>),
@@ -94,12 +98,13 @@ pub(super) enum RepairQuery {
     Overview(oneshot::Sender<RepairOverview>),
     /// Asks for the role of each row, in order.
     Roles(Vec<ReferenceRow>, oneshot::Sender<Vec<ChunkRole>>),
-    /// Has missing chunks, which want so many copies, fetched first. Asks whether any of them is under way.
+    /// Moves missing chunks to the front of the fetch queue, and asks whether any of them is being fetched. The `u8` is
+    /// their wanted number of copies.
     Hurry(u8, Vec<ChunkRef>, oneshot::Sender<bool>),
 }
 
 impl RepairQuery {
-    /// Returns the input that must precede the reply.
+    /// Returns the input that the repair loop must handle before this query is answered, if any.
     pub(super) fn input(&self) -> Option<RepairInput> {
         match self {
             Self::Hurry(copies, chunks, _) => Some(RepairInput::Hurry(*copies, chunks.clone())),
@@ -148,7 +153,8 @@ impl RepairService {
         Ok(rows.into_iter().map(kind).collect())
     }
 
-    /// Has the repair loop fetch missing `chunks` before all others. Returns `false` if none of them can be had now.
+    /// Makes the repair loop fetch the missing `chunks` before all others. Returns `false` if none of them can be
+    /// fetched now.
     ///
     /// # Errors
     /// Fails if the table is being rebuilt.
@@ -157,8 +163,8 @@ impl RepairService {
         self.query(|answer| RepairQuery::Hurry(copies, chunks, answer)).await
     }
 
-    /// Returns whether every known version has been indexed, and no chunk is known to be missing. A full store does not
-    /// look for missing ones.
+    /// Returns whether every known version has been indexed and no chunk is known to be missing. Missing chunks are
+    /// ignored if the store is full, because repair does not look for them then.
     #[boxed]
     pub async fn is_settled(&self) -> bool {
         let is_saved = !self.deps.catalogue.has_unsaved();
@@ -175,7 +181,7 @@ impl RepairService {
         Ok(overview)
     }
 
-    /// Returns how often the indexer was asked to read the catalogue anew.
+    /// Returns how many times the indexer was asked to re-read the whole catalogue.
     pub(crate) fn replays(&self) -> u64 {
         self.index_progress.get().replays
     }

@@ -1,4 +1,4 @@
-//! Says what the chunks on this disk are kept for.
+//! Breaks down the disk space used by local chunks according to why they are kept.
 
 use std::collections::HashMap;
 
@@ -11,18 +11,19 @@ use p2p_protocol::{
 use super::{RepairError, RepairService};
 use crate::copies::references::RowPage;
 
-/// Bytes on this disk, after compression. A chunk counts once, in the first field that fits.
+/// Disk usage by category, in bytes after compression. Each chunk is counted once, in the first field that applies.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct DiskShares {
-    /// Needed by a pin of this machine.
+    /// Chunks that a pin on this machine references.
     pub pins: u64,
-    /// In a version or in the trash.
+    /// Chunks of a live version, including versions in the trash.
     pub copies: u64,
-    /// In one that has been dropped. They go after the grace period.
+    /// Chunks of versions that have been dropped. They are deleted after the grace period.
     pub released: u64,
-    /// Of writes that are under way, wait or have failed.
+    /// Chunks of writes that are in progress, await publication or have failed.
     pub unpublished: u64,
-    /// No share: the plain bytes of all published chunks that have a row, on whichever machine they are.
+    /// The uncompressed size of all published chunks that have a row, wherever they are stored. This is not part of the
+    /// disk usage.
     pub listed: u64,
 }
 
@@ -41,7 +42,7 @@ impl DiskShares {
 }
 
 impl RepairService {
-    /// Goes through the whole reference table. Cancel-safe.
+    /// Computes the disk usage by category, scanning the whole reference table. Cancel-safe.
     ///
     /// # Errors
     /// Fails if the store fails or the table is being rebuilt.

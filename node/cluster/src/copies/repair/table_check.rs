@@ -16,13 +16,13 @@ use tokio::sync::{mpsc, oneshot};
 use super::{RepairDeps, RepairError, RepairService};
 use crate::copies::references::RowPage;
 
-/// Publications re-indexed per check: all of them in a small network. A large network takes them in turns, because
-/// reading every manifest would cost more than all its updates.
+/// Maximum publications re-indexed per check. In a small network this covers all of them. In a large network successive
+/// checks cover different subsets, because reading every manifest would cost more than all of the network's updates.
 pub(super) const MAX_REINDEXED: usize = 4096;
-/// Dead publications collected per check; the next check finds the rest. A kill leaves at most as many as are indexed
-/// concurrently.
+/// Maximum number of dead publications collected per check; the next check finds the rest. Killing the process leaves
+/// at most as many behind as are indexed concurrently.
 pub(super) const MAX_STALE: usize = 1024;
-/// Capacity of the queue of checks. Further checks would find the same.
+/// Capacity of the queue of table checks. It is small because further queued checks would give the same result.
 pub(super) const CHECK_QUEUE: usize = 4;
 /// Maximum number of missing chunks reported by hash. The rest are only counted.
 const MAX_REPORTED: usize = 4096;
@@ -49,7 +49,7 @@ pub struct TableDrift {
 pub struct MissingReplicas {
     /// Number of missing chunks.
     pub count: u64,
-    /// Their bytes before compression.
+    /// Total size of the missing chunks before compression, in bytes.
     pub bytes: u64,
     /// Hashes of at most `MAX_REPORTED` of the missing chunks.
     pub sample: Vec<Multihash>,

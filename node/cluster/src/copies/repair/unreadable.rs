@@ -1,7 +1,9 @@
-//! Law 22: which live versions this node cannot read, since when, and which of them its user has given up.
+//! Tracks the live versions whose manifests this node cannot read, since when, and which of them the user has given up
+//! on.
 //!
-//! Any chunk without a reference may belong to such a version, so a private network's node frees nothing meanwhile.
-//! Giving up ends only that. The version stays in the catalogue, and is indexed if its manifest ever arrives.
+//! A failed read does not prove that the data is gone, and any unreferenced chunk may belong to such a version. A node
+//! in a private network therefore pauses garbage collection while one exists. Giving up on a version only ends that
+//! pause: the version stays in the catalogue, and is indexed if its manifest ever arrives.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -29,30 +31,33 @@ use crate::{
     names::catalogue::owner_name,
 };
 
-/// Running time after which the user is told, or the grace period if that is shorter. A laptop's night stays below it.
+/// Running time for which a version must be unreadable before the user is told, capped at the grace period. It is long
+/// enough that a laptop being offline overnight is not reported.
 const PATIENCE: Duration = Duration::from_secs(86_400);
-/// How often the store is asked for the missing nodes, and for how many. The others wait for their backoff.
+/// Interval at which the store is checked for missing manifest nodes. At most `MAX_WATCHED` nodes are checked; the
+/// others are retried when their backoff ends.
 const ARRIVAL_INTERVAL: Duration = Duration::from_secs(10);
 const MAX_WATCHED: usize = 256;
-/// How long giving up waits for the repair loop to hear of it. Other versions may keep the pause up.
+/// How long `give_up_unreadable` waits for garbage collection to resume. Other unreadable versions may keep it paused.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// By the root of each manifest that a read lacked, its first missing node.
+/// Maps the root of each incompletely read manifest to its first missing node.
 pub(super) type ManifestGaps = BTreeMap<Cid, Cid>;
 
-/// A publication, history or pin whose last read lacked a manifest.
+/// A publication, history or pin whose manifest could not be read completely at the last attempt.
 #[derive(Debug)]
 struct UnreadableSource {
-    /// What the user calls it.
+    /// The name shown to the user.
     name: String,
-    /// Missing nodes whose arrival in the store is worth another read.
+    /// Missing manifest nodes. The manifest is read again when one of them arrives in the store.
     awaited: Vec<Cid>,
 }
 
 #[derive(Default, Debug)]
 struct UnreadableState {
-    /// At most one for each live version. Those of an earlier run have no source until their read has failed again.
+    /// The persisted notes, at most one per live version. A note from an earlier run has no entry in `sources` until
+    /// its read has failed again.
     notes: BTreeMap<UnreadableKey, UnreadableNote>,
     sources: BTreeMap<u64, UnreadableSource>,
     next_check: Option<Instant>,
@@ -68,7 +73,8 @@ impl UnreadableState {
         self.sources.contains_key(&source) && self.notes_of(source).all(|(_, note)| note.is_given_up)
     }
 
-    /// Makes `keys` the notes of a source, and returns what has changed.
+    /// Replaces the notes of `source` with notes for `keys`, keeping those that already exist. Returns the changes to
+    /// persist.
     fn replace(
         &mut self,
         source: u64,
@@ -89,7 +95,8 @@ impl UnreadableState {
     }
 }
 
-/// Shared by the indexer's driver and the service. Cheap to clone. No disk is used under its lock.
+/// The set of unreadable versions, shared by the indexer's driver and the repair service. Cheap to clone. No disk I/O
+/// happens under its lock.
 #[derive(Clone, Default, Debug)]
 pub(super) struct UnreadableVersions {
     state: Arc<Mutex<UnreadableState>>,
@@ -97,17 +104,18 @@ pub(super) struct UnreadableVersions {
 }
 
 impl UnreadableVersions {
-    /// Begins a run of the indexer.
+    /// Resets the state to the notes saved in `table`. Called when the indexer starts.
     pub(super) fn load(&self, table: &ReferenceTable) -> Result<(), StoreError> {
         let notes = table.unreadable()?;
         *lock(&self.state) = UnreadableState { notes, ..UnreadableState::default() };
         Ok(())
     }
 
-    /// Records what a failed read lacked.
+    /// Records the manifest nodes that were missing when reading `source` failed.
     pub(super) fn on_failed(&self, deps: &RepairDeps, source: &IndexerSource, gaps: &ManifestGaps) {
         let id = source.publication;
-        // Without a gap the disk has failed, which is nothing to give up. An open network's pause ends by itself.
+        // Nothing is tracked in two cases. If no manifest node is missing, the local disk has failed, and giving up
+        // would not help. In an open network, the garbage collection pause ends by itself.
         let Some(root) = gaps.keys().next().filter(|_| deps.references.are_all_members()) else {
             lock(&self.state).sources.remove(&id);
             return;
@@ -123,7 +131,8 @@ impl UnreadableVersions {
         save(&deps.references, &changes);
     }
 
-    /// Takes note of a result on its way to the indexer. Returns the input that must follow it.
+    /// Updates the state from the result of an index job, before the indexer receives it. Returns a further input that
+    /// must follow the result, if any.
     pub(super) fn on_result(&self, table: &ReferenceTable, result: &IndexerInput) -> Option<IndexerInput> {
         let ended = match result {
             IndexerInput::Done { publication, complete: false } => {
@@ -143,7 +152,8 @@ impl UnreadableVersions {
         None
     }
 
-    /// Waits until the user has given versions up, or a missing node is in the store. Cancel-safe.
+    /// Waits until the user gives up on some versions or a missing manifest node arrives in the store, and returns the
+    /// resulting indexer inputs. Cancel-safe.
     pub(super) async fn next_inputs(&self, deps: &RepairDeps) -> Vec<IndexerInput> {
         tokio::select! {
             () = self.given_up.notified() => {
@@ -155,7 +165,8 @@ impl UnreadableVersions {
     }
 
     async fn arrival(&self, deps: &RepairDeps) {
-        // The driver calls again after each result, so a healthy node needs no timer.
+        // No timer runs while nothing is unreadable. That is safe because the driver calls this again after each index
+        // result.
         while !lock(&self.state).sources.is_empty() {
             let due = *lock(&self.state).next_check.get_or_insert_with(|| Instant::now() + ARRIVAL_INTERVAL);
             sleep_until(due).await;
@@ -179,7 +190,7 @@ fn is_stored(deps: &RepairDeps, node: &Cid) -> bool {
     matches!(deps.store.lookup(&node.hash), Ok(Some(_)))
 }
 
-/// Returns a source's name, or the CID of unnamed content. A pin has neither.
+/// Returns the name of `source`, or its root CID if it is unnamed content. Returns `None` for a pin.
 fn name_of(deps: &RepairDeps, source: &IndexerSource) -> Option<String> {
     let current = deps.catalogue.current(&source.publisher?, &source.entry?)?;
     Some(owner_name(&current).map_or_else(|| current.root.to_string(), str::to_owned))
@@ -199,7 +210,8 @@ impl RepairService {
         self.names_unreadable_for(Duration::ZERO)
     }
 
-    /// Returns those of them that have done so for long enough to tell the user.
+    /// Returns the names whose unreadable versions have blocked garbage collection for long enough to report them to
+    /// the user.
     pub fn long_unreadable_names(&self) -> BTreeSet<String> {
         self.names_unreadable_for(PATIENCE.min(self.settings.grace))
     }
@@ -211,7 +223,8 @@ impl RepairService {
         waiting.filter_map(|(key, _)| Some(state.sources.get(&key.source)?.name.clone())).collect()
     }
 
-    /// Stops keeping chunks for the versions of these `names` that cannot be read now. Later versions are not affected.
+    /// Gives up on the currently unreadable versions of `names`, so that they no longer block garbage collection. Later
+    /// versions are not affected.
     ///
     /// # Errors
     /// Fails if the table is being rebuilt.
@@ -227,7 +240,8 @@ impl RepairService {
                 }
             }
         }
-        // A disk that is too full for the notes needs the room all the more.
+        // A failure to save is only logged. If the disk is too full for the notes, resuming garbage collection is all
+        // the more urgent.
         save(&self.deps.references, &changes);
         self.unreadable.given_up.notify_one();
         let began = Instant::now();

@@ -1,6 +1,7 @@
-//! Small chunks travel in batches: one task, one commit and one frame for each peer.
+//! Replicates small chunks in batches, which share one task, one store commit and one frame per peer.
 //!
-//! A batch makes one attempt. What then lacks a copy goes on alone, and so finds other peers (`job.rs`).
+//! A batch is sent only once, to each chunk's k closest peers. Chunks that still lack a copy afterwards are retried
+//! individually, which can fall back to more distant peers (`job.rs`).
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,23 +15,24 @@ use tokio::time::{Instant, sleep_until};
 use super::{HEDGE_DELAY, InFlightCopy, job::ReplicationJobState, slow::patience_ends};
 use crate::copies::transfer::is_offered_first;
 
-/// Plain bytes of a batch, which holds up a slow link no longer than a large chunk does.
+/// Uncompressed size at which a batch is complete. A batch then occupies a slow link no longer than one large chunk
+/// does.
 const BATCH_BYTES: usize = 1 << 20;
 
-/// A chunk on its way to its holders.
+/// A chunk that is being replicated.
 #[derive(Debug)]
 pub(super) struct OutgoingChunk {
     pub(super) chunk: Chunk,
-    /// Whether this node lacked it.
+    /// Whether the chunk was absent from the local store when it was submitted.
     pub(super) missing: bool,
-    /// Whether a peer may have it, so that it is offered first.
+    /// Whether a peer may already have the chunk. If so, it is offered before its bytes are sent.
     pub(super) may_exist: bool,
     pub(super) is_here: bool,
-    /// The peers that have acknowledged it.
+    /// The peers that have acknowledged storing the chunk.
     pub(super) holders: BTreeSet<PeerId>,
 }
 
-/// Groups the small ones of `chunks`. A large chunk is a batch of its own.
+/// Groups the small chunks in `chunks` into batches. Each large chunk forms a batch of its own.
 pub(super) fn into_batches(chunks: Vec<Chunk>) -> Vec<Vec<Chunk>> {
     let mut batches = Vec::new();
     let mut small = Vec::new();
@@ -52,7 +54,8 @@ pub(super) fn into_batches(chunks: Vec<Chunk>) -> Vec<Vec<Chunk>> {
 }
 
 impl ReplicationJobState {
-    /// Sends each chunk to its nearest peers. Returns the chunks that are not on all of those now.
+    /// Sends each chunk to its k closest peers. Returns the chunks that at least one of these peers did not
+    /// acknowledge.
     pub(super) async fn send_batch(&self, batch: Vec<OutgoingChunk>) -> Vec<OutgoingChunk> {
         let local = self.shared.locate.local();
         let mut shares = BTreeMap::<PeerId, Vec<usize>>::new();
@@ -76,7 +79,7 @@ impl ReplicationJobState {
                 continue;
             }
             let holders = stored.iter().filter(|(_, stored)| stored.contains(&position));
-            // A silent peer may yet store it.
+            // A peer that has not answered may still store the chunk, so the retry offers it first.
             short.push(OutgoingChunk {
                 holders: holders.map(|(peer, _)| *peer).collect(),
                 may_exist: true,
@@ -86,7 +89,8 @@ impl ReplicationJobState {
         short
     }
 
-    /// Sends each peer its share, and counts the `copies` by position. Returns the positions that each has acknowledged.
+    /// Sends each peer the chunks at its indices in `shares`, and increments `copies[i]` for each acknowledgement of
+    /// `batch[i]`. Returns the indices that each peer acknowledged.
     async fn send_shares(
         &self,
         shares: &BTreeMap<PeerId, Vec<usize>>,
@@ -122,7 +126,7 @@ impl ReplicationJobState {
         stored
     }
 
-    /// Sends the chunks at the positions `share` to a peer, and returns the positions that it has acknowledged.
+    /// Sends `peer` the chunks of `batch` at the indices in `share`, and returns the indices that it acknowledged.
     async fn send_share(&self, peer: PeerId, share: &[usize], batch: &[OutgoingChunk]) -> Vec<usize> {
         let shared = &self.shared;
         if shared.backoff_error(&peer).is_some() {

@@ -1,9 +1,10 @@
-//! Chain replication: over a slow link a chunk is sent once, and each further peer fetches it from its predecessor (van
-//! Renesse and Schneider, "Chain Replication for Supporting High Throughput and Availability", OSDI 2004).
+//! Implements chain replication for slow links: a chunk is uploaded once, and each further peer fetches it from its
+//! predecessor (van Renesse and Schneider, "Chain Replication for Supporting High Throughput and Availability", OSDI
+//! 2004).
 //!
-//! Unlike in the paper, no peer acknowledges for another. The adding node sends each peer a source ("take" in
-//! `SPEC.md`), and each peer confirms its own synced copy, so acknowledgements mean the same as without a chain. If the
-//! chain breaks, the adding node sends the chunk itself.
+//! Unlike in the paper, no peer acknowledges for another. The adding node tells each peer where to fetch the chunk
+//! ("take" in `SPEC.md`), and each peer confirms its own synced copy, so acknowledgements mean the same as without a
+//! chain. If the chain breaks, the adding node sends the chunk itself.
 //!
 //! Chains help only if the uplink is the bottleneck. A peer measured faster than [`FAST_LINK_RATE`] always receives
 //! chunks directly.
@@ -15,8 +16,8 @@ use tokio::sync::oneshot;
 
 use crate::copies::transfer::{FAR_RTT, LinkStats};
 
-/// Bytes per second above which the endpoints, not the link, limit a copy. A wired LAN with a slow processor reaches
-/// this with three copies.
+/// Upload rate in bytes per second above which the two machines, not the link, are the bottleneck. A slow processor on
+/// a wired LAN reaches this rate while sending three copies.
 const FAST_LINK_RATE: u64 = 40_000_000;
 
 /// Returns whether the link to a peer is the bottleneck of an add.
@@ -75,8 +76,8 @@ impl ChainSuccessor {
         self.sender.is_some()
     }
 
-    /// Lets the successor proceed, fetching from `peer` if that can forward and otherwise from `source`. Only the first
-    /// call has an effect.
+    /// Lets the successor proceed. It fetches the chunk from `peer` if that peer can forward it, and otherwise from
+    /// `source`. Only the first call has an effect.
     pub fn release(&mut self, peer: Option<PeerId>, source: Option<PeerId>) {
         if let Some(sender) = self.sender.take() {
             // A successor that has stopped waiting already has the chunk.

@@ -1,4 +1,5 @@
-//! Sends one chunk to the peers of its plan, and asks others in place of those that refuse, are silent or are slow.
+//! Sends one chunk to its k closest peers in parallel, and substitutes the next closest peer for each that refuses,
+//! stays silent or is slow.
 
 use std::{collections::BTreeSet, sync::atomic::Ordering, time::Duration};
 
@@ -16,18 +17,18 @@ use super::{HEDGE_DELAY, job::ReplicationJobState, slow::patience_ends};
 use crate::copies::transfer::TransferError;
 
 impl ReplicationJobState {
-    /// Returns whether the job leaves the copies of slow peers to repair.
+    /// Returns whether the job may skip slow peers and leave their copies to repair.
     pub(super) fn leaves_slow(&self) -> bool {
         self.options.leaves_slow && self.options.wanted > QUICK_COPIES
     }
 
-    /// Returns whether the job does without `peer` where it can.
+    /// Returns whether the job skips `peer` where possible, because the peer is currently slow.
     pub(super) fn avoids(&self, peer: &PeerId) -> bool {
         self.leaves_slow() && self.shared.slow.contains(peer)
     }
 
-    /// Runs an `upload` of so many `bytes`. If the job leaves slow peers, it waits for room in the peer's window, and
-    /// gives up with `None` once the peer is slow.
+    /// Runs an `upload` of `bytes` bytes to `peer`. If the job may skip slow peers, the upload first waits for capacity
+    /// in the peer's send window, and is abandoned with `None` once the peer is marked as slow.
     pub(super) async fn unless_slow<T>(
         &self,
         peer: PeerId,
@@ -53,8 +54,8 @@ impl ReplicationJobState {
         }
     }
 
-    /// Sends a chunk to the peers of `plan`, skipping those in `have`. If it `may_exist` there, it is offered
-    /// first, however small it is. Calls `on_step` after each step.
+    /// Sends a chunk to the peers that `plan` selects, skipping those in `have`. If `may_exist` is set, even a small
+    /// chunk is offered before its bytes are sent. Calls `on_step` after each step of the plan.
     pub(super) async fn distribute(
         &self,
         plan: &mut ReplicaPlan,
@@ -65,7 +66,8 @@ impl ReplicationJobState {
     ) {
         let (shared, local) = (&self.shared, self.shared.locate.local());
         let (mut uploads, mut idle_timers) = (FuturesUnordered::new(), FuturesUnordered::new());
-        // A peer that is asked after all others is needed, however slow it is.
+        // Slow peers are moved to the end of the plan. If the plan still reaches such a peer, its copy is needed, so
+        // the upload is not abandoned however slow it is.
         let mut last_resorts = plan.candidates().to_vec();
         last_resorts.retain(|peer| self.avoids(peer) && !have.contains(peer));
         last_resorts.iter().for_each(|peer| plan.put_last(peer));
@@ -87,7 +89,8 @@ impl ReplicationJobState {
                     let entry = chunk.to_ref();
                     let bytes = chunk.payload().len();
                     let upload = shared.store_on_peer(peer, (chunk, may_exist), position, timeout_tx);
-                    // Boxed, so that the future of each chunk of an add has room for only one upload.
+                    // The rarely used branch is boxed, so that each chunk's future reserves memory for only one upload
+                    // future.
                     let answer = match self.leaves_slow() && !is_needed {
                         true => Box::pin(self.unless_slow(peer, bytes, upload)).await,
                         false => Some(upload.await),
@@ -138,7 +141,8 @@ impl ReplicationJobState {
                 }
             }
         }
-        // Other peers answered meanwhile, so the fault is not in this node's connection.
+        // Peers that are still overdue are put in backoff. Other peers answered in the meantime, so the fault is not in
+        // this node's connection.
         for peer in plan.overdue_peers() {
             let error = TransferError::Timeout { peer: *peer };
             shared.start_backoff(*peer, &error);

@@ -1,7 +1,9 @@
-//! A write that fails hands its acknowledgements back, so that its chunks can give way (`references/remains.rs`).
+//! Tells holders to release the chunks of a failed write, so that they can delete them early when space is short
+//! (`references/remains.rs`).
 //!
-//! An acknowledgement that is not listed or not handed back only keeps its chunk for the grace period. So errors are
-//! ignored here, and nothing is repeated.
+//! The job lists each acknowledgement that it receives, and releases them all if it fails. An acknowledgement that is
+//! not listed or not released merely keeps its chunk for the grace period. Errors are therefore ignored here, and no
+//! request is retried.
 
 use std::{
     collections::BTreeMap,
@@ -16,15 +18,16 @@ use tokio::time::Instant;
 
 use super::{TransferError, job::ReplicationJobState, renewal_queue::RenewalQueue};
 
-/// Holders whose acknowledgements are listed. Each takes 40 KiB and a file descriptor.
+/// Maximum number of holders whose acknowledgements are listed. Each list takes 40 KiB and a file descriptor.
 const MAX_HOLDERS: usize = 32;
 
-/// The acknowledgements that a job has got from each holder, on disk. A renewed chunk is listed once more.
+/// On-disk lists of the acknowledgements that a job has received from each holder. Each renewal of a chunk adds another
+/// entry.
 #[derive(Default, Debug)]
 pub(super) struct ReceivedPromises(Mutex<BTreeMap<PeerId, Arc<RenewalQueue>>>);
 
 impl ReplicationJobState {
-    /// Lists one acknowledgement by `holder`, which may be this machine.
+    /// Records that `holder`, which may be this machine, has acknowledged a chunk.
     pub(super) async fn note_promise(&self, holder: PeerId, entry: ChunkRef) {
         let list = {
             let mut lists = lock(&self.promises.0);
@@ -38,7 +41,8 @@ impl ReplicationJobState {
         }
     }
 
-    /// Hands all acknowledgements back. The job `began` at this time, by the running clock and by the wall clock.
+    /// Releases all acknowledgements that the job received. `began` is the job's start time on the monotonic clock and
+    /// on the wall clock.
     pub(super) async fn give_up(&self, began: (Instant, SystemTime)) {
         let lists = std::mem::take(&mut *lock(&self.promises.0));
         join_all(lists.into_iter().map(|(holder, list)| self.give_up_at(holder, list, began))).await;
@@ -47,7 +51,8 @@ impl ReplicationJobState {
     async fn give_up_at(&self, holder: PeerId, list: Arc<RenewalQueue>, began: (Instant, SystemTime)) {
         let shared = &self.shared;
         while let Ok(Some((page, entries))) = list.take_due(Duration::ZERO).await {
-            // The holder's clock has gone on while this machine slept.
+            // Time spent suspended is added to the age, because the holder's clock kept running while this machine
+            // slept.
             let slept = began.1.elapsed().unwrap_or_default().saturating_sub(began.0.elapsed());
             let age = page.since.elapsed() + slept;
             let hashes: Vec<_> = entries.iter().map(|entry| entry.cid.hash).collect();

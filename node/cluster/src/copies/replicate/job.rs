@@ -1,8 +1,10 @@
-//! Replicates the chunks of one add: stores them locally, sends them to their replica sets and counts acknowledgements.
+//! Replicates the chunks of one add: stores them locally, sends each to its k closest peers and counts the
+//! acknowledgements.
 //!
-//! This node stores each chunk even outside its replica set, to serve reads before the copies exist. If the job is
-//! dropped unfinished, nothing is published and it gives its chunks up (`give_up.rs`). A long add renews its
-//! chunks (`renew.rs`), so that the first do not expire before it ends.
+//! This node stores each chunk even if it is not among the k closest peers, so that it can serve reads before the
+//! copies exist. If the job is dropped unfinished, nothing is published and the holders are told to release its chunks
+//! (`give_up.rs`). A long add renews its chunks (`renew.rs`), so that the earliest chunks do not expire before the add
+//! ends.
 
 use std::{
     collections::{BTreeSet, HashSet, VecDeque},
@@ -46,23 +48,25 @@ use super::{
 };
 use crate::copies::transfer::{TransferError, UNIT_BYTES, is_offered_first};
 
-/// Permits for one add's chunks in flight: two session windows, so that neither disk nor link is idle.
+/// Limit on one add's chunk data in flight, in permits of `UNIT_BYTES`. It equals two transfer session windows, so that
+/// neither the disk nor the link is idle.
 const JOB_UNITS: usize = 32 * 1024;
 /// Minimum permits per chunk, which limits an add to 2048 chunks in flight.
 const MIN_UNITS: u32 = 16;
-/// Recent hashes kept to skip duplicate chunks (3 MiB). An older duplicate costs an offer.
+/// Number of recent chunk hashes kept to skip duplicates (3 MiB). A duplicate of an older chunk costs one offer.
 const DEDUP_WINDOW: usize = 65_536;
-/// How long a job that has run out of room waits for its chunks in flight: [`JOB_UNITS`] at 10 Mbit/s.
+/// How long a job that failed for lack of space waits for its chunks in flight: enough to send [`JOB_UNITS`] at 10
+/// Mbit/s.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The chunks of a job that this node stores itself.
+/// Selects which of a job's chunks this node stores locally.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum LocalCopies {
-    /// Every chunk for which there is room.
+    /// Every chunk that fits in the store.
     All,
-    /// At least those whose replica set it is in, which are none on a light machine.
+    /// At least the chunks for which this node is among the k closest peers. On a light machine there are none.
     Assigned,
-    /// Those that fit, also on a light machine, whose [outbox](super::outbox) they are.
+    /// Every chunk that fits, even on a light machine, where the chunks go into the [outbox](super::outbox).
     Outbox,
 }
 
@@ -70,10 +74,10 @@ pub(super) enum LocalCopies {
 #[derive(Debug)]
 pub struct ReplicationJob {
     state: Arc<ReplicationJobState>,
-    /// The start on the running clock, and on the wall clock, which also counts a suspend.
+    /// The start time on the monotonic clock and on the wall clock. Only the wall clock advances during a suspend.
     pub(super) began: (Instant, SystemTime),
     finished: bool,
-    /// Whether it gives its chunks up if it ends unfinished.
+    /// Whether the job tells holders to release its chunks if it is dropped unfinished.
     gives_up: bool,
     has_reserve: AtomicBool,
     pace: Option<Arc<UploadPace>>,
@@ -87,7 +91,7 @@ pub(super) struct ReplicationJobState {
     pub(super) local_copies: LocalCopies,
     /// Whether every chunk so far is on this machine.
     pub(super) is_all_here: AtomicBool,
-    /// The start as the reference table counts time.
+    /// The job's start time on the reference table's clock.
     began_locally: LocalTime,
     /// Chunks to renew if the add takes long.
     pub(super) renewal_queue: RenewalQueue,
@@ -100,7 +104,7 @@ pub(super) struct ReplicationJobState {
     pub(super) resend_permits: Semaphore,
     pub(super) windows: PeerWindows,
     units: Arc<Semaphore>,
-    /// Number of chunks that do not yet have the awaited copies.
+    /// Number of chunks that do not yet have as many copies as the add waits for.
     pending: watch::Sender<u64>,
     pub(super) copies: AtomicU64,
     progress: Mutex<ReplicationProgress>,
@@ -168,12 +172,12 @@ impl ReplicationJobState {
         self.progress.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns whether the job needs no peer.
+    /// Returns whether the job can finish without contacting any peer.
     pub(super) fn is_local(&self) -> bool {
         self.options.local && (self.local_copies != LocalCopies::Outbox || self.is_all_here.load(Ordering::Acquire))
     }
 
-    /// Stores chunks on this node as far as they fit. A light or full node stores its adds only on peers.
+    /// Stores as many of the chunks locally as fit. A node that is light or out of space stores its adds only on peers.
     async fn put_here(&self, batch: &mut [OutgoingChunk]) -> Result<(), StoreError> {
         let target = match self.local_copies {
             LocalCopies::Outbox if self.is_all_here.load(Ordering::Acquire) => PutTarget::Outbox,
@@ -198,7 +202,8 @@ impl ReplicationJobState {
         result
     }
 
-    /// Takes this node out of the candidates for a chunk that it has no room for.
+    /// Removes this node from a chunk's candidate peers because it has no space for the chunk, and records that as a
+    /// failure.
     pub(super) fn pass_over_self(&self, ranked: &mut Vec<PeerId>) {
         let peer = self.shared.locate.local();
         if let Some(rank) = ranked.iter().position(|other| *other == peer) {
@@ -207,7 +212,7 @@ impl ReplicationJobState {
         }
     }
 
-    /// Stores a chunk that no peer took. On a light machine it then waits in the outbox.
+    /// Stores a chunk locally after no peer accepted it. On a light machine the chunk then waits in the outbox.
     async fn put_as_last_copy(&self, chunk: Chunk, missing: bool) -> Result<PutOutcome, StoreError> {
         if self.shared.store.is_ephemeral() {
             let why = "this machine is ephemeral, and no machine that stores copies accepted the data; start one";
@@ -235,7 +240,7 @@ impl ReplicationJobState {
         self.progress().failed.clone()
     }
 
-    /// Replicates chunks, each with whether this node lacked it.
+    /// Replicates a batch of chunks. Each chunk is paired with whether it was absent from the local store.
     async fn replicate_batch(
         self: &Arc<Self>,
         chunks: Vec<(Chunk, bool)>,
@@ -245,12 +250,13 @@ impl ReplicationJobState {
         let mut batch = match self.keep_batch(chunks).await {
             Ok(batch) => batch,
             Err(error) => {
-                // The error is recorded before the guard drops, because `finish` looks once nothing is pending.
+                // The error is recorded before the `pending` guard drops, because `finish` checks for errors as soon as
+                // nothing is pending.
                 self.progress().failed.get_or_insert(error);
                 return;
             }
         };
-        // A batch would make a caller that waits for fewer copies wait for the slowest peer.
+        // Batching is skipped if the caller sets `options.wait`, because a batch always waits for its slowest peer.
         if batch.len() > 1 && !self.options.local && self.options.wait.is_none() {
             batch = self.send_batch(batch).await;
         }
@@ -268,12 +274,13 @@ impl ReplicationJobState {
         for (chunk, missing) in chunks {
             let may_exist =
                 !missing || !shared.takes_copies() || is_offered_first(&chunk) || shared.may_be_published(&chunk);
-            // A large chunk that is here already is seldom sent, and then its receiver compresses it.
+            // A large chunk that is already stored locally is not compressed. It seldom has to be sent, and if it is,
+            // the receiver compresses it.
             let chunk = if missing || !is_offered_first(&chunk) { shared.store.compress(chunk).await } else { chunk };
             batch.push(OutgoingChunk { chunk, missing, may_exist, is_here: false, holders: BTreeSet::new() });
         }
         self.put_here(&mut batch).await?;
-        // A chunk is queued after its put, or a renewal could consider it lost.
+        // Chunks are queued for renewal only after they are stored. Otherwise a renewal could consider them lost.
         for outgoing in &batch {
             self.queue_renewal(outgoing.chunk.to_ref(), since).await?;
         }
@@ -285,7 +292,8 @@ impl ReplicationJobState {
         let (shared, wanted, hash) = (&self.shared, self.options.wanted, chunk.cid().hash);
         let local = shared.locate.local();
         if self.options.local && !is_here {
-            // There is no room here, and the job has not waited for the peers yet.
+            // The chunk did not fit locally, so peers are needed after all. A local job has not waited for peer
+            // discovery yet.
             shared.locate.discovered().await;
         }
         let mut ranked = shared.locate.candidates(&hash, wanted).await;
@@ -297,7 +305,7 @@ impl ReplicationJobState {
             self.pass_over_self(&mut ranked);
         }
         let mut plan = ReplicaPlan::new(wanted, ranked);
-        // A chunk that is not here needs a copy, however few the caller waits for.
+        // A chunk that is not stored locally needs at least one remote copy, even if the caller waits for none.
         let wait = self.options.wait.unwrap_or(wanted).min(wanted).max(u8::from(!is_here));
         let mut pending = Some(pending);
         self.distribute(&mut plan, &chunk, &holders, may_exist, |plan| {
@@ -377,21 +385,22 @@ impl ReplicationJob {
         self
     }
 
-    /// Has the job leave room on the links for other writes.
+    /// Makes the job limit its bytes in flight with `pace`, so that other writes can share the links.
     #[must_use]
     pub fn with_pace(mut self, pace: Arc<UploadPace>) -> Self {
         self.pace = Some(pace);
         self
     }
 
-    /// Has the job count the bytes that are on their way to other machines in `progress`.
+    /// Makes the job report in `progress` how many bytes are in flight to other machines.
     #[must_use]
     pub fn with_meter(mut self, progress: &watch::Sender<JobProgress>) -> Self {
         self.meter = Some(progress.clone());
         self
     }
 
-    /// Says that the write may be a removal, whose [nodes](Self::submit_nodes) are stored even if all machines are full.
+    /// Marks the write as a possible removal. Its [DAG nodes](Self::submit_nodes) may then use the space reserved for
+    /// removals, so they are stored even if all machines are full.
     pub fn allow_reserve(&self) {
         self.has_reserve.store(true, Ordering::Relaxed);
     }
@@ -439,7 +448,7 @@ impl ReplicationJob {
         let all = state.shared.units.clone().acquire_many_owned(units).await.map_err(|_| StoreError::Closed)?;
         let mut batch = Vec::with_capacity(chunks.len());
         for chunk in chunks {
-            // This lookup gives the result, and tells the put whether there is a copy to verify.
+            // This lookup determines the return value, and tells the put whether there is an existing copy to verify.
             let missing = state.shared.store.lookup(&chunk.cid().hash)?.is_none();
             batch.push((chunk, missing));
         }
@@ -466,8 +475,8 @@ impl ReplicationJob {
         Ok(new)
     }
 
-    /// Renews chunks on their replica sets as if they were just sent, and restores missing copies. Returns the chunks
-    /// found neither locally nor there; the caller may fetch them elsewhere and submit them.
+    /// Renews chunks on their k closest peers as if they had just been sent, and restores missing copies. Returns the
+    /// chunks found neither locally nor on those peers; the caller may fetch them elsewhere and submit them.
     #[boxed]
     pub async fn renew_existing(&self, entries: &[ChunkRef]) -> Result<Vec<ChunkRef>, StoreError> {
         let since = Instant::now();
@@ -478,8 +487,8 @@ impl ReplicationJob {
         Ok(lost)
     }
 
-    /// Has the replica sets confirm chunks that were not submitted, and submits those with missing copies. Returns
-    /// `false` if a chunk is neither here nor there.
+    /// Asks the k closest peers to confirm chunks that this job has not submitted, and submits the chunks that lack
+    /// copies. Returns `false` if a chunk exists neither locally nor on those peers.
     #[boxed]
     pub async fn confirm_unsent(&self, mut entries: Vec<ChunkRef>) -> Result<bool, StoreError> {
         let state = &self.state;
@@ -498,12 +507,12 @@ impl ReplicationJob {
         Ok(true)
     }
 
-    /// Counts chunks that an earlier add has stored in this many copies.
+    /// Records in the job's report that chunks reused from an earlier add have `copies` copies.
     pub fn assume_copies(&self, copies: u8) {
         self.state.progress().tally.record_chunk(copies);
     }
 
-    /// Copies that other peers acknowledged so far.
+    /// Returns the number of chunk copies that other peers have acknowledged so far.
     pub fn copies(&self) -> u64 {
         self.state.copies.load(Ordering::Relaxed)
     }
@@ -544,7 +553,8 @@ impl Drop for ReplicationJob {
         if self.finished {
             return;
         }
-        // A chunk in flight may still be stored, and can be given up only once it is acknowledged.
+        // After running out of space, the job lets its uploads finish first. A chunk in flight may still be stored, and
+        // can be released only once it is acknowledged.
         let settles = self.gives_up && matches!(self.state.failed(), Some(StoreError::NoSpace { .. }));
         if !settles {
             self.state.aborted.cancel();

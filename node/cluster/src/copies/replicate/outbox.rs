@@ -1,8 +1,10 @@
-//! Hands over the chunks that this machine should not keep: a light machine's *outbox*, and copies beyond the capacity.
+//! Hands over to peers the chunks that this machine should not keep: a light machine's *outbox*, and copies beyond the
+//! store's capacity.
 //!
-//! The outbox has the writes that are acknowledged before they are published, the adds that reached no peer, and the
-//! copies from before the machine became light. A chunk leaves once it is published, no write can still depend on it,
-//! and its holders have it. Garbage collection deletes the chunks that are never published.
+//! The outbox holds the chunks of writes that were acknowledged before being published, of adds that reached no peer,
+//! and of copies stored before the machine became light. A chunk is evicted once it is published, no unpublished write
+//! can still depend on it, and the peers responsible for it have it. Garbage collection deletes the chunks that are
+//! never published.
 
 use std::{
     sync::{Arc, Mutex},
@@ -27,15 +29,18 @@ use tokio::{
 use super::{ReplicateInner, ReplicateService, renew::CONCURRENT_RESENDS};
 use crate::copies::{read_cache::ReadCache, references::NeededChunks};
 
-/// Bounds of the pause between two passes. It doubles while nothing is written and nothing leaves.
+/// Bounds of the pause between two passes. The pause doubles while nothing is written and nothing is evicted.
 const MIN_PAUSE: Duration = Duration::from_secs(1);
 const MAX_PAUSE: Duration = Duration::from_secs(60);
-/// A pass that frees nothing, as over large pins, is followed by a rest this many times as long, up to a limit.
+/// After a pass that frees nothing, for example because of large pins, the worker also rests for this multiple of the
+/// pass's duration, up to `MAX_IDLE`.
 const IDLE_FACTOR: u32 = 100;
 const MAX_IDLE: Duration = Duration::from_secs(600);
-/// Seconds that a writer has between the end of its job and the record of its waiting write.
+/// Seconds for which a job's chunks stay protected after it ends, so that the writer has time to register its
+/// unpublished write.
 const HANDOVER_SECONDS: u64 = 2;
-/// A write that has waited this long is asked what it needs, so that the other chunks can leave.
+/// Once a write has been unpublished for this long, its writer is asked which chunks it needs, so that the other chunks
+/// can be evicted.
 const LONG_WAIT: Duration = Duration::from_secs(60);
 /// Chunks listed and evicted per step.
 const PAGE: usize = 1024;
@@ -43,7 +48,7 @@ const PAGE: usize = 1024;
 /// The jobs that write to the outbox.
 #[derive(Debug, Default)]
 pub(super) struct OutboxWriters {
-    /// When each began, and when it ended if that is less than [`HANDOVER_SECONDS`] ago.
+    /// Start and end time of each job that is running, or that ended less than [`HANDOVER_SECONDS`] ago.
     jobs: Mutex<Vec<(LocalTime, Option<LocalTime>)>>,
     wrote: Notify,
 }
@@ -61,12 +66,12 @@ impl OutboxWriters {
         self.oldest(now);
     }
 
-    /// Brings the next pass forward.
+    /// Wakes the outbox worker, so that its next pass runs sooner.
     pub(super) fn wake(&self) {
         self.wrote.notify_one();
     }
 
-    /// Returns the time before which no job that is running or has just ended stored a chunk.
+    /// Returns the earliest start time of the jobs that are running or have just ended, or `now` if there are none.
     fn oldest(&self, now: LocalTime) -> LocalTime {
         let mut jobs = lock(&self.jobs);
         jobs.retain(|(_, ended)| ended.is_none_or(|ended| now.0 <= ended.0 + HANDOVER_SECONDS));
@@ -75,9 +80,11 @@ impl OutboxWriters {
 }
 
 impl ReplicateService {
-    /// Starts emptying the outbox of a light machine, or shedding the copies beyond a lowered capacity. What is written
-    /// from now on leaves into the `cache`. Unless it `trusts_peers`, a large store is left to the repair loop, which
-    /// asks for proofs.
+    /// Starts the worker that empties a light machine's outbox, or hands over the copies that exceed a lowered
+    /// capacity.
+    ///
+    /// Chunks written from now on are moved to `cache` when they are evicted. Unless `trusts_peers` is set, a store
+    /// that is too large is left to the repair loop, which requires proofs of possession before it evicts.
     pub fn start_outbox(&self, cache: Option<Arc<ReadCache>>, trusts_peers: bool) {
         let outbox = Outbox {
             shared: self.shared.clone(),
@@ -94,7 +101,8 @@ impl ReplicateService {
         self.shared.workers.drive(plan, outbox);
     }
 
-    /// Returns a gauge that moves with each MiB of this node's transfers. Greetings alone take days for that.
+    /// Returns a progress gauge that advances with each MiB that this node transfers. Handshakes alone would take days
+    /// to advance it.
     pub fn traffic_gauge(&self) -> ProgressGauge {
         let transfer = self.shared.transfer.clone();
         ProgressGauge::Shared(Box::new(move || {
@@ -109,15 +117,16 @@ struct Outbox {
     cache: Option<Arc<ReadCache>>,
     trusts_peers: bool,
     started: LocalTime,
-    /// No write that still waits has stored a chunk before this time.
+    /// All chunks stored by writes that are still unpublished were stored at or after this time.
     settled: LocalTime,
     peers: watch::Receiver<u64>,
     pause: Duration,
-    /// Not even a write brings a pass before this time.
+    /// Earliest time of the next pass, even if a write wakes the worker.
     rests_until: Instant,
 }
 
-/// Chunks that no peer takes are no setback: the verdict reports them as missing copies, or as a store over capacity.
+/// A round does not fail because no peer accepts a chunk. The health verdict reports such chunks as missing copies, or
+/// as a store over capacity.
 impl Worker for Outbox {
     async fn round(&mut self) -> RoundOutcome {
         let shared = &self.shared;
@@ -128,7 +137,8 @@ impl Worker for Outbox {
         if self.rests_until > Instant::now() {
             return Ok(NextRound::After(self.rests_until - Instant::now()));
         }
-        // The jobs are read first, because a write passes from its job to the waiting writes.
+        // The jobs are read before the unpublished writes. A write moves from the first set to the second, so the
+        // opposite order could miss it.
         let oldest = shared.outbox.oldest(shared.references.local_time());
         let mut needed = None;
         match shared.references.oldest_waiting() {
@@ -161,7 +171,7 @@ impl Worker for Outbox {
 }
 
 impl Outbox {
-    /// Returns the bytes that should leave, if they can.
+    /// Returns the number of bytes that this node should hand over to peers and evict.
     fn surplus(&self) -> u64 {
         let store = &self.shared.store;
         let usage = store.usage();
@@ -169,8 +179,9 @@ impl Outbox {
         if self.trusts_peers || store.is_outbox() { usage.disk_bytes.saturating_sub(allowed) } else { 0 }
     }
 
-    /// Evicts the published chunks that were last written before `settled` and are not `needed`, and returns their
-    /// number. A later chunk may belong to a write that still waits, even if another name has published it.
+    /// Evicts the published chunks that were last written before `settled` and are not in `needed`, and returns their
+    /// number. A chunk written later may belong to an unpublished write, even if another name has already published the
+    /// same chunk.
     async fn evict_published(&self, settled: LocalTime, needed: &NeededChunks) -> Result<u64, StoreError> {
         let ReplicateInner { references, locate, store, .. } = &*self.shared;
         let is_due = |row: &ReferenceRow| {
@@ -203,7 +214,8 @@ impl Outbox {
         Ok(evicted)
     }
 
-    /// Returns the peers that may take a chunk over, nearest first, and how many of them must.
+    /// Returns the peers that may take over a chunk, closest first, and how many of them must have it before it is
+    /// evicted here.
     async fn heirs(&self, row: &ReferenceRow) -> (Vec<PeerId>, usize) {
         let locate = &self.shared.locate;
         let wanted = usize::from(row.copies());
@@ -211,13 +223,15 @@ impl Outbox {
         if !self.shared.takes_copies() {
             return (heirs, wanted.min(locate.seen()).max(1));
         }
-        // A full peer may be shedding the same chunk, and any one peer may be evicting it on this node's proof.
+        // Full peers are excluded, because they may be evicting the same chunk. At least two peers are required,
+        // because any single peer may be evicting its copy on the strength of this node's proof.
         let storing = locate.storing();
         heirs.retain(|heir| storing.iter().any(|(peer, _, flags)| peer == heir && !flags.full));
         (heirs, wanted.max(2))
     }
 
-    /// Has the heirs verify their copy of a chunk or take one. Returns the chunk if enough of them did.
+    /// Asks the closest eligible peers to verify their copy of a chunk or to store one. Returns the chunk if enough of
+    /// them did.
     async fn hand_over(&self, row: ReferenceRow) -> Result<Option<ChunkRef>, StoreError> {
         let shared = &self.shared;
         let (mut heirs, mut lacking) = self.heirs(&row).await;
@@ -232,7 +246,8 @@ impl Outbox {
                 Err(error) => shared.start_backoff(heir, &error),
             }
             if lacking == 0 {
-                // The next offline write to a drive needs the directories of the last.
+                // The chunk is kept in the read cache, because the next offline write to a drive needs the directories
+                // that the previous write created.
                 if let Some(cache) = self.cache.clone().filter(|cache| cache.is_on() && row.renewed_at() > self.started)
                 {
                     cache.insert(chunk).await;

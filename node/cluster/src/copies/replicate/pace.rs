@@ -9,9 +9,11 @@ use tokio::{
 
 use crate::copies::window::DelayWindow;
 
-/// It exceeds the round trips and syncs of a chain of far peers, which a smaller window would not shorten.
+/// Target time from sending a chunk to its acknowledgement. It exceeds the round trips and disk syncs of a chain of
+/// remote peers, which a smaller window would not shorten.
 const TARGET_DELAY: Duration = Duration::from_secs(2);
-/// Two usual chunks with their seals, so that the link is busy while the other is synced or passed on.
+/// Minimum window: two default-sized chunks with their encryption overhead, so that one keeps the link busy while the
+/// other is synced or forwarded.
 const MIN_WINDOW_BYTES: usize = (2 << 20) + (64 << 10);
 
 /// Limits the bytes that a job has in flight to what its links carry in a few seconds.
@@ -21,7 +23,7 @@ pub struct UploadPace {
     gate: RwLock<()>,
 }
 
-/// A chunk's part of the window.
+/// One chunk's share of the upload window. Dropping it adapts the window to the time that the chunk took.
 #[derive(Debug)]
 pub(super) struct PacedChunk {
     pace: Arc<UploadPace>,
@@ -36,12 +38,13 @@ impl Default for UploadPace {
 }
 
 impl UploadPace {
-    /// Lets no further chunk begin until the result is dropped. The job must be polled meanwhile.
+    /// Prevents further chunks from starting until the returned guard is dropped. The job must still be polled in the
+    /// meantime.
     pub async fn hold(&self) -> RwLockWriteGuard<'_, ()> {
         self.gate.write().await
     }
 
-    /// Waits for room in the window. Cancel-safe.
+    /// Waits until the window has capacity for `bytes` more bytes. Cancel-safe.
     pub(super) async fn admit(self: &Arc<Self>, bytes: usize) -> PacedChunk {
         let permit = self.window.admit(bytes).await;
         drop(self.gate.read().await);
@@ -63,7 +66,7 @@ mod tests {
 
     const MIB: usize = 1 << 20;
 
-    /// Sends 100 MiB over a link that carries one chunk after the other, and returns the window in MiB.
+    /// Sends 100 MiB over a link that carries one chunk at a time, and returns the resulting window size in MiB.
     async fn window_after(pace: &Arc<UploadPace>, time_per_chunk: Duration) -> usize {
         let link = tokio::sync::Mutex::new(());
         let send = async |_| {

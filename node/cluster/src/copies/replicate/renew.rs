@@ -1,15 +1,17 @@
-//! Renewals: a long add asks holders to keep its chunks, and resends lost copies.
+//! Keeps the chunks of a long add from expiring before it is published, and resends lost copies.
 //!
-//! An add's chunks are unreferenced until it is published, so they expire one grace period after their last
-//! acknowledgement. Chunks acknowledged over a quarter of the grace period ago are therefore renewed locally and on
-//! their current replica set, periodically and after a suspend. A short add renews nothing.
+//! This resembles Kademlia's republishing, but lasts only as long as the add and sends only hashes. An add's chunks are
+//! unreferenced until it is published, so they expire one grace period after their last acknowledgement. A *renewal*
+//! restarts that period. Chunks acknowledged over a quarter of the grace period ago are renewed locally and on their
+//! current k closest peers, periodically and after a suspend. A short add renews nothing.
 //!
-//! Only the last round decides. An add that began over a quarter of the grace period ago, by the running clock or by the
-//! wall clock, renews every chunk before it ends, counts the copies anew, and fails if a chunk is nowhere. Earlier rounds
-//! prove nothing, because the machine may have slept or been offline since, or during them.
+//! Only the final round determines whether the add succeeds. An add that began over a quarter of the grace period ago,
+//! by the monotonic clock or by the wall clock, renews every chunk before it ends, recounts the copies, and fails if a
+//! chunk has no copy left. Earlier rounds prove nothing, because the machine may have been suspended or offline during
+//! or after them.
 //!
-//! A peer that does not reply within another quarter is ignored until it does, and its chunks are resent to the next
-//! nearest peer in the background. Half of the grace period remains as a margin.
+//! A peer that does not reply within another quarter of the grace period is ignored until it does, and its chunks are
+//! resent to the next closest peer in the background. Half of the grace period remains as a margin.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -39,17 +41,17 @@ pub(super) const CONCURRENT_RESENDS: usize = 8;
 const MAX_QUEUED_RESENDS: usize = 2048;
 /// Interval at which an add checks whether the machine has slept. It also gives the network time to come back.
 const SUSPEND_CHECK_INTERVAL: Duration = Duration::from_secs(60);
-/// Time that the last round waits for a first peer, as after a suspend.
+/// How long the final renewal round waits for a peer to connect, for example after a suspend.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The chunks that a round renews, and what follows from it.
+/// The kind of a renewal round, which determines the chunks that it renews and whether it can fail the add.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum RenewalRound {
-    /// Those that are due.
+    /// Renews the chunks that were last acknowledged at least a quarter of the grace period ago.
     Due,
-    /// All, because the running clock has missed a suspend.
+    /// Renews all chunks, because their ages on the monotonic clock do not include the time spent suspended.
     AfterSuspend,
-    /// All. A lost chunk fails the add.
+    /// The final round, which renews all chunks. A lost chunk fails the add.
     Last,
 }
 
@@ -126,9 +128,9 @@ pub(super) struct ResendCounts {
 /// A chunk with missing copies, and its holders.
 pub(super) struct UnderReplicatedChunk {
     entry: ChunkRef,
-    /// Number of copies within the replica set.
+    /// Number of copies on the chunk's k closest peers.
     copies: u8,
-    /// The current replica set followed by its fallbacks, nearest first.
+    /// The current k closest peers followed by their substitutes, closest first.
     peers: Vec<PeerId>,
     have: BTreeSet<PeerId>,
 }
@@ -179,12 +181,12 @@ impl ReplicationJobState {
         }
     }
 
-    /// Waits a little for a connection, if the chunks are only on peers.
+    /// Waits up to `RECONNECT_TIMEOUT` for a storing peer to connect, if some chunks are stored only on peers.
     async fn wait_for_a_peer(&self) {
         let (locate, mut changes) = (&self.shared.locate, self.shared.locate.changes());
         if !self.shared.takes_copies() && !self.is_all_here.load(Ordering::Acquire) {
             let connected = async { while locate.reachable() == 0 && changes.changed().await.is_ok() {} };
-            // Without a peer, the round finds the chunks lost.
+            // If no peer connects in time, the renewal round reports the chunks as lost.
             let _ = timeout(RECONNECT_TIMEOUT, connected).await;
         }
     }
@@ -195,7 +197,8 @@ impl ReplicationJobState {
         let age = self.shared.grace / 4;
         let mut renewer = self.renewer.lock().await;
         let min_age = if round == RenewalRound::Due { age } else { Duration::ZERO };
-        // The round ends even if its pages become due again, because another caller may be waiting for the lock.
+        // The number of pages is fixed up front, so that the round ends even if its pages become due again. Another
+        // caller may be waiting for the lock.
         for _ in 0..self.renewal_queue.pages() {
             let due = match self.renewal_queue.take_due(min_age).await {
                 Ok(None) => return ControlFlow::Continue(()),
@@ -238,11 +241,12 @@ impl ReplicationJobState {
         Ok(resent.into_iter().flatten().collect())
     }
 
-    /// Renews chunks that this add has not sent, and returns those with missing copies. The others count as sent.
+    /// Renews chunks that this add has not sent, and returns the chunks that lack copies. The other chunks are counted
+    /// as if this add had sent them.
     pub(super) async fn renew_unsent(&self, entries: &[ChunkRef]) -> Result<Vec<UnderReplicatedChunk>, StoreError> {
         let (since, locate, wanted) = (Instant::now(), &self.shared.locate, usize::from(self.options.wanted));
         let mut short = self.renew_and_check(&mut *self.renewer.lock().await, entries, RenewalRound::Due).await?;
-        // A cached copy that was evicted here is not worth fetching back.
+        // A chunk that lacks only its local cached copy is not resent, because that copy is not worth fetching back.
         short.retain(|short| short.copies == 0 || usize::from(short.copies) < short.peers.len().min(wanted));
         let resent: BTreeSet<_> = short.iter().map(|short| short.entry.cid).collect();
         for entry in entries.iter().filter(|entry| !resent.contains(&entry.cid)) {
@@ -311,7 +315,8 @@ impl ReplicationJobState {
             {
                 return Some(UnderReplicatedChunk { entry: *entry, copies, peers, have });
             }
-            // Either no peer is available to replace the overdue peers, or holders may have left since they confirmed.
+            // The number of copies is recorded again if no peer is available to replace the overdue peers, and in the
+            // final round, because holders may have left since they acknowledged.
             if count < wanted.min(known) || round == RenewalRound::Last && !is_local {
                 progress.tally.record_chunk(copies);
             }
@@ -320,21 +325,23 @@ impl ReplicationJobState {
         Ok(short.collect())
     }
 
-    /// Returns those of the `ranked` peers whose copies the job waits for.
+    /// Returns the peers in `ranked` whose acknowledgements the job waits for.
     fn awaited(&self, ranked: &[PeerId]) -> Vec<PeerId> {
         let mut plan = ReplicaPlan::new(self.options.wanted, ranked.to_vec());
         ranked.iter().filter(|peer| self.avoids(peer)).for_each(|peer| plan.put_last(peer));
         std::iter::from_fn(|| plan.poll_request()).collect()
     }
 
-    /// Lists the acknowledgements that a renewal of `entries` has got `here` and from the peers.
+    /// Records the acknowledgements from a renewal of `entries`, so that they can be released if the add fails. `here`
+    /// holds the local results and `renewed` the results from peers.
     async fn note_renewals(
         &self,
         entries: &[ChunkRef],
         here: &[bool],
         renewed: &BTreeMap<PeerId, BTreeSet<Multihash>>,
     ) {
-        // A peer's answer is a set, which cannot tell whether it has renewed a repeated chunk twice.
+        // A repeated chunk is recorded only once, because a peer's answer is a set and cannot show whether the chunk
+        // was renewed twice.
         let mut seen = BTreeSet::new();
         for (entry, is_here) in entries.iter().zip(here) {
             if !seen.insert(entry.cid.hash) {
@@ -397,10 +404,10 @@ impl ReplicationJobState {
         let local = shared.locate.local();
         let keeps_all = self.local_copies == LocalCopies::All;
         if keeps_all || peers.iter().take(self.options.wanted.into()).any(|peer| *peer == local) {
-            // The local copy may also have just been deleted.
+            // The chunk is also stored locally, because the local copy may have just been deleted.
             match shared.references.put(chunk.clone()).await {
                 Ok(_) => {}
-                // The next nearest peer takes the copy.
+                // This node cannot store the chunk, so the next closest peer takes its place.
                 Err(StoreError::NoSpace { .. } | StoreError::ReadOnly) if !self.is_local() => {
                     peers.retain(|peer| *peer != local)
                 }

@@ -43,7 +43,7 @@ struct RenewalQueueState {
     since: Option<Instant>,
     /// Bytes of the file that belong to pages.
     end: u64,
-    /// Oldest first.
+    /// The pages in the file, oldest acknowledgement first.
     pages: VecDeque<RenewalPage>,
 }
 

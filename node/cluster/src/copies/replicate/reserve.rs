@@ -1,6 +1,8 @@
-//! Law 17: removing has a reserve. A version without a file needs new directories and a new manifest.
+//! Stores the chunks of a removal in reserved space, so that a full store can always be emptied. Even deleting a file
+//! writes a new version, with new directories and a new manifest.
 //!
-//! The reserve is the last resort. Otherwise everyday removals would use up that of a small machine that is always full.
+//! The reserve is used only as a last resort. Otherwise everyday removals would use up the reserve of a small machine
+//! that is always full.
 
 use p2p_node_store::PutTarget;
 use p2p_node_util::boxed;
@@ -9,7 +11,8 @@ use p2p_protocol::Chunk;
 use super::{TransferError, job::ReplicationJobState};
 
 impl ReplicationJobState {
-    /// Stores a chunk that no machine had room for in the reserves of the nearest. Returns the number of copies.
+    /// Stores a chunk that no machine had space for in the reserved space of its closest peers. Returns the number of
+    /// copies stored.
     #[boxed]
     pub(super) async fn store_in_reserves(&self, chunk: &Chunk, missing: bool) -> u8 {
         let shared = &self.shared;

@@ -1,7 +1,9 @@
-//! Finds the peers that a background save should not wait for: those far behind the second copy of a chunk.
+//! Detects slow peers, which a background save should not wait for. A peer is slow if its acknowledgement lags far
+//! behind the chunk's second acknowledgement.
 //!
-//! No rate is measured, because the first large save to a far machine is the one that would wait. Instead each peer
-//! starts with a small window, so that little is on its link when it turns out to be slow. Repair brings it the rest.
+//! This does not rely on measured rates, because the first large save to a remote machine, which has no measurement
+//! yet, is the very save that would be delayed. Instead each peer starts with a small send window, so that little data
+//! is queued on its link when it turns out to be slow. Repair delivers the remaining chunks to it later.
 
 use std::{
     collections::HashMap,
@@ -16,22 +18,25 @@ use tokio::{
     time::Instant,
 };
 
-/// A peer may be this much later than the second copy, or a multiple of the time that that took. The multiple spares
-/// peers that share a busy processor or a slow link with the others.
+/// After the second copy is acknowledged, the other peers get this much more time, or `PATIENCE_FACTOR` times as long
+/// as the second copy took, whichever is longer. The factor avoids marking peers as slow that share a busy processor or
+/// a slow link with the others.
 const MIN_PATIENCE: Duration = Duration::from_millis(500);
 const PATIENCE_FACTOR: u32 = 3;
-/// How long a peer counts as slow. Each new try costs a save the patience.
+/// How long a peer counts as slow. Each retry of a peer that is still slow delays a save by at least `MIN_PATIENCE`.
 const SLOW_FOR: Duration = Duration::from_secs(60);
-/// A second of a line of 8 Mbit/s. Each acknowledgement adds its bytes, up to what a job can have in flight.
+/// Initial send window per peer: one second of an 8 Mbit/s link. Each acknowledgement grows the window by its bytes, up
+/// to the amount that a job can have in flight.
 const INITIAL_WINDOW_BYTES: usize = 1 << 20;
 const MAX_WINDOW_BYTES: usize = 32 << 20;
 
-/// Returns the end of the wait for further copies, when two have just been acknowledged of what `began` then.
+/// Returns the deadline for the remaining copies of an upload that started at `began` and has just received its second
+/// acknowledgement.
 pub(super) fn patience_ends(began: Instant) -> Instant {
     Instant::now() + MIN_PATIENCE.max(PATIENCE_FACTOR * began.elapsed())
 }
 
-/// The slow peers of a node, each with the time until which it counts as such.
+/// The peers that are currently considered slow, each with the time at which that status expires.
 #[derive(Default, Debug)]
 pub(super) struct SlowPeers(watch::Sender<HashMap<PeerId, Instant>>);
 
@@ -53,7 +58,7 @@ impl SlowPeers {
     /// Waits until `peer` is slow. Cancel-safe.
     pub(super) async fn wait_for(&self, peer: PeerId) {
         let mut changes = self.0.subscribe();
-        // `self` owns the sender.
+        // `changed` cannot fail, because `self` owns the sender.
         while !self.contains(&peer) && changes.changed().await.is_ok() {}
     }
 }
@@ -62,18 +67,18 @@ impl SlowPeers {
 #[derive(Default, Debug)]
 pub(super) struct PeerWindows(Mutex<HashMap<PeerId, Arc<Semaphore>>>);
 
-/// An upload's part of a window.
+/// One upload's share of a peer's send window.
 pub(super) struct WindowShare(OwnedSemaphorePermit);
 
 impl PeerWindows {
-    /// Waits for room. Cancel-safe.
+    /// Waits until the send window of `peer` has capacity for `bytes` more bytes. Cancel-safe.
     pub(super) async fn admit(&self, peer: PeerId, bytes: usize) -> WindowShare {
         let window = lock(&self.0).entry(peer).or_insert_with(|| Semaphore::new(INITIAL_WINDOW_BYTES).into()).clone();
         let permit = window.acquire_many_owned(bytes.min(INITIAL_WINDOW_BYTES) as u32).await;
         WindowShare(permit.expect("it is never closed"))
     }
 
-    /// Lets the next try of a slow peer begin small again.
+    /// Resets the peer's window to its initial size, so that the next attempt with a slow peer starts small again.
     pub(super) fn reset(&self, peer: &PeerId) {
         lock(&self.0).remove(peer);
     }

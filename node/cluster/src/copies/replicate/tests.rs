@@ -212,7 +212,7 @@ async fn dead_peer_lowers_reported_copies_and_survivors_have_all_chunks() {
     assert!(more.iter().all(|chunk| holders(&nodes[..2], chunk).len() == 2), "the two that live have all");
 }
 
-/// Starts a peer that greets as a storing peer and then never replies.
+/// Starts a peer that reports itself as a storing peer in its handshake and then never replies.
 async fn spawn_silent_peer(fabric: &SimulatedNetwork, seed: u8) {
     let network = fabric.join(peer(seed));
     let mut inbound =

@@ -1,4 +1,4 @@
-//! Progress and rate of a scrub pass.
+//! Tracks the progress of a scrub pass and computes its read rate.
 
 use std::time::Duration;
 

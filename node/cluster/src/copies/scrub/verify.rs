@@ -1,4 +1,4 @@
-//! On-demand verification: re-reads every chunk and waits for repairs.
+//! Verifies the store on demand: re-reads every chunk and waits for damaged or missing chunks to be repaired.
 
 use std::{collections::HashSet, time::Duration};
 
@@ -15,7 +15,7 @@ use crate::copies::repair::RepairError;
 
 /// Payload bytes per step. Each step reads without pausing and then reports progress.
 const STEP_BYTES: u64 = 8 << 20;
-/// Maximum chunks awaited by hash. The next scan of the table finds the rest.
+/// Maximum number of chunks whose repair is tracked individually by hash. The next scan of the table finds the rest.
 pub(super) const MAX_TRACKED: usize = 4096;
 /// Time without progress after which the wait ends. Long enough for the repair queue to detect a dead peer, ask the
 /// others and retry once.

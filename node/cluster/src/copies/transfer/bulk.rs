@@ -1,7 +1,8 @@
-//! Repair and long downloads yield to saves.
+//! Paces bulk fetches (repair and long downloads), so that they do not delay saving files.
 //!
-//! A session answers in order, so each of a save's dozen round trips waits for all chunks that were asked for before
-//! it. Therefore such fetches keep a second of the line in flight, and on a slow line they rest while a save passes.
+//! A session answers requests in order, so each of a save's dozen round trips waits for all chunks requested before it.
+//! Bulk fetches therefore keep only about one second's worth of data in flight, and on a slow link they pause while a
+//! save is in progress.
 
 use std::{sync::Mutex, time::Duration};
 
@@ -13,21 +14,25 @@ use super::TransferService;
 use crate::copies::window::DelayWindow;
 
 const TARGET_DELAY: Duration = Duration::from_secs(1);
-/// One usual chunk with its seal.
+/// Minimum window: one default-sized chunk with its encryption overhead.
 const MIN_WINDOW_BYTES: usize = (1 << 20) + (16 << 10);
-/// The chunks of directories, states, manifests and small files have no more.
+/// A transfer of a chunk up to this size indicates a save in progress. The chunks of directories, sync states,
+/// manifests and small files are no larger.
 const SMALL_CHUNK_BYTES: u64 = 256 << 10;
-/// A line is slow if a fetch takes this long. A shorter one is not worth a rest.
+/// The link counts as slow if a fetch takes at least this long. Faster fetches are not worth pausing for a save.
 const SLOW_FETCH: Duration = Duration::from_millis(250);
-/// A save is over after this time without a small chunk. Its request may itself wait a second for its answer.
+/// A save counts as finished after this time without a small chunk. The time allows for one of its requests waiting a
+/// second for the reply.
 const SAVE_ENDS_AFTER: Duration = Duration::from_millis(1500);
-/// The longest rest. Rests are earned by as much time of fetching, so repair keeps half of the line.
+/// Maximum pause of bulk fetches. Each second of pause must be earned by a second without one, so repair keeps at least
+/// half of the link's time.
 const MAX_REST: Duration = Duration::from_secs(10);
-/// A fetch leaves the window if fewer bytes than these arrive in such a time: it is searching, or its peer is dead.
+/// A fetch releases its share of the window if fewer than `IDLE_BYTES` arrive within `IDLE_TIME`. It is then still
+/// searching for a holder, or its peer is dead.
 const IDLE_BYTES: u64 = 16 << 10;
 const IDLE_TIME: Duration = Duration::from_secs(2);
 
-/// The pace of all bulk fetches of a node, because they share its line.
+/// Paces all bulk fetches of a node together, because they share the node's network link.
 #[derive(Debug)]
 pub(super) struct BulkPace {
     window: DelayWindow,
@@ -39,13 +44,13 @@ struct RestAccount {
     is_slow: bool,
     save_ends: Instant,
     is_resting: bool,
-    /// The rest that was left at `as_of`.
+    /// The pause time that was still available at `as_of`.
     credit: Duration,
     as_of: Instant,
 }
 
 impl RestAccount {
-    /// Returns until when no fetch begins, or `None` if one may.
+    /// Returns the time until which new bulk fetches must pause, or `None` if a fetch may start now.
     fn rest_until(&mut self, now: Instant) -> Option<Instant> {
         let passed = now - self.as_of;
         let credit = if self.is_resting { self.credit.saturating_sub(passed) } else { self.credit + passed };
@@ -76,7 +81,8 @@ impl BulkPace {
         lock(&self.rests).rest_until(Instant::now())
     }
 
-    /// `received` counts the bytes that the node has got from all peers.
+    /// Runs `fetch` once the window admits `bytes` and no pause is in effect. `received` returns the total bytes that
+    /// the node has received from all peers.
     async fn run<T>(&self, bytes: u64, fetch: impl Future<Output = T>, received: impl Fn() -> u64) -> T {
         let mut permit = self.window.admit(usize::try_from(bytes).unwrap_or(usize::MAX)).await;
         while let Some(until) = self.rest_until() {
@@ -104,18 +110,20 @@ impl BulkPace {
 }
 
 impl TransferService {
-    /// Runs the `fetch` of a chunk of about so many `bytes`, which may wait for saves. The result must stay polled, or
-    /// all others would wait for it. Cancel-safe.
+    /// Runs `fetch`, for a chunk of about `bytes` bytes, as a bulk transfer that may pause for saves. The returned
+    /// future must be polled continuously, or it blocks all other bulk fetches. Cancel-safe.
     pub(crate) async fn in_bulk<T>(&self, bytes: u64, fetch: impl Future<Output = T>) -> T {
         self.shared.bulk.run(bytes, fetch, || self.transferred().1).await
     }
 
-    /// Says that a chunk of about so many `bytes` is sent or fetched for a user.
+    /// Records that a chunk of about `bytes` bytes is being sent or fetched for a waiting user, which may pause bulk
+    /// fetches.
     pub(crate) fn note_awaited_chunk(&self, bytes: u64) {
         self.shared.bulk.note_chunk(bytes);
     }
 
-    /// Stores a chunk that a download has fetched, if repair would fetch it again. `is_assigned` is given its copies.
+    /// Stores a chunk that a download has fetched if it is assigned to this node, so that repair need not fetch it
+    /// again. `is_assigned` receives the chunk's wanted number of copies.
     pub(crate) async fn keep_for_repair(&self, chunk: &Chunk, is_assigned: impl FnOnce(u8) -> bool) {
         let references = &self.shared.references;
         let row = references.row(&chunk.to_ref().key()).ok().flatten();
@@ -136,7 +144,7 @@ mod tests {
     const MIB: u64 = 1 << 20;
     const CHUNK_TIME: Duration = Duration::from_millis(1100);
 
-    /// Fetches chunks over a `line` that carries one after the other.
+    /// Fetches `count` chunks over a simulated link (`line`) that carries one chunk at a time.
     async fn fetch_chunks(pace: &BulkPace, line: &tokio::sync::Mutex<()>, count: u32) {
         let began = Instant::now();
         let fetch = async || {
@@ -146,7 +154,7 @@ mod tests {
         join_all((0..count).map(|_| pace.run(MIB, fetch(), || began.elapsed().as_secs() * MIB))).await;
     }
 
-    /// Makes round trips, and returns how many of them have found the line taken.
+    /// Simulates the round trips of a save, and returns how many of them found the link busy.
     async fn save(pace: &BulkPace, line: &tokio::sync::Mutex<()>, round_trips: u32) -> u32 {
         let mut waits = 0;
         for _ in 0..round_trips {

@@ -1,4 +1,4 @@
-//! The unanswered requests of an outbound session, and the windows that bound them.
+//! Tracks the unanswered requests of an outbound session, and the flow-control windows that limit them.
 
 use std::{
     collections::HashMap,
@@ -23,7 +23,7 @@ use super::{
     want_batch::{TransferReplySender, WantBatch},
 };
 
-/// Minimum permits per chunk, so that the window also bounds their number: 256 on a LAN.
+/// Minimum permits per chunk, so that the window also limits the number of chunks in flight: 256 on a LAN.
 pub(super) const MIN_UNITS: u32 = 64;
 /// Window size: 16 chunks of 1 MiB. A larger window is no faster on a LAN, and this allows 1.6 GB/s at a 10 ms round
 /// trip.
@@ -39,7 +39,7 @@ pub(super) enum PendingTransfer {
     },
     Kept {
         answer: TransferReplySender<()>,
-        /// Shared by the chunks of a frame.
+        /// The window permit, shared by all chunks that were sent in the same frame.
         _permit: Arc<OwnedSemaphorePermit>,
     },
     Taken {

@@ -1,4 +1,5 @@
-//! This node's label and leaving flag, and the announcement of changes to peers.
+//! Maintains the state that this node reports in its handshake, such as its label and draining flag, and announces
+//! changes to peers.
 
 use std::time::Duration;
 
@@ -8,33 +9,35 @@ use tokio::{sync::mpsc, time::timeout};
 
 use super::{TransferInner, TransferService, lock};
 
-/// Capacity of the queue of received greetings. When it is full, the sender's session waits.
+/// Capacity of the queue of received handshakes. When it is full, the sender's session waits.
 const HANDSHAKE_QUEUE: usize = 64;
-/// Timeout of an announcement to one peer. A peer that misses it refreshes within the hour.
+/// Timeout of an announcement to one peer. A peer that misses the announcement requests a new handshake within an hour.
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Concurrent announcements (a guess). Most peers have a session; the rest need a handshake on a possibly slow link.
+/// Maximum concurrent announcements (a guess). Most peers already have a session; the others need a new one, possibly
+/// over a slow link.
 const CONCURRENT_ANNOUNCEMENTS: usize = 16;
 
-/// The user-controlled fields of this node's greeting, and change tracking. The store supplies the other fields.
+/// The fields of this node's handshake that do not come from the store, and a counter of changes to the handshake.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub(super) struct LocalPresence {
     pub(super) label: Label,
     pub(super) draining: bool,
     stands_in_anywhere: bool,
     has_all_keys: bool,
-    /// The last greeting that was built, without its space.
+    /// The last handshake that was built, with its capacity and free space set to zero.
     last: Option<PeerHandshake>,
-    /// Number of greetings that differed from their predecessor.
+    /// Number of handshakes that differed from their predecessor.
     changes: u64,
 }
 
 impl LocalPresence {
-    /// Returns whether this node takes a chunk at any rank.
+    /// Returns whether this node accepts any chunk, however many peers are closer to its key.
     pub(super) fn indexes_all(&self) -> bool {
         self.stands_in_anywhere && self.has_all_keys
     }
 
-    /// Records a greeting that is about to be sent.
+    /// Records a handshake that is about to be sent, and counts it as a change if anything but its space figures
+    /// differs.
     pub(super) fn record(&mut self, handshake: &PeerHandshake) {
         let status = PeerHandshake { capacity_bytes: 0, free_bytes: 0, ..handshake.clone() };
         if self.last.as_ref() != Some(&status) {
@@ -57,17 +60,20 @@ impl TransferService {
         self.shared.presence_changed.notify_one();
     }
 
-    /// Sets whether the network has a size at which this node stands in at any rank. Peers hear of it within seconds.
+    /// Sets whether the network's size allows this node to substitute for full peers on any key, however many peers are
+    /// closer. Peers learn of a change within seconds.
     pub(crate) fn set_stands_in_anywhere(&self, stands_in: bool) {
         lock(&self.shared.presence).stands_in_anywhere = stands_in;
     }
 
-    /// Sets whether the reference table is ready for that.
+    /// Sets whether the reference table covers the whole keyspace, which this node needs in order to substitute for
+    /// peers on any key.
     pub(crate) fn set_has_all_keys(&self, has_all: bool) {
         lock(&self.shared.presence).has_all_keys = has_all;
     }
 
-    /// Returns whether both hold.
+    /// Returns whether this node accepts chunks for any key: both `set_stands_in_anywhere` and `set_has_all_keys` were
+    /// last called with `true`.
     pub(crate) fn indexes_all(&self) -> bool {
         lock(&self.shared.presence).indexes_all()
     }
@@ -82,26 +88,27 @@ impl TransferService {
         lock(&self.shared.presence).label.clone()
     }
 
-    /// Waits until the label or the leaving flag is set. Cancel-safe; supports one waiter.
+    /// Waits until this node's label or draining flag is set. Cancel-safe; supports one waiter.
     pub async fn presence_changed(&self) {
         self.shared.presence_changed.notified().await;
     }
 
-    /// Subscribes to the initial and updated greetings on inbound sessions. Replaces any previous subscriber.
+    /// Subscribes to the initial and updated handshakes that peers send on inbound sessions. Replaces any previous
+    /// subscriber.
     pub fn subscribe_handshakes(&self) -> mpsc::Receiver<(PeerId, PeerHandshake)> {
         let (sender, receiver) = mpsc::channel(HANDSHAKE_QUEUE);
         *lock(&self.shared.handshake_tx) = Some(sender);
         receiver
     }
 
-    /// Returns how often this node's greeting has changed, up to now. Greetings that open a session count too, so that
-    /// a peer which saw a short-lived status also receives an update.
+    /// Returns how often this node's handshake has changed, up to now. Changes seen only in the handshake that opened a
+    /// session count too, so that a peer which saw a short-lived status also receives an update.
     pub fn handshake_revision(&self) -> u64 {
         self.shared.own_handshake();
         lock(&self.shared.presence).changes
     }
 
-    /// Sends this node's current greeting to `peers`, opening outbound sessions where needed.
+    /// Sends this node's current handshake to `peers`, opening outbound sessions where needed.
     pub async fn announce(&self, peers: impl IntoIterator<Item = PeerId>) {
         let own = self.shared.own_handshake();
         let announce = |peer| {
@@ -116,17 +123,17 @@ impl TransferService {
         announcements.buffer_unordered(CONCURRENT_ANNOUNCEMENTS).for_each(|_| std::future::ready(())).await;
     }
 
-    /// Like [`announce`](Self::announce), but returns only when the peers have read the greeting.
+    /// Like [`announce`](Self::announce), but returns only when each peer has read the handshake or timed out.
     pub(crate) async fn announce_and_wait(&self, peers: Vec<PeerId>) {
         self.announce(peers.iter().copied()).await;
-        // A peer reads a session in order, so its answer to a later request confirms the greeting.
+        // A peer reads a session in order, so its reply to a later request confirms that it has read the handshake.
         let confirm = |peer| timeout(ANNOUNCE_TIMEOUT, self.refresh(peer)).map(drop);
         futures::stream::iter(peers).for_each_concurrent(CONCURRENT_ANNOUNCEMENTS, confirm).await;
     }
 }
 
 impl TransferInner {
-    /// Forwards a peer's greeting to the subscriber.
+    /// Forwards a peer's handshake to the subscriber.
     pub(super) async fn on_handshake(&self, peer: PeerId, handshake: PeerHandshake) {
         let subscriber = lock(&self.handshake_tx).clone();
         if let Some(subscriber) = subscriber {

@@ -1,4 +1,4 @@
-//! Space reserved for chunks whose offer was accepted but which have not arrived yet.
+//! Reserves store space for chunks whose offer was accepted but which have not arrived yet.
 //!
 //! Many offers of a batch are answered before the first chunk arrives. Without reservations, a node with space for one
 //! chunk would accept them all and discard the rest. Reservations are per session, so a peer that never sends its

@@ -1,4 +1,4 @@
-//! The serving side of a session: sends requested chunks with read-ahead, and verifies, stores and acknowledges
+//! Serves inbound transfer sessions: sends requested chunks with read-ahead, and verifies, stores and acknowledges
 //! uploads.
 //!
 //! Buffered bytes and requests are bounded per session and per node; a peer that exceeds them gets backpressure.
@@ -34,12 +34,14 @@ use super::{
 
 /// Permits for buffered chunks per session and direction. Eight chunks of 1 MiB keep disk, hashing and network busy.
 const SESSION_UNITS: usize = 8 * 1024;
-/// Permits across all sessions, per direction. With the node's own work a daemon stays under 256 MiB.
+/// Permits for buffered chunks across all sessions, per direction. Together with the node's own work, this keeps a
+/// daemon under 256 MiB.
 const NODE_UNITS: usize = 32 * 1024;
 /// Share of `NODE_UNITS` for all strangers: peers that this node has not known for long. An attacker that stalls
 /// sessions under many identities delays only other strangers.
 const STRANGERS_UNITS: usize = NODE_UNITS / 2;
-/// Capacity of the want queue: four full windows of the smallest chunks. The stream is not read while it is full.
+/// Capacity of the queue of requested chunks: four full windows of the smallest chunks. The stream is not read while
+/// the queue is full.
 const WANT_QUEUE: usize = 1024;
 /// Chunks of one session that are read from the store at once.
 const CONCURRENT_READS: usize = 8;
@@ -53,9 +55,10 @@ const MAX_OPEN_REQUESTS: usize = 1024;
 /// cores serve, and takes at most one core at 10 µs per request.
 const REQUESTS_PER_SECOND: u32 = 100_000;
 const REQUESTS_BURST: u32 = 10_000;
-/// Idle timeout for the source of a `Take`. After it the requester must upload the chunk itself.
+/// Idle timeout when fetching a chunk from the source peer named in a `Take` request. After it, the requester must
+/// upload the chunk itself.
 const TAKE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Index lookups after which other tasks get a turn.
+/// Number of index lookups after which the task yields to other tasks.
 const LOOKUPS_PER_YIELD: usize = 64;
 
 /// Creates a token bucket for the request rate limit.
@@ -114,7 +117,7 @@ impl QueuedReply {
     }
 }
 
-/// Serves one inbound stream until it ends, breaks, breaks a rule or is cancelled.
+/// Serves one inbound stream until it ends, fails or is cancelled. Bans the peer if it violates the protocol.
 pub(super) async fn serve(shared: Arc<TransferInner>, peer: PeerId, stream: Stream, cancelled: CancellationToken) {
     let served = tokio::select! {
         () = cancelled.cancelled() => Ok(()),
@@ -257,7 +260,7 @@ async fn read_requests<R: AsyncRead + Unpin>(
                 drop(shared.workers.task(async move {
                     let answers =
                         handle_puts(&inner, &peer, &chunks, is_packed, target).await.unwrap_or_else(|error| {
-                            // The first reason is kept.
+                            // If several tasks report a violation, the first reason is kept.
                             let _ = violation.reason.set(error.to_string());
                             violation.seen.cancel();
                             Vec::new()
@@ -290,7 +293,7 @@ async fn read_requests<R: AsyncRead + Unpin>(
     Ok(())
 }
 
-/// Turns the put of one plain chunk into a batch.
+/// Converts a `Put` or `PutInReserve` of one uncompressed chunk into a `PutAll`. Other messages are returned unchanged.
 fn as_batch(message: TransferMessage) -> TransferMessage {
     match message {
         TransferMessage::Put(cid, bytes) | TransferMessage::PutInReserve(cid, bytes) => {
@@ -318,7 +321,7 @@ fn cost(message: &TransferMessage) -> u32 {
         TransferMessage::Offer(offers) => offers.len(),
         TransferMessage::Renew(hashes) | TransferMessage::GiveUp { hashes, .. } => hashes.len(),
         TransferMessage::Have(hashes) => hashes.len().div_ceil(8),
-        // A short frame can take long to unpack.
+        // Puts are charged by their uncompressed length, because a short frame can take long to decompress.
         TransferMessage::PutAll(chunks) => {
             chunks.iter().map(|(entry, _)| 1 + (entry.length / SMALL_BYTES) as usize).sum()
         }
@@ -416,7 +419,7 @@ async fn reserve_space(
 ) -> TransferMessage {
     match shared.references.space_for(peer, &offer.cid.hash).await {
         Ok(space) if reservations.try_reserve(offer.cid.hash, offer.length, space, now()) => TransferMessage::Send,
-        // A disk that cannot be written has no space either, but that is not the cause.
+        // An unwritable disk also reports no free space, so the disk status is checked to give the peer the real cause.
         Ok(_) => match shared.store.last_disk_status() {
             DiskStatus { state: DiskState::Failing, writable: false, .. } => {
                 TransferMessage::Refused("its disk is failing".into())
@@ -428,7 +431,7 @@ async fn reserve_space(
     }
 }
 
-/// Renews the acknowledgement of the chunks that are stored here.
+/// Handles a `Renew` request: restarts the grace period of each listed chunk that is stored here.
 async fn handle_renew(shared: &TransferInner, peer: &PeerId, hashes: &[Multihash]) -> TransferMessage {
     if !shared.storing {
         return TransferMessage::Renewed(vec![false; hashes.len()]);
@@ -442,8 +445,8 @@ async fn handle_renew(shared: &TransferInner, peer: &PeerId, hashes: &[Multihash
     }
 }
 
-/// Verifies and stores chunks, and returns the replies once they are synced. It compresses them unless they come from
-/// a frame that `is_packed`, whose sender has tried that.
+/// Verifies and stores chunks, and returns the replies once they are synced. The chunks are compressed unless
+/// `is_packed` is set, which means that the sender has already tried to compress them.
 async fn handle_puts(
     shared: &TransferInner,
     peer: &PeerId,
@@ -488,7 +491,7 @@ async fn handle_take(
         Some(QueuedReply { message: TransferMessage::Send, .. }) => {}
         answer => return answer.map_or(TransferMessage::Missing, |answer| answer.message),
     }
-    // A peer must not be able to make this node dial another.
+    // The source must already be connected, because a peer must not be able to make this node dial another peer.
     if shared.epoch(source).is_none() {
         return TransferMessage::Missing;
     }
@@ -502,7 +505,8 @@ async fn handle_take(
 }
 
 async fn verify_chunk(entry: ChunkRef, payload: Bytes) -> Result<Option<Chunk>, ChunkError> {
-    // The budgets count a frame, not what it unpacks to. On the runtime's own threads, few are unpacked at once.
+    // Compressed chunks are unpacked inline. The memory budgets count only their compressed size, and staying on the
+    // runtime's threads limits how many are unpacked at once.
     if payload.len() <= INLINE_HASH_BYTES || payload.len() < entry.length as usize {
         return Chunk::unpack(entry, payload).map(Some);
     }
@@ -565,7 +569,8 @@ async fn read_one(
             Ok(None) => {
                 let cached = shared.read_cache.get().and_then(|cache| Some((cache.clone(), cache.find(hash)?)));
                 let Some((cache, cid)) = cached else { break (TransferMessage::Missing, None) };
-                // The cache does not tell a chunk's length before it is read.
+                // The cache does not report a chunk's length before reading it, so permits for the largest possible
+                // chunk are acquired first.
                 if bytes < MAX_CHUNK_BYTES as u32 {
                     bytes = MAX_CHUNK_BYTES as u32;
                     continue;

@@ -1,5 +1,5 @@
-//! The requesting side of a session: a writer batches requests, and a reader matches replies to them
-//! ([`pending`](super::pending)).
+//! Implements the requesting side of a transfer session: a writer batches requests, and a reader matches replies to
+//! them ([`pending`](super::pending)).
 //!
 //! One task polls both halves; large chunks are hashed on other threads. A session error fails every pending request.
 
@@ -31,18 +31,20 @@ use super::{
     want_batch::{TransferReplySender, WantBatch},
 };
 
-/// Timeout for opening and greeting: a dial, a handshake and a round trip on a bad link.
+/// Timeout for opening a session and exchanging handshakes. It allows for a dial, a connection handshake and a round
+/// trip on a bad link.
 pub(super) const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time without traffic, while requests are pending, after which the peer counts as dead.
 const SILENCE_TIMEOUT: Duration = STALL_TIMEOUT;
-/// Timeout of one request on an otherwise active session: a whole window over a very slow link.
+/// Timeout of one request on an otherwise active session. It allows for sending a whole window over a very slow link.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
 /// Idle time after which a session shrinks its read buffer (a guess).
 const SHRINK_AFTER: Duration = Duration::from_secs(10);
 
 /// Round-trip time that the base window covers. Beyond it the window grows in proportion, to keep the link full.
 const WINDOW_ROUND_TRIP: Duration = Duration::from_millis(10);
-/// Maximum window multiplier (64 chunks). At 20 ms it is 25 % faster than the base window.
+/// Maximum window multiplier (64 chunks). At a round-trip time of 20 ms, scaling makes transfers 25 % faster than with
+/// the base window.
 const MAX_WINDOW_SCALE: u32 = 4;
 /// Capacity of the writer's queue; more than a window of the smallest chunks.
 const QUEUE: usize = 1024;
@@ -85,12 +87,12 @@ pub(super) struct TransferSession {
     /// Current window size as a multiple of [`WINDOW_UNITS`].
     window_scale: Mutex<u32>,
     throughput: ThroughputMeter,
-    /// Whether the peer takes compressed chunks and batches.
+    /// Whether the peer accepts compressed chunks and batched puts.
     packs_chunks: bool,
 }
 
 impl TransferSession {
-    /// Opens a stream, exchanges greetings and starts the task.
+    /// Opens a stream, exchanges handshakes and starts the session's task.
     pub(super) async fn open(shared: &Arc<TransferInner>, peer: PeerId) -> Result<Arc<Self>, TransferError> {
         let opening = async {
             // An overloaded acceptor resets the stream, so opening is retried once.
@@ -159,7 +161,7 @@ impl TransferSession {
         }
     }
 
-    /// Returns when bytes last moved, or when an idle session last got a request.
+    /// Returns when bytes were last sent or received, or when a request was last submitted to the idle session.
     pub(super) fn last_activity(&self) -> Instant {
         self.state.activity.last()
     }
@@ -168,12 +170,12 @@ impl TransferSession {
         self.state.activity.last_received()
     }
 
-    /// Returns the peer's latest greeting.
+    /// Returns the peer's latest handshake.
     pub(super) fn handshake(&self) -> PeerHandshake {
         self.state.handshake.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Sends this node's current greeting. There is no reply.
+    /// Sends this node's current handshake. There is no reply.
     pub(super) async fn announce(&self, own: PeerHandshake) {
         // A closed session needs no announcement.
         let _ = self.queue.send(TransferRequest::Announce(Box::new(own))).await;
@@ -207,7 +209,8 @@ impl TransferSession {
     pub(super) async fn put(&self, chunk: Chunk) -> Result<(), TransferError> {
         let permit = self.permit(&self.state.puts, units(chunk.len())).await?;
         let (cid, length, is_large) = (*chunk.cid(), chunk.len(), is_offered_first(&chunk));
-        // Small chunks are not measured, because the disk limits them and not the link.
+        // Uploads of small chunks are excluded from the throughput measurement, because their rate is limited by the
+        // disk and not by the link.
         let upload = is_large.then(|| self.throughput.start_upload());
         let message = match self.packs_chunks && chunk.is_compressed() {
             true => TransferMessage::PutAll(vec![(chunk.to_ref(), chunk.payload().clone())]),
@@ -220,7 +223,7 @@ impl TransferSession {
         kept
     }
 
-    /// Returns the offer of a chunk, whose length is the room that it will take on the peer.
+    /// Builds the offer for a chunk. The offered length is the space that the chunk will occupy on the peer.
     pub(super) fn offer_of(&self, chunk: &Chunk) -> ChunkRef {
         let sent = if self.packs_chunks { chunk.payload() } else { chunk.bytes() };
         ChunkRef { cid: *chunk.cid(), length: sent.len() as u32 }
@@ -431,7 +434,8 @@ async fn read<R: futures::AsyncRead + Unpin>(
     }
 }
 
-/// Waits for the first byte of the next answer; silence while requests are open is an error.
+/// Waits for the first byte of the next reply. Fails if the session is silent for `SILENCE_TIMEOUT` while requests are
+/// pending.
 async fn wait_for_reply<R: futures::AsyncRead + Unpin>(
     state: &TransferSessionState,
     reader: &mut FrameReader<R>,
@@ -578,7 +582,8 @@ fn receive(state: &Arc<TransferSessionState>, entry: ChunkRef, payload: Bytes, i
         verify(state, entry, payload, index, &batch);
     } else {
         let state = state.clone();
-        // The window bounds these jobs, because the batch holds its permit. Only the caller waits for the thread.
+        // The window limits the number of these jobs, because the batch holds its permit until they finish. Only the
+        // requester waits for the job; the session keeps reading.
         tokio::task::spawn_blocking(move || verify(&state, entry, payload, index, &batch));
     }
 }

@@ -1,4 +1,4 @@
-//! Reads and writes frames on a byte stream, with few copies and few calls.
+//! Reads and writes frames on a byte stream, minimising copies and I/O calls.
 //!
 //! One large read covers many small frames. A large payload is read directly into the buffer that becomes the chunk.
 //! Small frames are coalesced until the caller has nothing more to send and flushes.
@@ -109,7 +109,7 @@ impl StreamActivity {
 /// Buffered frame reader. Each stream has exactly one.
 pub(super) struct FrameReader<R> {
     io: R,
-    /// Bytes `start..end` are read and not yet taken.
+    /// Read buffer. The bytes in `start..end` have been received but not yet consumed.
     buffer: Vec<u8>,
     start: usize,
     end: usize,
@@ -121,7 +121,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         Self { io, buffer: vec![0; MIN_BUFFER_BYTES], start: 0, end: 0, activity }
     }
 
-    /// Waits, however long it takes, for the first byte of a frame; `false` at the end of the stream. Cancel-safe.
+    /// Waits without a timeout for the first byte of a frame. Returns `false` at the end of the stream. Cancel-safe.
     pub(super) async fn ready(&mut self) -> Result<bool, FrameStreamError> {
         Ok(self.start < self.end || self.fill().await? > 0)
     }
@@ -295,8 +295,8 @@ async fn write_all<W: AsyncWrite + Unpin>(
     Ok(())
 }
 
-/// Sends `own` and reads the peer's greeting; both sides send first. Returns `None` if the first frame is not a
-/// greeting.
+/// Sends the handshake `own` and then reads the peer's handshake; both sides send before they read. Returns `None` if
+/// the first frame is not a handshake.
 pub(super) async fn greet<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
     own: PeerHandshake,
     reader: &mut FrameReader<R>,

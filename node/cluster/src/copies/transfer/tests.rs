@@ -72,7 +72,7 @@ fn handshake() -> TransferMessage {
     })
 }
 
-/// Opens a raw stream to a node's transfer service and exchanges greetings.
+/// Opens a raw stream to a node's transfer service and exchanges handshakes.
 async fn raw_stream(fabric: &SimulatedNetwork, seed: u8, to: PeerId) -> Stream {
     let network = fabric.join(peer(seed));
     let mut stream = network.open_stream(to, transfer_protocol()).await.expect("it accepts");
@@ -81,7 +81,7 @@ async fn raw_stream(fabric: &SimulatedNetwork, seed: u8, to: PeerId) -> Stream {
     stream
 }
 
-/// Starts a peer that the test controls. Yields its first inbound stream after the greetings.
+/// Starts a peer that the test controls. Yields its first inbound stream after the handshakes.
 async fn mock_peer(fabric: &SimulatedNetwork, seed: u8) -> tokio::task::JoinHandle<Stream> {
     let network = fabric.join(peer(seed));
     let mut inbound = network.accept_streams(transfer_protocol(), 4).await.expect("the fabric accepts");
@@ -188,7 +188,7 @@ async fn hundreds_of_requests_share_one_session() {
     }
     let fetched = join_all(chunks.iter().map(|chunk| b.fetch(peer(1), *chunk.cid()))).await;
     assert!(fetched.iter().zip(&chunks).all(|(fetched, chunk)| *fetched == Ok(Some(chunk.clone()))));
-    // No behaviour shows this memory bound.
+    // The private field is inspected, because this memory bound has no observable behaviour.
     assert_eq!(lock(&b.shared.slots).len(), 1);
 }
 
@@ -333,7 +333,7 @@ async fn idle_session_stays_open() {
     let session = b.shared.session(peer(1)).await.expect("it is open");
     tokio::time::sleep(Duration::from_secs(7200)).await;
     assert_eq!(b.fetch(peer(1), *chunk.cid()).await, Ok(Some(chunk)));
-    // No behaviour shows this work bound: the session is not reopened.
+    // The session must not have been reopened. That has no observable behaviour, so the pointers are compared.
     assert!(Arc::ptr_eq(&session, &b.shared.session(peer(1)).await.expect("it is open")));
 }
 
@@ -466,7 +466,7 @@ async fn unknown_frame_kind_is_answered_unsupported_without_a_ban() {
     let (_, store, _a) = fabric.serve(1, AMPLE_CAPACITY).await;
     let network = fabric.join(peer(2));
     let mut stream = network.open_stream(peer(1), transfer_protocol()).await.expect("it accepts");
-    // The greeting imitates a later version, with all feature bits and unknown trailing bytes.
+    // The handshake imitates a later version, with all feature bits and unknown trailing bytes.
     let mut newer = FrameHeader { kind: 1, request: 0, length: 200 }.encode().to_vec();
     newer.resize(HEADER_BYTES + 26, 0xff);
     newer.push(0);
@@ -542,7 +542,7 @@ async fn unknown_reply_fails_its_request_but_not_the_session() {
     assert_eq!(a.holdings(peer(2), vec![kept.cid().hash]).await, Err(unsupported));
     let session = a.shared.session(peer(2)).await.expect("it is open");
     assert_eq!(a.fetch(peer(2), *kept.cid()).await, Ok(Some(kept)));
-    // No behaviour shows this work bound: the session is not reopened.
+    // The session must not have been reopened. That has no observable behaviour, so the pointers are compared.
     assert!(Arc::ptr_eq(&session, &a.shared.session(peer(2)).await.expect("it is open")));
     assert!(fabric.bans().is_empty());
 }
@@ -558,12 +558,12 @@ async fn take_fetches_from_the_source_or_falls_back_to_upload() {
     a.store(peer(2), given.clone(), ready(Some(peer(3)))).await.expect("it is kept");
     assert_eq!(store.get(&given.cid().hash).await.expect("it reads"), Some(given.clone()));
     assert!(a.transferred().0 < 1000 && c.transferred().0 > 500_000, "the other one sent it");
-    // Repeated takes do not transfer the chunk again.
+    // Repeated `Take` requests do not transfer the chunk again.
     let (frames, sent) = (a.shared.session(peer(2)).await.expect("it is open"), c.transferred().0);
     let offer = ChunkRef { cid: *given.cid(), length: 1 };
     let again = join_all((0..20).map(|_| frames.take(peer(3), offer))).await;
     assert!(again.iter().all(|kept| *kept == Ok(true)) && c.transferred().0 == sent, "{again:?}");
-    // Concurrent takes of a new chunk transfer it only a few times.
+    // Concurrent `Take` requests for a new chunk transfer it only a few times.
     let wanted = chunk(8, 500_000);
     other.put(wanted.clone()).await.expect("enough space");
     let offer = ChunkRef { cid: *wanted.cid(), length: 1 };

@@ -9,8 +9,9 @@ use tokio::time::Instant;
 
 /// Bytes of uninterrupted upload per sample. A smaller sample would measure the disk's sync latency.
 const SAMPLE_BYTES: u64 = 4 << 20;
-/// The age at which a sample is halved, so that it follows the link. One that began anew with uploads in flight would
-/// take the acknowledgements of one slow sync for a fast link.
+/// Age at which the older half of a sample is discarded, so that the rate follows changes in the link. Restarting the
+/// sample with uploads in flight would instead mistake the burst of acknowledgements after one slow disk sync for a
+/// fast link.
 const MAX_SAMPLE_TIME: Duration = Duration::from_secs(10);
 
 /// Measures the upload rate of one session.

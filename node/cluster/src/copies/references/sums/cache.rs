@@ -1,4 +1,5 @@
-//! The sums of all 65,536 buckets, in groups of 64, so that a small table is quick to set up and to walk.
+//! Holds the key sums of all 65,536 buckets in memory. Buckets are grouped by 64, so that the cache of a small table is
+//! quick to create and to iterate.
 
 use std::ops::Range;
 
@@ -7,7 +8,7 @@ use p2p_protocol::reconcile::IdSum;
 /// Buckets in a group: one for each bit of a word.
 const GROUP: u16 = 64;
 
-/// The sum of a bucket's rows that are alike in these two fields.
+/// The sum of the keys of those rows in a bucket that have the same `copies` and `held` values.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct BucketSum {
     pub(super) copies: u8,
@@ -86,10 +87,10 @@ impl SumCache {
         None
     }
 
-    /// Records a scan of `first..=last`, which has `found` the sums of all its buckets that are not empty.
+    /// Stores the result of a scan of the buckets `first..=last`. `found` yields the sums of each non-empty bucket.
     pub(super) fn replace(&mut self, first: u16, last: u16, found: impl Iterator<Item = (u16, Vec<BucketSum>)>) {
         for start in (first - first % GROUP..=last).step_by(GROUP.into()) {
-            // The numbers of this group's buckets on either side of the scan.
+            // How many of this group's buckets lie before and after the scanned range.
             let before = first.saturating_sub(start);
             let after = (start + (GROUP - 1)).saturating_sub(last);
             let scanned = (u64::MAX << before) & (u64::MAX >> after);

@@ -41,7 +41,7 @@ fn publish(references: &ReferenceTable, numbers: impl IntoIterator<Item = u32>, 
     references.add_references(Referrer { publication: u64::from(copies), copies }, &entries).expect("add references");
 }
 
-/// Returns the common range of two among sixteen peers, which has gaps and ends inside buckets.
+/// Returns the key range shared by two of sixteen peers. It has gaps, and boundaries that fall inside buckets.
 fn range(most: u8) -> CommonRange {
     let peers: Vec<Key> = (0..16).map(|at| key_at(at * 16 + 7)).collect();
     CommonRange::new(&PeerRank::new(peers[3], &peers), &PeerRank::new(peers[5], &peers), most)

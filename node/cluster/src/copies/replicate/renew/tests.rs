@@ -226,8 +226,8 @@ async fn a_writer_that_was_cut_off_checks_every_chunk_before_it_finishes() {
     }
 }
 
-/// An add whose machine slept for longer than the grace period checks its chunks before it ends, and fails if one is
-/// lost.
+/// An add whose machine was suspended for longer than the grace period checks its chunks before it ends, and fails if a
+/// chunk is lost.
 #[tokio::test(start_paused = true)]
 async fn a_suspend_counts_although_the_running_clock_stands_still() {
     let ((_fabric, [writer, holders @ ..]), chunks) = (writer_and_holders(0, DAY).await, chunks(5));
@@ -269,7 +269,7 @@ async fn the_outbox_holds_a_write_until_it_is_published_and_has_its_copies() {
 #[tokio::test(start_paused = true)]
 async fn a_full_outbox_sends_to_the_peers() {
     let (_fabric, [laptop, holders @ ..]) = writer_and_holders(0, DAY).await;
-    // The chunks share their bytes, and take all but the last MiB.
+    // The filler chunks share one buffer to save memory, and fill all but the last MiB of the outbox.
     let bytes = bytes::Bytes::from(vec![0; 1 << 20]);
     for shorter in 1..(OUTBOX_BYTES >> 20) as usize {
         let filler = Chunk::new(Codec::Raw, bytes.slice(shorter..)).expect("it is short");

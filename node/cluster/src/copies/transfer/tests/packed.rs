@@ -1,4 +1,4 @@
-//! Compressed chunks and batches, also with peers of earlier releases and with peers that lie.
+//! Tests of compressed chunks and batched puts, including with peers of earlier releases and with peers that lie.
 
 use super::*;
 
@@ -64,7 +64,7 @@ async fn wrong_frames_are_violations_in_both_directions() {
         let (fetched, _stream) = tokio::join!(node.fetch(peer(seed + 10), *wanted.cid()), answer);
         assert!(matches!(fetched, Err(TransferError::Violation { .. })), "{seed}");
     }
-    // Together these unpack past the limit of a frame.
+    // The three chunks together decompress to more than the size limit of a frame.
     let mut stream = raw_stream(&fabric, 30, peer(1)).await;
     write(&mut stream, 1, &TransferMessage::PutAll(vec![(wanted.to_ref(), wanted.payload().clone()); 3])).await;
     assert_closed(stream).await;
