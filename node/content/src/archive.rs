@@ -1,7 +1,9 @@
-//! Makes an archive's versions whole one after the other, current ones first, and says how far it is.
+//! Downloads the versions that an archive machine keeps one after another, current versions first, and reports
+//! progress.
 //!
-//! The repair loop would fetch all their chunks anyway, but in the order of their keys: with 70 % of the bytes, hardly
-//! a file is whole. This service only tells it what to fetch first, and records each version that has become whole.
+//! The repair loop would fetch all their chunks anyway, but in key order, so that hardly any file would be complete
+//! with 70 % of the bytes downloaded. This service only tells the repair loop which chunks to fetch first, and records
+//! each version once it is complete.
 
 mod backlog;
 mod filler;
@@ -20,7 +22,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 pub use self::shortfall::ArchiveShortfall;
 
-/// What an archive is filled with.
+/// The services and settings that an `ArchiveService` depends on.
 #[derive(Clone, Debug)]
 #[allow(missing_docs)]
 pub struct ArchiveDeps {
@@ -31,22 +33,22 @@ pub struct ArchiveDeps {
     pub fetch: FetchService,
     pub repair: RepairService,
     pub blocking: BlockingPool,
-    /// How long the chunks of a withdrawn version stay.
+    /// How long the chunks of a withdrawn version are kept before they are garbage-collected.
     pub grace_period: Duration,
 }
 
-/// Handle to the filling of an archive. Cheap to clone.
+/// Handle to the background task that downloads versions to an archive machine. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct ArchiveService {
     repair: RepairService,
-    /// Asks whether every version that the catalogue has announced is whole.
+    /// Asks the filler task whether every version that the catalogue has announced is stored completely.
     questions: mpsc::Sender<oneshot::Sender<bool>>,
     is_filling: watch::Receiver<bool>,
     counted: Arc<watch::Sender<Option<ArchiveShortfall>>>,
 }
 
 impl ArchiveService {
-    /// Starts to fill the archive, and to end the periods of what it holds.
+    /// Starts the background tasks that download missing versions and expire the archived ones.
     pub fn start(deps: ArchiveDeps, tasks: &TaskGroup) -> Self {
         let (questions, asked) = mpsc::channel(1);
         let (filling, is_filling) = watch::channel(true);
@@ -57,15 +59,16 @@ impl ArchiveService {
         service
     }
 
-    /// Returns whether versions are waiting to become whole. It can lag behind the catalogue.
+    /// Returns whether any version is still to be downloaded completely. The answer can lag behind the catalogue.
     pub fn is_filling(&self) -> bool {
         *self.is_filling.borrow()
     }
 
-    /// Returns what is missing, or `None` if the archive has all that its catalogue showed at the call.
+    /// Returns how much data is missing, or `None` if the archive holds every version that was in its catalogue at the
+    /// time of the call.
     #[boxed]
     pub async fn shortfall(&self) -> Option<ArchiveShortfall> {
-        // In this order, a version is announced before the filler is asked.
+        // Checking the repair loop first ensures that a new version has been announced before the filler is asked.
         if self.repair.is_settled().await && self.is_backlog_empty().await == Some(true) {
             return None;
         }

@@ -11,22 +11,22 @@ use p2p_protocol::{
 
 use crate::inspect::{ReadError, dag_error, fetch_error};
 
-/// Size hint for a node: a directory with a few exceptions.
+/// Size hint for fetching a node of the attribute tree, which is typically a directory with few entries.
 const NODE_BYTES: u64 = 4096;
 
-/// Where the attributes of one entry are.
+/// The location of one entry's attributes in the attribute tree.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct AttributePlace {
-    /// The entry's part of the tree, if it has one.
+    /// Link to the entry's subtree of the attribute tree, if it has one.
     pub link: Option<ChildLink>,
-    /// The owner of its directory.
+    /// The user and group that own the entry's parent directory.
     inherited: Option<(u32, u32)>,
 }
 
-/// What the attribute tree says of an entry.
+/// The attributes of one entry, and the links to those of its children.
 #[derive(Default, Debug)]
 pub struct AttributeNode {
-    /// With the inherited owner if it has no other.
+    /// The entry's own attributes. If they name no owner, the owner is inherited from the parent directory.
     pub own: EntryAttributes,
     entries: BTreeMap<String, ChildLink>,
     /// The chunks that were read, and who sent them.
@@ -34,17 +34,17 @@ pub struct AttributeNode {
 }
 
 impl AttributeNode {
-    /// Returns the place of an entry of this directory.
+    /// Returns the location of the attributes of this directory's child `name`.
     pub fn child(&self, name: &str) -> AttributePlace {
         AttributePlace { link: self.entries.get(&*attribute_name(name)).copied(), inherited: self.own.owner }
     }
 }
 
 impl AttributePlace {
-    /// Finds the entry at `path`, as the content spells it, in the tree at `root`.
+    /// Locates the entry at `path` in the attribute tree at `root`. `path` is spelled as in the content DAG.
     ///
     /// # Errors
-    /// Fails if a part of the tree above it is unavailable.
+    /// Fails if a node of the tree on the way to the entry is unavailable.
     pub async fn find(
         source: &impl ChunkSource,
         root: Cid,
@@ -58,7 +58,8 @@ impl AttributePlace {
         Ok(place)
     }
 
-    /// Returns a number that is equal for places that say the same of an entry and of all below it.
+    /// Returns a fingerprint that is equal for two locations if they give the same attributes to an entry and to
+    /// everything below it.
     pub fn key(&self) -> u64 {
         let mut hasher = blake3::Hasher::new();
         hasher.update(self.link.as_ref().map_or(&[0; 32], |link| &link.cid.hash.digest));
@@ -67,10 +68,10 @@ impl AttributePlace {
         hash.as_bytes().first_chunk().copied().map_or(0, u64::from_be_bytes)
     }
 
-    /// Reads the entry's part. A leaf that a later release has made says nothing.
+    /// Fetches and decodes the entry's attributes. A leaf in the format of a later release is treated as empty.
     ///
     /// # Errors
-    /// Fails if it is unavailable.
+    /// Fails if a required chunk is unavailable.
     pub async fn read(&self, source: &impl ChunkSource, reference: &str) -> Result<AttributeNode, ReadError> {
         let (mut node, mut leaf) = (AttributeNode::default(), self.link);
         let fetch =

@@ -31,11 +31,12 @@ const USES_AT: usize = KEY_BYTES + 1 + 1 + 32 + 4;
 const KEY_BYTES: usize = 32;
 /// Records buffered in memory (4.9 MiB) before a run is written to disk.
 const RUN_RECORDS: usize = 64 * 1024;
-/// A parked set buffers at most this fraction of a run. Smaller runs would soon make it fragmented.
+/// After `park`, a set keeps at most the run length divided by this number in memory. Writing even smaller runs to disk
+/// would soon fragment the set.
 const PARKED_DIVISOR: usize = 4;
 /// Manifest entries per step: 320 KiB of chunks. This bounds memory and the time for which a step holds its thread.
 const STEP_ENTRIES: usize = 64 * LEAF_ENTRIES;
-/// Total read-ahead of the merge across all runs; no more than the buffer took.
+/// Total read-ahead of the merge across all runs, in bytes. It does not exceed the size of the sort buffer.
 const MERGE_BYTES: usize = 4 << 20;
 
 /// Records per read when appending a spilled set.
@@ -52,7 +53,7 @@ fn uses_of(record: &SortRecord) -> i64 {
     record.last_chunk().copied().map_or(0, i64::from_be_bytes)
 }
 
-/// Adds the uses of `other` to `record` and returns `true`, if they differ in nothing else.
+/// Adds the use count of `other` to `record` if the two are otherwise equal. Returns whether they were merged.
 fn absorb(record: &mut SortRecord, other: &SortRecord) -> bool {
     let is_equal = record[..USES_AT] == other[..USES_AT];
     if is_equal {
@@ -62,7 +63,7 @@ fn absorb(record: &mut SortRecord, other: &SortRecord) -> bool {
     is_equal
 }
 
-/// Sorts records, adds up equal ones, and drops those that cancel out.
+/// Sorts the records, sums the use counts of equal records, and drops those whose sum is zero.
 fn sort_and_sum(records: &mut Vec<SortRecord>) {
     records.sort_unstable();
     records.dedup_by(|next, kept| absorb(kept, next));
@@ -132,7 +133,7 @@ impl DistinctChunks {
         self.add_uses(cid, bytes, 1)
     }
 
-    /// Adds uses of a chunk, or takes them away.
+    /// Adds `uses` to the use count of a chunk. A negative value decreases the count.
     pub fn add_uses(&mut self, cid: &Cid, bytes: u32, uses: i64) -> io::Result<()> {
         let mut record = [0; RECORD_BYTES];
         record[..32].copy_from_slice(&Key::from(&cid.hash).0);
@@ -191,13 +192,14 @@ impl DistinctChunks {
         if self.spilled.is_some() {
             self.spill()?;
         }
-        // Runs never change, so both can read one file.
+        // Written runs never change, so the set and its snapshot can share one file.
         let share = |of: &SpillFile| of.file.try_clone().map(|file| SpillFile { file, ends: of.ends.clone() });
         let spilled = self.spilled.as_ref().map(share).transpose()?;
         Self { buffer: self.buffer.clone(), spilled, ..self.empty_clone() }.sorted()
     }
 
-    /// Returns the keys whose uses do not cancel out, if they are in memory and at most `limit`.
+    /// Returns the keys with a non-zero use count, or `None` if the set has spilled to disk or has more than `limit`
+    /// records.
     pub fn few_keys(&mut self, limit: usize) -> Option<Vec<Key>> {
         sort_and_sum(&mut self.buffer);
         let keys = self.buffer.iter().filter_map(|record| record.first_chunk().copied().map(Key));
@@ -217,7 +219,7 @@ impl DistinctChunks {
         keys.into_iter().map(look_up).collect()
     }
 
-    /// Returns whether changes have left far more runs than a set of `chunks` needs.
+    /// Returns whether updates have left far more runs on disk than a set with `chunks` chunks needs.
     pub fn is_fragmented(&self, chunks: u64) -> bool {
         self.spilled
             .as_ref()
@@ -462,7 +464,7 @@ mod tests {
             let mut distinct = DistinctChunks::with_run(&directory.path().join("tmp"), run);
             let mut set = BTreeMap::new();
             for (number, node) in numbers {
-                // One multihash under both codecs is one chunk.
+                // The same multihash under two codecs counts as one chunk.
                 let codec = if node { Codec::DagPb } else { Codec::Raw };
                 let cid = Cid { codec, ..cid(number) };
                 distinct.push(&cid, number).expect("enough space");

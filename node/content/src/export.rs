@@ -5,8 +5,9 @@
 //! interrupted `get` is hashed and reused. Nothing is written to the store. Work in flight is bounded by
 //! [`WINDOW_BYTES`], [`WINDOW_CHUNKS`] and [`WINDOW_ENTRIES`], and across all readers by [`read_ahead`].
 //!
-//! A `get` keeps a [`record`] of what it wrote. The next one compares the target with it ([`survey`]), writes only what
-//! differs into the partial ([`reuse`]), and moves that in ([`update`], or [`replace`] for a merge).
+//! A `get` keeps a [`record`] of what it wrote. The next `get` compares the target with that record ([`survey`]),
+//! writes only the differences into the partial ([`reuse`]), and moves them into the target ([`update`], or [`replace`]
+//! for a merge).
 
 mod car;
 mod cat;
@@ -87,14 +88,14 @@ use crate::{
     scanner::{PATTERN_FILE, is_excluded_path},
 };
 
-/// Chunk bytes in flight for a lone `get`, from request to disk. Enough for several peers at 20 ms, and a fraction of a
-/// daemon's memory.
+/// Maximum chunk bytes in flight, from request to disk, when only one `get` is running. This is enough to keep several
+/// peers busy at 20 ms of latency, and is a fraction of a daemon's memory.
 const WINDOW_BYTES: u64 = 40 << 20;
-/// Chunks in flight: eight batches of small chunks. A chunk that is longer than its parent states fails the `get`, so a
-/// file cannot exhaust memory by understating lengths.
+/// Maximum number of chunks in flight: eight batches of small chunks. A chunk that is longer than its parent node
+/// states fails the `get`, so a file cannot exhaust memory by understating lengths.
 const WINDOW_CHUNKS: usize = 512;
-/// Directory entries in flight, to hide the latency of small files. They take at most 256 MiB even if all understate
-/// their length.
+/// Maximum number of directory entries in flight, which hides the latency of small files. They take at most 256 MiB
+/// even if all of them understate their length.
 const WINDOW_ENTRIES: usize = 128;
 
 type Result<T, E = ExportError> = std::result::Result<T, E>;
@@ -111,14 +112,14 @@ pub struct GetOptions {
     pub directory: PathBuf,
     /// How to treat an existing target.
     pub existing: OverwritePolicy,
-    /// Whether a tree is written without the files that no reachable machine has.
+    /// Whether to skip the files that no reachable machine has and write the rest of the tree, instead of failing.
     pub keep_going: bool,
-    /// The caller's umask; `None`: that of this process.
+    /// The caller's umask, or `None` to use the umask of this process.
     pub umask: Option<u32>,
     /// Directory for the records of what was written. Without it, a later `get` cannot update the target.
     pub records: Option<PathBuf>,
-    /// The folders that this machine syncs, with their exclude patterns. What those leave out is in no version, and is
-    /// not moved aside.
+    /// The folders that this machine syncs, with their exclude patterns. Excluded files are never part of a version, so
+    /// they stay in place when the target is replaced.
     pub synced: Vec<(PathBuf, Vec<String>)>,
 }
 
@@ -137,11 +138,11 @@ pub struct ExportOutcome {
     pub from: BTreeMap<PeerId, u64>,
     /// Entries that are lost, that the file system rejected, or that were renamed.
     pub skipped: Vec<SkippedEntry>,
-    /// Lines for the user about what the destination could not hold.
+    /// Messages for the user about anything that the destination could not store.
     pub notes: Vec<String>,
     /// Path to which replaced files were moved, if any differed from the new content.
     pub aside: Option<PathBuf>,
-    /// The name and version that the path now has, if a whole name was written in full.
+    /// The name and version that `path` now holds. Set only if an entire name was requested and no entry was skipped.
     pub base: Option<(String, BaseVersion)>,
 }
 
@@ -183,7 +184,8 @@ impl ExportService {
     /// reference is invalid. The target is not created in these cases.
     #[boxed]
     pub async fn get(&self, mut options: GetOptions, progress: &watch::Sender<JobProgress>) -> Result<ExportOutcome> {
-        // A conflict is reported before any network request, unless the file may be an earlier version of a name.
+        // An existing output path is reported before any network request, unless the reference is a name: the file may
+        // then be an earlier version that can be updated.
         if let Some(output) = options.output.clone() {
             let existing = options.existing;
             let is_name = options.reference.split(['/', '#']).next().is_some_and(|base| base.parse::<Cid>().is_err());
@@ -233,7 +235,7 @@ impl ExportService {
         cat::stream(resolved, reference, offset, length, &self.budget, None)
     }
 
-    /// Streams all of a resolved file, with the chunks that `sources` have.
+    /// Streams a whole resolved file, reading chunks from the local files in `sources` where possible.
     ///
     /// # Errors
     ///
@@ -279,8 +281,8 @@ pub async fn write_out<S: ChunkSource>(
     write(resolved, options, scratch, tree::MAX_WRITTEN_ENTRIES, progress, blocking, &ReadBudget::default()).await
 }
 
-/// Makes the output directory itself the target if a `get` of the same name wrote it, so that a repeated command does
-/// not put a second copy inside the first.
+/// Makes the output directory itself the target if an earlier `get` of the same name wrote it, so that repeating the
+/// command does not put a second copy inside the first.
 async fn aim_at_earlier<S>(
     resolved: &mut ResolvedNode<S>,
     options: &mut GetOptions,
@@ -365,7 +367,8 @@ async fn write<S: ChunkSource>(
             return Err(error);
         }
     };
-    // Files in the target can be edited at any time, those in the partial only after the rename.
+    // Files already in the target can be edited at any time, so they count as verified only as of the start. Files in
+    // the partial can be edited only after the rename.
     let verified_at = if target.base().is_some() { began } else { UNIX_EPOCH.elapsed().unwrap_or_default() };
     let (size, unrestored) = (entry.link.size, job.unrestored.clone());
     let mut extras =
@@ -393,9 +396,11 @@ async fn write<S: ChunkSource>(
     Ok(ExportOutcome { root, path, size, chunks, from, skipped: skipped.entries, notes, aside, base })
 }
 
-/// Returns the target's entry as far as it is what an earlier `get` wrote. Fails if an update would lose a change.
+/// Compares the target with the record of an earlier `get`. Returns the target's recorded entry to the extent that it
+/// is unchanged. Fails if an update would overwrite a local change.
 async fn survey_target<S: ChunkSource>(job: &ExportJob<S>, target: &ExportTarget) -> Result<Option<RecordedEntry>> {
-    // What a version lacks is found only in directories that are compared entry by entry.
+    // Replacing skips the survey, because files that are not in the version are only found in directories that are
+    // compared entry by entry.
     let is_surveyed = job.record.has_earlier_get() && job.existing != OverwritePolicy::Replace;
     let Some((directory, name)) = target.base().filter(|_| is_surveyed) else { return Ok(None) };
     let (record, path) = (job.record.clone(), target.path());
@@ -407,7 +412,8 @@ async fn survey_target<S: ChunkSource>(job: &ExportJob<S>, target: &ExportTarget
     }
 }
 
-/// Takes out those of the `extras` of `target` that a `synced` folder excludes. Blocks.
+/// Removes from `extras`, the paths in `target` that are not in the version, every path that a `synced` folder
+/// excludes. Blocks.
 fn spare_excluded(extras: &mut Vec<PathBuf>, target: &Path, synced: &[(PathBuf, Vec<String>)]) {
     for (folder, patterns) in synced {
         let Ok((target, top)) = target.canonicalize().and_then(|target| Ok((target, folder.canonicalize()?))) else {
@@ -416,7 +422,7 @@ fn spare_excluded(extras: &mut Vec<PathBuf>, target: &Path, synced: &[(PathBuf, 
         extras.retain(|extra| {
             let path = target.join(extra);
             let Ok(inside) = path.strip_prefix(&top) else { return true };
-            // Without its patterns, the folder would send what stays.
+            // The pattern file stays too: without it, the synced folder would upload the excluded files left in place.
             !inside.ends_with(PATTERN_FILE)
                 && !is_excluded_path(
                     folder,
@@ -427,16 +433,17 @@ fn spare_excluded(extras: &mut Vec<PathBuf>, target: &Path, synced: &[(PathBuf, 
     }
 }
 
-/// The content that a partial is to have.
+/// The root of the content to write into a partial, with its metadata.
 struct PartialTop<'a> {
     root: &'a Chunk,
     wanted: WantedState,
     attributes: Option<AttributeNode>,
-    /// [`RecordedEntry::attributes`].
+    /// The fingerprint of the attributes, to be stored in [`RecordedEntry::attributes`].
     key: Option<u64>,
 }
 
-/// Writes what the target lacks into the partial. Returns the content's entry, and whether the target may differ.
+/// Writes the content that the target lacks into the partial. Returns the record entry of the content, and whether the
+/// target may differ from the content.
 async fn write_partial<S: ChunkSource>(
     job: &ExportJob<S>,
     target: &ExportTarget,
@@ -462,7 +469,8 @@ async fn write_partial<S: ChunkSource>(
         }
         FileComparison::Different(replaced) => replaced,
     };
-    // The size of the difference is not known yet. Large files are checked one by one.
+    // A surveyed target skips the free-space check, because the size of the difference is not known yet. Its large
+    // files are checked individually instead.
     if !surveyed {
         let held = [job.partial.clone()].into_iter().chain(target.merge_into.as_ref().map(|_| target.path().join(".")));
         space::check(job, root, total_bytes, move || held.map(space::allocated).sum()).await?;
@@ -501,7 +509,7 @@ struct ExportJob<S> {
     /// See [`GetOptions::keep_going`].
     keep_going: bool,
     existing: OverwritePolicy,
-    /// Collects what the destination has beyond the version, if that is to go.
+    /// Collects the paths in the destination that are not in the version. `None` if such paths are to stay.
     extras: Option<Mutex<Vec<PathBuf>>>,
     unrestored: Arc<UnrestoredSet>,
     first_names: FirstNames,
@@ -518,7 +526,7 @@ struct ExportStats {
     distinct: DistinctChunks,
     from: BTreeMap<PeerId, u64>,
     skipped: SkippedList,
-    /// The entries that could not be read, including those for which `skipped` has no room.
+    /// The number of entries that could not be read, including those that exceed the size limit of `skipped`.
     lost: usize,
 }
 
@@ -580,7 +588,8 @@ impl<S: ChunkSource> ExportJob<S> {
         Ok(node)
     }
 
-    /// Attributes that are lost do not keep a file from coming back.
+    /// Turns a missing chunk of the attribute tree into `None` and records the entry as skipped, so that lost
+    /// attributes do not prevent a file from being restored.
     fn unless_missing<T>(&self, read: Result<T, ReadError>, path: impl FnOnce() -> String) -> Result<Option<T>> {
         if let Err(ReadError::Missing { .. }) = read {
             let path = Some(path()).filter(|path| !path.is_empty()).unwrap_or_else(|| self.reference.clone());
@@ -597,7 +606,7 @@ impl<S: ChunkSource> ExportJob<S> {
         stats.distinct.push(cid, bytes as u32).map_err(|why| job_scratch_error(&why))
     }
 
-    /// Counts a chunk that the partial or the target has already.
+    /// Counts a chunk that is already present in the partial or the target.
     fn count_reused(&self, cid: &Cid, bytes: u64) -> Result<()> {
         let mut stats = self.stats.lock().unwrap_or_else(PoisonError::into_inner);
         stats.distinct.push(cid, u32::try_from(bytes).unwrap_or(u32::MAX)).map_err(|why| job_scratch_error(&why))

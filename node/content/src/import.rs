@@ -118,8 +118,8 @@ impl ImportService {
         Self { local, scratch, blocking }
     }
 
-    /// Reads and verifies `content`, which `shown` names in errors. The spool file lives as long as the result.
-    /// Cancel-safe.
+    /// Reads and verifies the CAR in `content`. `shown` is its name in error messages. The spool file lives as long as
+    /// the result. Cancel-safe.
     ///
     /// # Errors
     /// The input is not a CAR, is truncated or damaged, or has unsupported blocks; or the disk is full.

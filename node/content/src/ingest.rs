@@ -2,10 +2,12 @@
 //!
 //! A blocking step reads, splits, hashes and links the next batch ([`tree`], [`stream`]) while earlier batches are
 //! stored and replicated ([`ReplicationJob::submit`]). Chunks may complete in any order, because the reader builds the
-//! DAG. At the end the distinct chunks, sorted on disk, become its listing ([`listing`]). Blocking steps never wait for
-//! async tasks, so the service also runs on a paused clock. [`IN_FLIGHT_BYTES`] bounds the bytes in flight.
+//! DAG. At the end, the distinct chunks are sorted on disk and become the DAG's chunk list ([`listing`]). Blocking
+//! steps never wait for async tasks, so the service also runs on a paused clock. [`IN_FLIGHT_BYTES`] bounds the bytes
+//! in flight.
 //!
-//! A tree that was added before costs what changed: [`scan`] skips unchanged files, and [`unsent`] accounts for them.
+//! Adding a tree again costs time in proportion to what changed: [`scan`] skips unchanged files, and [`unsent`] checks
+//! that their chunks are still stored.
 
 mod batch;
 mod chunk_set;
@@ -87,10 +89,10 @@ use super::{distinct_chunks::DistinctChunks, record::SCANS};
 
 /// Chunk bytes in flight from the reader to the store: enough to keep a disk busy while the next batch is read.
 const IN_FLIGHT_BYTES: usize = 24 << 20;
-/// Chunks in flight. Two batches keep the job busy.
+/// Maximum number of chunks in flight: two batches, which is enough to keep the replication job busy.
 const IN_FLIGHT_CHUNKS: usize = 512;
 
-/// Which files are read, and how they become chunks.
+/// Options that select which files an add reads and how they are chunked.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ReadOptions {
     /// The chunking algorithm.
@@ -111,7 +113,7 @@ pub struct ReadOptions {
     pub keep_going: bool,
     /// List the files without reading them.
     pub dry_run: bool,
-    /// Read and offer every file, whatever the folder record says.
+    /// Read and submit every file, even if the folder record shows it as unchanged.
     pub reread: bool,
 }
 
@@ -125,11 +127,11 @@ impl ReadOptions {
 /// How the chunks of an add are stored and listed.
 #[derive(Clone, Debug)]
 pub struct AddPlan {
-    /// The copies to make and to wait for.
+    /// How many copies to make, and how many to wait for.
     pub replication: ReplicationOptions,
-    /// The form of a new manifest.
+    /// The format to use if a new manifest is written.
     pub form: ManifestForm,
-    /// Finds the earlier version that vouches for unchanged chunks.
+    /// Finds the baseline: the earlier version that guarantees that the chunks of unchanged files are still stored.
     pub baseline: Option<BaselineQuery>,
 }
 
@@ -147,7 +149,7 @@ type Result<T, E = AddError> = std::result::Result<T, E>;
 pub struct IngestOutcome {
     /// The root CID. For encrypted content, the CID that a link to it would have.
     pub root: Cid,
-    /// The root of its attribute tree, if it has one.
+    /// The root of the content's attribute tree, if it has one.
     pub attributes: Option<Cid>,
     /// Whether the content is a file, directory or symbolic link.
     pub kind: ContentKind,
@@ -157,17 +159,17 @@ pub struct IngestOutcome {
     pub chunks: u64,
     /// Number of chunks that were new to this node.
     pub chunks_new: u64,
-    /// The list of chunks. A manifest has been stored and replicated like the DAG.
+    /// The list of the DAG's chunks. If it is a manifest, its own chunks have been stored and replicated like the DAG.
     pub listing: ChunkListing,
     /// Result of the replication.
     pub report: ReplicationReport,
-    /// Where the publication is to be recorded as the next baseline.
+    /// The query under which the caller should record the new publication as the baseline of the next add.
     pub baseline: Option<BaselineQuery>,
     /// Unreadable entries, which were omitted or taken from the previous version.
     pub skipped: Vec<SkippedEntry>,
-    /// Lines for the user about entries that were left out automatically.
+    /// Messages for the user about entries that were excluded automatically.
     pub notes: Vec<String>,
-    /// The given patterns that matched nothing.
+    /// The exclude patterns that matched nothing.
     pub unmatched: Vec<String>,
 }
 
@@ -175,11 +177,11 @@ pub struct IngestOutcome {
 pub trait ChunkSink: Sync {
     /// Stores chunks and returns how many were new to this node. Waits while too much is in flight.
     fn submit_all(&self, chunks: Vec<Chunk>) -> impl Future<Output = Result<u64, StoreError>> + Send;
-    /// Does the same with chunks that have no file content.
+    /// Like `submit_all`, for chunks that hold directory structure rather than file content.
     fn submit_nodes(&self, chunks: Vec<Chunk>) -> impl Future<Output = Result<u64, StoreError>> + Send {
         self.submit_all(chunks)
     }
-    /// Copies that other peers acknowledged so far.
+    /// Returns the number of copies that other peers have acknowledged so far.
     fn copies(&self) -> u64;
 }
 
@@ -207,13 +209,14 @@ pub struct IngestService {
 }
 
 impl IngestService {
-    /// Creates the service. `data_dir` is never added, and its `tmp` holds data that does not fit in memory. Without it
-    /// the system's temporary directory is used.
+    /// Creates the service. `data_dir` is excluded from every add, and its `tmp` subdirectory holds data that does not
+    /// fit in memory. If `data_dir` is `None`, the system's temporary directory is used.
     pub fn new(replicate: ReplicateService, data_dir: Option<PathBuf>, blocking: BlockingPool) -> Self {
         Self { replicate, data_dir: data_dir.map(Into::into), scan: None, blocking }
     }
 
-    /// Keeps folder records in the data directory, if there is one.
+    /// Enables folder records, which let a repeated add skip unchanged files. They are kept in the data directory, so
+    /// this has no effect without one.
     #[must_use]
     pub fn with_scan_records(self, reread_period: Duration) -> Self {
         let scan = self.data_dir.as_ref().map(|data| ScanOptions { directory: data.join(SCANS), reread_period });
@@ -232,8 +235,8 @@ impl IngestService {
 
     /// Adds a file or a whole tree, including dotfiles, empty directories and symbolic links. `path` is absolute and is
     /// followed if it is a link; `shown` is the path as the user typed it. Sockets, named pipes, devices and the data
-    /// directory are left out. With [`ReadOptions::keep_going`], unreadable entries are taken from the
-    /// `previous` version.
+    /// directory are excluded. With [`ReadOptions::keep_going`], unreadable entries are taken from the `previous`
+    /// version.
     ///
     /// Returns once the requested copies exist or cannot be made. Dropping the future cancels the work; stored chunks
     /// remain.
@@ -265,7 +268,7 @@ impl IngestService {
     }
 
     async fn open_tree(&self, path: &Path, shown: &str, options: ReadOptions) -> Result<TreeReader> {
-        // An upload is staged under a new path each time.
+        // No folder record is kept for an upload, because it is staged under a new scratch path each time.
         let scan = self.scan.clone().filter(|_| !path.starts_with(scratch(self.data_dir.as_deref())));
         let (path, shown, data_dir) = (path.to_owned(), shown.to_owned(), self.data_dir.clone());
         self.blocking
@@ -307,8 +310,9 @@ impl IngestService {
         self.add(DagReader::new(blocks, whole), &shown, &plan, &NoPreviousVersion, progress).await
     }
 
-    /// Adds the output of [`forward_path`] from another process, which took unreadable entries from `previous`.
-    /// After [`AddError::Outdated`], that process must read everything. Otherwise as [`add_path`](Self::add_path).
+    /// Adds the output of [`forward_path`], run by another process that took unreadable entries from `previous`. If
+    /// this returns [`AddError::Outdated`], that process must retry and read every file. Otherwise behaves like
+    /// [`add_path`](Self::add_path).
     #[boxed]
     pub async fn add_forwarded(
         &self,
@@ -337,7 +341,8 @@ impl IngestService {
         let SubmittedContent { outcome, distinct, chunks_new, has_unsent } = read;
         let ReaderOutcome { link, kind, attributes, skipped, notes, unmatched, scan, .. } = outcome;
         let query = plan.baseline.as_ref();
-        // Unchanged content keeps its manifest, or it would become a new version.
+        // Unchanged content keeps the manifest format it was published with, because a different manifest would make it
+        // a new version.
         let form = query.and_then(|query| query.published_form(link.cid)).unwrap_or(plan.form);
         let baseline = OptionFuture::from(query.filter(|_| has_unsent).map(BaselineQuery::find)).await.flatten();
         let (listing, chunks) = if has_unsent {
@@ -347,14 +352,16 @@ impl IngestService {
             listing::list(distinct, form, &job, shown, blocking).await?
         };
         let report = finish(job, shown, progress).await?;
-        // If the baseline goes after this check, the grace period protects its chunks until the publication.
+        // If the baseline version is removed after this check, the grace period protects its chunks until the new
+        // version is published.
         if baseline.is_some_and(|baseline| !baseline.is_live()) {
             return Err(AddError::Outdated);
         }
         if let Some(scan) = scan {
             blocking.run(move || scan.commit()).await?;
         }
-        // Entries from the previous version are confirmed only together with unsent chunks.
+        // Chunks taken from the previous version are only confirmed to exist along with unsent chunks. Without that
+        // check, a version with skipped entries cannot serve as a baseline.
         let baseline = query.filter(|_| has_unsent || skipped.is_empty()).cloned();
         Ok(IngestOutcome {
             root: link.cid,
@@ -391,7 +398,7 @@ async fn finish(job: ReplicationJob, shown: &str, progress: &watch::Sender<JobPr
 }
 
 /// Computes the root of a file or tree without a store or daemon, for `add --only-hash`. The data directory `own_data`
-/// is left out, as in an add. Blocks.
+/// is excluded, as in an add. Blocks.
 ///
 /// # Errors
 ///
@@ -412,9 +419,9 @@ pub struct DryRunSummary {
     pub bytes: u64,
     /// Unreadable entries.
     pub skipped: Vec<SkippedEntry>,
-    /// Lines for the user about entries that would be left out automatically.
+    /// Messages for the user about entries that would be excluded automatically.
     pub notes: Vec<String>,
-    /// The given patterns that match nothing.
+    /// The exclude patterns that match nothing.
     pub unmatched: Vec<String>,
 }
 
@@ -441,7 +448,7 @@ pub fn dry_run_add(
     }
     let stats = reader.stats();
     let (files, directories, bytes) = (stats.files, stats.directories, stats.bytes);
-    // A single file has no root, because it was not read.
+    // A dry run of a single file has no outcome: the file was not read, so it has no root CID.
     let outcome = if files == 1 && directories == 0 { None } else { Some(reader.outcome()?) };
     let (skipped, notes, unmatched) = outcome.map(|of| (of.skipped, of.notes, of.unmatched)).unwrap_or_default();
     Ok(DryRunSummary { files, directories, bytes, skipped, notes, unmatched })
@@ -468,7 +475,7 @@ fn read_all(mut reader: TreeReader, mut on_chunk: impl FnMut(Chunk)) -> Result<C
     Ok(link.cid)
 }
 
-/// Computes the root of a file that has all bytes of `reader`. Blocks.
+/// Computes the root CID of a file whose content is everything that `reader` yields. Blocks.
 pub fn hash_only_stream(reader: &mut dyn io::Read, options: ReadOptions) -> Result<Cid> {
     stream::hash_only(reader, options)
 }
@@ -511,7 +518,8 @@ struct SubmittedContent {
     outcome: ReaderOutcome,
     distinct: DistinctChunks,
     chunks_new: u64,
-    /// Whether some chunks were only listed, because the folder record has them.
+    /// Whether some chunks were listed without being submitted, because the folder record shows their files as
+    /// unchanged.
     has_unsent: bool,
 }
 

@@ -138,7 +138,7 @@ impl Inspect {
         }
     }
 
-    /// Lets `NAME@VERSION` also mean what an archive holds.
+    /// Lets `NAME@VERSION` also resolve to the versions in `archive`.
     #[must_use]
     pub fn with_archive(self, archive: Option<ArchiveRecords>) -> Self {
         Self { archive, ..self }
@@ -164,7 +164,8 @@ impl Inspect {
         self.open(reference, target, key).await
     }
 
-    /// Looks a reference up in the catalogue. An unknown name is tried again after the first catch-up, then as a label.
+    /// Looks a reference up in the catalogue. An unknown name is retried after the first catalogue sync, and then as
+    /// the label of unnamed content.
     async fn find_target(&self, reference: &str) -> Result<resolve::ReferenceTarget> {
         match resolve::find_target(self.parse(reference)?, self) {
             Err(why) if why.may_be_outdated() => self.wait_for_catalogue().await,
@@ -206,8 +207,8 @@ impl Inspect {
         }
     }
 
-    /// Performs a fresh read of the name in `reference`. The local catalogue then has every version that was committed
-    /// before this call ([`p2p_protocol::fresh`]). Cancel-safe.
+    /// Updates the name in `reference` from a quorum of peers. The local catalogue then has every version that was
+    /// committed before this call ([`p2p_protocol::fresh`]). Cancel-safe.
     ///
     /// # Errors
     ///
@@ -235,8 +236,8 @@ impl Inspect {
         Ok(())
     }
 
-    /// Replaces a not-found error with the store's error if the index is failing, which makes publications unreadable
-    /// too.
+    /// Replaces a not-found error with the store's error if the store's index is failing, because that also makes
+    /// publications unreadable.
     fn explain_not_found(&self, reference: &str, why: ReadError) -> ReadError {
         match (why, self.store.check()) {
             (ReadError::UnknownName(_) | ReadError::UnknownRoot(_) | ReadError::NoVersion { .. }, Err(failed)) => {
@@ -246,7 +247,8 @@ impl Inspect {
         }
     }
 
-    /// Waits for discovery and the first catch-up, because the catalogue may be incomplete right after startup.
+    /// Waits for peer discovery and the first catalogue sync, because the catalogue may be incomplete right after
+    /// startup.
     pub async fn wait_for_catalogue(&self) {
         self.locate.discovered().await;
         self.catalogue.caught_up().await;
@@ -331,8 +333,8 @@ async fn entries<S: ChunkSource>(
     walk_entries(DirectoryWalker::new(directory).map_err(|why| dag_error(reference, why))?, source, reference).await
 }
 
-/// Returns all entries of a resolved directory, in no order. One of 100,000 entries has 30,000 shards, so several tasks
-/// read it. Cancel-safe.
+/// Returns all entries of a resolved directory, in no particular order. Several tasks read the shards in parallel,
+/// because a directory of 100,000 entries has 30,000 of them. Cancel-safe.
 #[boxed]
 pub async fn entries_in_parallel(directory: &ResolvedNode, tasks: &TaskGroup) -> Result<Vec<DirectoryEntry>> {
     const TASKS: usize = 4;

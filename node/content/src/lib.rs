@@ -1,4 +1,5 @@
-//! Turns files, streams and archives into DAGs of stored chunks, and back. Nothing here makes a version.
+//! Converts files, streams and CAR archives into DAGs of stored chunks, and back. Publishing a DAG as a new version is
+//! left to the `vfs` crate.
 
 pub mod archive;
 pub mod attributes;

@@ -18,7 +18,7 @@ use p2p_protocol::{
 
 use super::inspect::ReadError;
 
-/// Number of trailing peer id characters that name a machine without a label.
+/// Number of trailing peer id characters used to identify a machine that has no label.
 const SHORT_ID_LEN: usize = 6;
 
 /// An error from migrating a publication.

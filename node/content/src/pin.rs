@@ -1,7 +1,8 @@
-//! Pins: complete local copies that a user requests. Creates, awaits, removes and lists them.
+//! Creates, awaits, removes and lists pins, which are complete local copies that a user has requested.
 //!
-//! A pin is persisted first ([`p2p_node_cluster::copies::repair::pins`]). The repair loop then fetches it like any assigned content, at
-//! the same rate and across restarts. This module waits for that and reports obstacles to the user.
+//! A pin is persisted first ([`p2p_node_cluster::copies::repair::pins`]). The repair loop then fetches it like any
+//! assigned content, at the same rate and across restarts. This module waits for the download and reports obstacles to
+//! the user.
 
 use std::time::Duration;
 
@@ -28,7 +29,7 @@ use super::inspect::{ContentPathForm, Inspect, Pinnable, PublicationChunks, Read
 
 /// Chunks checked per batch.
 const BATCH: usize = 1024;
-/// Chunks that are fetched to see whether content fits once it is compressed.
+/// Number of chunks sampled to estimate whether the content fits in the store once it is compressed.
 const SAMPLE_CHUNKS: u64 = 16;
 /// Interval between checks for newly arrived chunks.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -212,7 +213,7 @@ impl PinService {
         Ok(lines)
     }
 
-    /// Ends the pins by name on the timeline of `version`.
+    /// Removes the pins that follow the timeline of `version` by name.
     ///
     /// # Errors
     /// Fails if the store fails.
@@ -230,13 +231,15 @@ impl PinService {
         Ok(pins.iter().filter(|pin| pin.name().is_some()).map(|pin| pin.pinned().clone()).collect())
     }
 
-    /// Moves the pin that was made at `pinned` to the timeline of `renamed`. The repair loop fetches what is new.
+    /// Moves the pin that was created at version `pinned` to the timeline of `renamed`. The repair loop fetches any new
+    /// chunks.
     ///
     /// # Errors
     /// Fails if the store fails, or if there are too many pins.
     #[boxed]
     pub async fn follow_rename(&self, pinned: &Publication, renamed: Publication) -> Result<(), PinError> {
-        // The old pin protects the chunks meanwhile, unless the new one needs its record.
+        // The old pin is removed last, so that it protects the chunks in the meantime. If the name is unchanged, it
+        // must be removed first, because the new pin needs the same record.
         let has_name_back = pinned.name == renamed.name;
         if has_name_back {
             self.repair.unpin(&by_name(pinned)).await?;
@@ -260,13 +263,15 @@ impl PinService {
         Ok(pins)
     }
 
-    /// Returns the pin for the timeline of `version`, which may exist under another publisher, and what it keeps now.
+    /// Returns the pin target for the timeline of `version`, and the version that it currently refers to. An existing
+    /// pin is reused, even if it was created under another publisher.
     fn target_of_name(&self, version: Publication) -> Result<(PinTarget, Publication), PinError> {
         let target = match self.pins_on(&version)?.pop() {
             Some(existing) => existing,
             None => {
                 let target = by_name(&version);
-                // The record holds a pin on another timeline that the same machine headed.
+                // The record for this publisher and name already pins a different timeline, so pin this version by its
+                // root instead.
                 if self.repair.is_pinned(&target)? {
                     return Ok((by_root(&version), version));
                 }
@@ -318,7 +323,7 @@ impl PinService {
             }
             let lacking = self.repair.pin_backlog(&batch).await?.missing;
             missing += lacking.iter().map(|entry| u64::from(entry.length)).sum::<u64>();
-            // The list is in the order of hashes, so a full batch is a fair sample.
+            // The listing is in hash order, so the batch with the most missing bytes is an unbiased sample.
             if length_of(&lacking) > length_of(&sample) {
                 sample = lacking;
             }
@@ -453,9 +458,10 @@ fn clear_removed(content: &Publication) -> Publication {
     Publication { removed: false, ..content.clone() }
 }
 
-/// Estimates the part of their length that `chunks` take on a disk, from those at even steps through their bytes.
+/// Estimates the ratio of compressed to uncompressed size of `chunks`, by sampling them at even byte intervals.
 async fn compressed_share(store: &Store, job: &FetchJob, mut chunks: Vec<ChunkRef>) -> f64 {
-    // Chunks of one kind of file have similar lengths, so each kind gets its part of the sample.
+    // Sorting by length gives each file type its share of the sample, because chunks of one file type have similar
+    // lengths.
     chunks.sort_by_key(|entry| entry.length);
     let total = length_of(&chunks);
     let mut passed = 0;
@@ -466,7 +472,7 @@ async fn compressed_share(store: &Store, job: &FetchJob, mut chunks: Vec<ChunkRe
         unsampled += u64::from(entry.length);
         if unsampled * SAMPLE_CHUNKS >= total || passed == total {
             let payload = match job.entry_chunk(entry).await {
-                // The cache and earlier releases give plain chunks.
+                // Compress the chunk here, because caches and peers running earlier releases return it uncompressed.
                 Ok(chunk) => store.compress(chunk).await.payload().len(),
                 Err(_) => entry.length as usize,
             };

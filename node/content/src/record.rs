@@ -1,12 +1,13 @@
-//! The record of a folder: for each path its stamp and its content's address, so that unchanged files need be neither
-//! read nor written again. `add`, `sync` and `get` all keep theirs in this form.
+//! Caches the stamp (size, times and inode) and the CID of each path in a folder, so that unchanged files need not be
+//! read or written again. `add`, `sync` and `get` all keep such a *folder record*.
 //!
-//! A record is a cache. It says nothing about where chunks are stored, it is rarely synced, and a part that is missing
-//! or damaged only causes files to be read. Names are stored as hashes. A folder has one record for each way of making
-//! addresses, because those differ with the key and the chunker, and one for each name that is written to it.
+//! A record says nothing about where chunks are stored, and is rarely synced to disk. A missing or damaged part only
+//! causes files to be read again. Names are stored as hashes. A folder has one record for each combination of key and
+//! chunker, because these determine the CIDs, and one for each stored name that is written to the folder.
 //!
-//! The file is a header and a log with a block for each directory. Only changed directories are appended, and the log
-//! is compacted once half of it is dead. Memory holds 50 bytes per directory, and the blocks of the open directories.
+//! The file consists of a header and a log with one block per directory. Only changed directories are appended, and the
+//! log is compacted once half of it is obsolete. Memory holds 50 bytes per directory, plus the blocks of the open
+//! directories.
 
 mod directory;
 mod earlier;
@@ -34,15 +35,16 @@ pub(crate) use self::{
 
 /// Subdirectory of the data directory for the daemon's records.
 pub const SCANS: &str = "scans";
-/// Subdirectory of a guest's cache directory for its records. An add leaves it out if it has the [`MARKER`].
+/// Subdirectory of another Unix user's cache directory that holds that user's records. An add excludes it if it
+/// contains the [`MARKER`] file.
 pub const OTHER_USER_SCANS: &str = "p2p-node-scans";
-/// An empty file beside the records. Its time is that of the last search for unused records.
+/// Name of an empty file beside the records. Its mtime is the time of the last search for unused records.
 pub(crate) const MARKER: &str = "scan-records";
 /// The header: the root's id, the end of the committed blocks (8 bytes), and the time of the last scan (8).
 const HEADER_BYTES: u64 = 32;
 /// The start of a block: the directory's id, the length of the body (4 bytes), and its checksum (16).
 const BLOCK_HEADER_BYTES: u64 = 36;
-/// Age at which an unused record is deleted. All its files are long due to be read again.
+/// Age at which an unused record is deleted. By then, all its files are long overdue for their periodic re-read.
 const MAX_AGE: Duration = Duration::from_secs(90 * 86_400);
 /// Interval between searches for unused records.
 const PRUNE_INTERVAL: Duration = Duration::from_secs(86_400);
@@ -50,16 +52,16 @@ const PRUNE_INTERVAL: Duration = Duration::from_secs(86_400);
 /// What the entries of a record describe.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum RecordUse {
-    /// What was read from the folder.
+    /// Files that were read from the folder.
     Read,
-    /// What was written to it.
+    /// Files that were written to the folder.
     Written,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct RecordBlock {
     offset: u64,
-    /// Bytes, including the block's header.
+    /// Length in bytes, including the block's header.
     length: u64,
     /// Whether this scan has saved the directory.
     live: bool,
@@ -143,7 +145,8 @@ impl FolderRecord {
         Some((body, is_earlier))
     }
 
-    /// Replaces the entries of a directory, which `loaded` has if the caller knows them.
+    /// Replaces the entries of a directory. `loaded` is the directory's old content, if the caller has already loaded
+    /// it.
     pub(crate) fn save(&mut self, id: PathId, entries: RecordedBlock, loaded: Option<&RecordedDirectory>) {
         let body = entries.finish();
         let is_same = |old: &RecordedDirectory| old.block == body;
@@ -151,7 +154,8 @@ impl FolderRecord {
         self.keep_or_append(id, (!is_unchanged).then_some(&body));
     }
 
-    /// Saves bytes whose meaning is the caller's. An empty note also makes a directory unknown.
+    /// Saves opaque bytes under `id`. Saving an empty note under a directory's id erases that directory from the
+    /// record.
     pub(crate) fn save_note(&mut self, id: PathId, body: &[u8]) {
         self.keep_or_append(id, (self.load_note(id) != body).then_some(body));
     }
@@ -169,14 +173,15 @@ impl FolderRecord {
             }
             Err(error) => {
                 tracing::debug!(%error, "cannot write the record of a folder");
-                // The old block may hold an address that this scan found to be outdated.
+                // Discard the old block and the file, because the block may hold a CID that this scan found to be
+                // outdated.
                 self.blocks.remove(&id);
                 let _ = fs::remove_file(&self.path);
             }
         }
     }
 
-    /// Makes the blocks saved so far survive a crash. Fails if one could not be saved.
+    /// Makes the blocks saved so far survive a crash. Fails if an earlier block could not be saved.
     pub(crate) fn checkpoint(&mut self, scanned_at: u64) -> io::Result<()> {
         self.scanned_at = scanned_at;
         fs::metadata(&self.path)?;
@@ -186,12 +191,13 @@ impl FolderRecord {
         Ok(())
     }
 
-    /// Keeps all directories that are recorded, for a scan that visits only some.
+    /// Keeps all recorded directories at the next commit. Used by a scan that visits only some of them.
     pub(crate) fn keep_all(&mut self) {
         self.blocks.values_mut().for_each(|block| block.live = true);
     }
 
-    /// Makes the saved directories visible to the next scan. Other directories are dropped sooner or later.
+    /// Makes the saved directories visible to the next scan. Directories that were not saved are dropped at a later
+    /// compaction.
     pub(crate) fn commit(mut self, scanned_at: u64) {
         self.scanned_at = scanned_at;
         self.blocks.retain(|_, block| block.live);
@@ -214,7 +220,8 @@ impl FolderRecord {
         }
         self.write_header(compacted.as_file(), end)?;
         if let Err(refused) = compacted.persist(&self.path) {
-            // Windows replaces no file that is open, be it here or in a scan that has begun since.
+            // Windows cannot replace a file that is open, whether by this record or by a scan that has started since.
+            // Close it and retry.
             let path = self.path.clone();
             drop(self);
             refused.file.persist(path)?;
@@ -243,7 +250,8 @@ fn record_path(directory: &Path, identity: &[u8]) -> PathBuf {
     directory.join(&blake3::hash(identity).to_hex()[..32])
 }
 
-/// The checksum tells the layouts apart. Version 0.1 takes a block of today's for damaged.
+/// Encodes a block's header. The checksum also identifies the block's layout, so release 0.1 treats a block in the
+/// current layout as damaged.
 fn block_header(id: PathId, body: &[u8], is_earlier: bool) -> Vec<u8> {
     let checksum = if is_earlier { id } else { id.child(b"/layout 2") }.child(body);
     // `RecordedBlock` bounds the length.

@@ -1,8 +1,9 @@
-//! Lists one directory of a user's folder, and says what each entry is: for `add`, and for sync in either direction.
+//! Lists one directory of a user's folder and classifies each entry as readable, excluded or special. Used by `add` and
+//! by one-way and two-way sync.
 //!
-//! A [`DirectoryListing`] gives its [`patterns`] to the folder's [`filter`]. The [`EntryScanner`] then asks that about
-//! each entry, and keeps [`groups`] together. A synced folder also has a [`memory`] of its patterns.
-//! Every function blocks.
+//! The exclude [`patterns`] found in a [`DirectoryListing`] are added to the folder's [`filter`]. The [`EntryScanner`]
+//! then checks each entry against that filter, and keeps [`groups`] of related files together. A synced folder also
+//! keeps a [`memory`] of its earlier patterns. Every function blocks.
 
 mod checkout;
 mod editors;
@@ -53,11 +54,11 @@ pub(crate) const NOT_UTF8: &str = "its name is not UTF-8; rename it";
 /// A name in a directory.
 #[derive(Clone, Debug)]
 pub struct ListedName {
-    /// As the disk spells it.
+    /// The name exactly as it is on disk.
     pub raw: OsString,
-    /// Some file systems do not list it.
+    /// The file type, or `None` if the file system does not report types in listings.
     pub(crate) kind: Option<FileKind>,
-    /// Whether the disk has only the stub that iCloud has left of it.
+    /// Whether the file was offloaded to iCloud, so that only its stub is on disk.
     pub(crate) is_stub: bool,
 }
 
@@ -66,7 +67,7 @@ pub struct ListedName {
 pub struct DirectoryListing(Vec<ListedName>);
 
 impl DirectoryListing {
-    /// Fails if the directory has more entries than a stored one can.
+    /// Lists `directory`. Fails if it has more entries than a stored directory can hold.
     pub fn read(directory: &Dir) -> io::Result<Self> {
         let listed = directory.entries(MAX_ENTRIES + 1)?;
         if listed.len() > MAX_ENTRIES {
@@ -79,7 +80,7 @@ impl DirectoryListing {
             }
             entries.push(ListedName { raw, kind, is_stub: false });
         }
-        // A file that is there beside its stub comes first, and stays.
+        // If both a file and its iCloud stub exist, the real file sorts first and survives deduplication.
         entries.sort_unstable_by(|one, other| (&one.raw, one.is_stub).cmp(&(&other.raw, other.is_stub)));
         entries.dedup_by(|later, first| later.raw == first.raw);
         Ok(Self(entries))
@@ -103,8 +104,8 @@ impl DirectoryListing {
         REPOSITORY_ENTRIES.iter().all(|name| self.has(name))
     }
 
-    /// Returns the entries in the order of reading. A repository's objects come last, because git writes them before the
-    /// references to them.
+    /// Returns the entries in the order in which to read them. A git repository's objects come last, because git writes
+    /// them before the references to them.
     pub(crate) fn into_reading_order(mut self) -> Vec<ListedName> {
         if self.is_repository()
             && let Some(objects) = self.position(OBJECTS)
@@ -115,39 +116,41 @@ impl DirectoryListing {
     }
 }
 
-/// What an entry is to the reader of a folder.
+/// The scanner's classification of a directory entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum EntryVerdict {
     /// A file, directory or symbolic link that is to be read.
     Read(FileKind),
-    /// The filter leaves it out, or its database is not read.
+    /// The entry is excluded by the filter, or belongs to a database that is not read.
     Excluded(FileKind),
-    /// Its content is in a cloud, and a read would download it.
+    /// An online-only cloud file or directory. Reading it would download it.
     Placeholder,
-    /// Its content is in iCloud, and it is not on the disk at all.
+    /// A file that was offloaded to iCloud and has only a stub on disk.
     CloudStub,
     /// A pipe, socket, device or junction.
     Special(FileKind),
-    /// The store is mounted on it.
+    /// A directory on which this program's store is mounted.
     StoreMount,
-    /// It is the daemon's data directory.
+    /// The daemon's data directory.
     DataDirectory,
-    /// It has the records of `add`. A home directory with them would never be unchanged.
+    /// The scan cache of `add`. It is skipped because each add changes it, so a home directory that contains it would
+    /// never be unchanged.
     Records,
 }
 
-/// Judges the entries of one directory.
+/// Classifies the entries of one directory.
 #[derive(Clone, Copy, Debug)]
 pub struct EntryScanner<'a> {
     /// The open directory.
     pub directory: &'a Dir,
-    /// Its path in the folder.
+    /// The directory's path relative to the folder.
     pub path: &'a [String],
     /// The folder's filter.
     pub filter: &'a FolderFilter,
     /// The daemon's own directories.
     pub own_data: &'a [FileId],
-    /// [`Dir::has_placeholder`]. Tests replace it, because only a cloud's driver can make one.
+    /// Normally [`Dir::has_placeholder`]. Tests replace it, because only a cloud provider's driver can create a real
+    /// placeholder.
     pub has_placeholder: fn(&Dir, &OsStr) -> bool,
 }
 
@@ -157,13 +160,15 @@ impl<'a> EntryScanner<'a> {
         Self { directory, path, filter, own_data, has_placeholder: Dir::has_placeholder }
     }
 
-    /// Gives the filter the directory's pattern file, and its `stored` versions. `top` is the folder's place. Fails if
-    /// the file cannot be read, because the directory could then expose files that must not leave this machine.
+    /// Loads the directory's pattern file, and the `stored` versions of that file, into the filter. `top` is the
+    /// folder's path on disk. Fails if the file cannot be read, because scanning the directory could then expose files
+    /// that must not leave this machine.
     pub fn read_patterns(&self, listing: &DirectoryListing, top: &Path, stored: Vec<PatternList>) -> io::Result<()> {
         self.filter.read_directory(self.directory, self.path, listing, top, stored)
     }
 
-    /// Fails with `NotFound` if the entry has gone, and with `InvalidFilename` if its name cannot be stored.
+    /// Classifies `entry`. Fails with `NotFound` if it no longer exists, and with `InvalidFilename` if its name cannot
+    /// be stored.
     pub fn look_at(&self, entry: &ListedName) -> io::Result<EntryVerdict> {
         let name = &*entry.raw.to_string_lossy();
         let kind = match entry.kind.map_or_else(|| self.directory.status_of(&entry.raw).map(|found| found.kind), Ok) {
@@ -197,7 +202,8 @@ impl<'a> EntryScanner<'a> {
         })
     }
 
-    /// Returns whether `name` is an editor's file, and the one that is being edited may be excluded.
+    /// Returns whether `name` is an editor's lock or temporary file that may belong to an excluded file in this
+    /// directory.
     fn may_belong_to_excluded(&self, name: &str) -> io::Result<bool> {
         let Some(companion) = UnnamedCompanion::of(name).filter(|_| self.filter.has_patterns()) else {
             return Ok(false);
@@ -209,7 +215,7 @@ impl<'a> EntryScanner<'a> {
     }
 
     fn look_at_directory(&self, name: &str) -> io::Result<EntryVerdict> {
-        // This comes first, because the daemon would have to answer its own call for the mount's status.
+        // This check comes first, because a `stat` of the mount point would make the daemon wait for its own answer.
         if self.directory.has_store_mounted_on(name) {
             return Ok(EntryVerdict::StoreMount);
         }
@@ -226,8 +232,8 @@ impl<'a> EntryScanner<'a> {
     }
 }
 
-/// Returns whether a walk of the folder at `top` would not find `path`: the filter leaves out it or a directory above
-/// it, or it is not on the disk.
+/// Returns whether a walk of the folder at `top` would miss `path`, because the filter excludes it or one of its
+/// ancestors, or because it does not exist.
 pub fn is_excluded_path(top: &Path, exclude: &[String], path: &[String]) -> bool {
     let filter = FolderFilter::default();
     filter.set_given(exclude, top);

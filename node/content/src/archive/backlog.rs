@@ -1,20 +1,21 @@
-//! The versions that wait to become whole, and their order.
+//! Queues the versions that an archive machine has yet to download, and decides their order.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use p2p_protocol::catalogue::{EntryKey, Publication};
 
-/// Current versions that are filled at once, so that a film does not hold up a letter.
+/// Maximum number of current versions downloaded concurrently, so that a large version does not delay small ones.
 const MAX_CURRENT: usize = 4;
 
-/// An entry has one version under way at a time, and finishes it before it begins a newer one.
+/// The versions waiting to be downloaded. At most one version of each catalogue entry is in progress, and it is
+/// finished before a newer one is started.
 #[derive(Default, Debug)]
 pub(super) struct ArchiveBacklog {
-    /// The newest version of each entry.
+    /// The newest waiting version of each catalogue entry.
     current: BTreeMap<EntryKey, Publication>,
     /// The keys of `current`, the longest waiting first.
     turns: VecDeque<EntryKey>,
-    /// Ascending, so that each shares most chunks with the one before.
+    /// Past versions in ascending order, so that each shares most of its chunks with the previous one.
     past: BTreeMap<(EntryKey, u64), Publication>,
     under_way: BTreeSet<EntryKey>,
 }
@@ -48,7 +49,8 @@ impl ArchiveBacklog {
         }
     }
 
-    /// Returns a version to begin now. Past ones are taken singly, and only while no current one waits.
+    /// Returns the next version to download, if one may start now. Past versions start one at a time, and only while no
+    /// current version is waiting.
     pub(super) fn begin(&mut self) -> Option<Publication> {
         let next = if self.current.is_empty() && self.under_way.is_empty() {
             self.past.pop_first()?.1

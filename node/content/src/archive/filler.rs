@@ -1,4 +1,4 @@
-//! Feeds the backlog from the catalogue, and works through it.
+//! Runs the archive's download loop, which queues incomplete versions from the catalogue and fetches them.
 
 use std::time::Duration;
 
@@ -17,20 +17,21 @@ use tokio::{
 
 use super::{ArchiveDeps, backlog::ArchiveBacklog, version::fill};
 
-/// The catalogue is read on while fewer versions wait, each with some hundred bytes. New ones may double that.
+/// Listing the catalogue pauses while this many versions are queued, each taking a few hundred bytes. Newly published
+/// versions may grow the queue to twice this length.
 const MAX_WAITING: usize = 4096;
 /// Bounds of the pause before the catalogue is read again for versions that were left incomplete.
 const MIN_RETRY: Duration = Duration::from_secs(2);
 const MAX_RETRY: Duration = Duration::from_secs(600);
 
-/// A page of the catalogue, and whether its current versions are wanted or its past ones.
+/// A page of the catalogue, and whether to queue its current versions (`true`) or its past versions (`false`).
 type ListedPage = (Result<Vec<Publication>, StoreError>, bool);
 
 struct ArchiveFiller {
     deps: ArchiveDeps,
     backlog: ArchiveBacklog,
     listing: Option<BoxStream<'static, ListedPage>>,
-    /// Set if a version that is not whole may be in neither of those two.
+    /// When to list the catalogue again. Set if an incomplete version may be in neither `backlog` nor `listing`.
     retry_at: Option<Instant>,
     retry_delay: Duration,
 }
@@ -73,7 +74,8 @@ pub(super) async fn run(
         }
         let retry_at = filler.retry_at.filter(|_| is_idle);
         tokio::select! {
-            // An answer must know of every announced version.
+            // Catalogue changes are polled first, so that the answer to a question accounts for every announced
+            // version.
             biased;
             change = changes.recv() => match change {
                 Ok(LiveChange::Added(version)) => filler.on_added(version),
@@ -97,7 +99,7 @@ pub(super) async fn run(
 }
 
 impl ArchiveFiller {
-    /// Begins to read the catalogue: once for the current versions, and then for the past.
+    /// Starts listing the catalogue in two passes: first for the current versions, then for the past versions.
     fn list(&mut self) {
         let pages = |is_current| self.deps.catalogue.live_pages().map(move |page| (page, is_current));
         self.listing = Some(pages(true).chain(pages(false)).boxed());
@@ -116,7 +118,8 @@ impl ArchiveFiller {
         self.retry_at = Some(self.retry_at.map_or(soon, |at| at.min(soon)));
     }
 
-    /// A current version must not wait until the past in the backlog is done.
+    /// Drops the queued past versions and lists the catalogue again, so that a current version that was missed does not
+    /// have to wait for them.
     fn on_overflow(&mut self) {
         self.backlog.drop_past();
         self.list();
@@ -141,7 +144,8 @@ impl ArchiveFiller {
         if is_current { self.backlog.add_current(version) } else { self.backlog.add_past(version) }
     }
 
-    /// Adds the next page of the listing to the backlog, once there is one and room for it. Cancel-safe.
+    /// Adds the next page of the listing to the backlog. Waits while no listing is running or the backlog is full.
+    /// Cancel-safe.
     async fn read_page(&mut self) {
         let Some(listing) = self.listing.as_mut().filter(|_| self.backlog.len() < MAX_WAITING) else {
             return std::future::pending().await;
@@ -154,7 +158,8 @@ impl ArchiveFiller {
             }
             Some((Ok(page), wants_current)) => {
                 for version in page.into_iter().filter(Publication::is_content) {
-                    // One that is not current now is in the second reading, whatever it was before.
+                    // A version that is not current now is picked up by the second pass, whatever its state was
+                    // earlier.
                     if !self.deps.records.is_whole(&version).unwrap_or(false)
                         && self.is_current(&version) == wants_current
                     {

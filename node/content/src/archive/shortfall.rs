@@ -1,4 +1,4 @@
-//! Counts what an archive lacks, and estimates how long that takes.
+//! Counts the bytes that an archive machine is missing, and estimates the time needed to download them.
 
 use std::time::Duration;
 
@@ -6,21 +6,24 @@ use tokio::time::{Instant, sleep};
 
 use super::ArchiveService;
 
-/// The least time before and between counts. An ordinary save is over by then, and causes none.
+/// Minimum delay before the first count of missing bytes, and between counts. An ordinary save is downloaded within
+/// this time, so it does not trigger a count.
 const MIN_INTERVAL: Duration = Duration::from_secs(3);
-/// A count reads all rows of the reference table, so it is followed by a pause of so many times its length.
+/// The pause after a count, as a multiple of the time that the count took. Counting is expensive, because it reads
+/// every row of the reference table.
 const PAUSE_FACTOR: u32 = 50;
-/// The speed is taken over one to two such spans.
+/// The download speed is averaged over a window of one to two times this duration.
 const SPEED_SPAN: Duration = Duration::from_secs(300);
-/// Stands for the size of a chunk until the first count.
+/// Assumed size of a chunk, used for the estimate until the missing bytes have first been counted.
 const USUAL_CHUNK_BYTES: u64 = 64 << 10;
 
-/// What an archive lacks.
+/// The amount of data that an archive machine has yet to download.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ArchiveShortfall {
-    /// Bytes before compression. At least 1: a list of chunks that cannot be read hides their size.
+    /// Missing bytes, before compression. At least 1, because the size of the chunks in an unreadable manifest is
+    /// unknown.
     pub bytes: u64,
-    /// The time that they will take; `None` while nothing arrives.
+    /// Estimated time to download the missing bytes, or `None` while no data is arriving.
     pub time: Option<Duration>,
 }
 
@@ -31,7 +34,7 @@ struct SpeedSample {
 }
 
 impl ArchiveService {
-    /// Returns an estimate from the repair queue.
+    /// Estimates the missing bytes from the length of the repair queue.
     pub(super) fn queued_shortfall(&self) -> ArchiveShortfall {
         ArchiveShortfall { bytes: (self.repair.health().missing as u64 * USUAL_CHUNK_BYTES).max(1), time: None }
     }
@@ -40,7 +43,7 @@ impl ArchiveService {
         SpeedSample { at: Instant::now(), fetched_bytes: self.repair.health().repaired_bytes }
     }
 
-    /// Counts at intervals whenever the archive is being filled, until the node stops.
+    /// Periodically counts the missing bytes while the archive is downloading. Runs until the node stops.
     pub(super) async fn count_shortfall(mut self) {
         while self.is_filling.wait_for(|is_filling| *is_filling).await.is_ok() {
             let mut earlier = [self.sample(); 2];

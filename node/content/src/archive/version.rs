@@ -1,4 +1,5 @@
-//! Makes one version whole. Only its difference from a whole version of the same entry is looked at.
+//! Downloads the missing chunks of one version to an archive machine. If another version of the same catalogue entry is
+//! already complete, only the difference between the two is checked.
 
 use std::time::Duration;
 
@@ -19,10 +20,11 @@ use tokio::time::{Instant, sleep};
 use super::ArchiveDeps;
 use crate::inspect::{PublicationChunks, ReadError};
 
-/// The chunks that one version has hurried at a time. Small pages let the versions under way take turns.
+/// Maximum number and total size of the chunks that one version asks the repair loop to prioritise at a time. Small
+/// pages let concurrent versions take turns.
 const PAGE_CHUNKS: usize = 1024;
 const PAGE_BYTES: u64 = 32 << 20;
-/// Bounds of the time between two looks at a page.
+/// Bounds of the interval at which the store is polled for the chunks of a page.
 const MIN_POLL: Duration = Duration::from_millis(10);
 const MAX_POLL: Duration = Duration::from_secs(1);
 
@@ -47,12 +49,13 @@ enum FillError {
 struct VersionFill<'a> {
     deps: &'a ArchiveDeps,
     version: &'a Publication,
-    /// The last time at which the catalogue had it.
+    /// When the version was last seen in the catalogue.
     live_at: Instant,
     has_gaps: bool,
 }
 
-/// Returns whether nothing is left to do for `version`.
+/// Downloads the missing chunks of `version`. Returns `true` if it is now complete or was withdrawn, and `false` if it
+/// must be retried.
 #[boxed]
 pub(super) async fn fill(deps: &ArchiveDeps, version: &Publication) -> bool {
     match (VersionFill { deps, version, live_at: Instant::now(), has_gaps: false }).run().await {
@@ -77,7 +80,7 @@ impl VersionFill<'_> {
         match version.listing.prefix_tree(version.chunks) {
             Some(tree) => {
                 let base = records.whole_neighbour(version)?.and_then(|base| base.listing.prefix_tree(base.chunks));
-                // The part that cannot be read may be the base's.
+                // If the diff fails, the unreadable manifest may be that of the base, so retry without a base.
                 let is_read = base.is_some() && self.fetch_difference(&job, base, tree).await?
                     || self.fetch_difference(&job, None, tree).await?;
                 self.has_gaps |= !is_read;
@@ -91,7 +94,7 @@ impl VersionFill<'_> {
         Ok(records.note_whole(version).await?)
     }
 
-    /// Returns whether both manifests could be read.
+    /// Fetches the chunks that `tree` lists and `base` does not. Returns whether both manifests could be read.
     async fn fetch_difference(
         &mut self,
         job: &FetchJob,
@@ -130,7 +133,7 @@ impl VersionFill<'_> {
         Ok(())
     }
 
-    /// Waits until each chunk is stored or cannot be had.
+    /// Waits until each chunk of `page` is either stored or known to be unavailable.
     async fn fetch_page(&mut self, mut page: Vec<ChunkRef>) -> Result<(), FillError> {
         let began = Instant::now();
         loop {
@@ -152,8 +155,11 @@ impl VersionFill<'_> {
         }
     }
 
-    /// A version that is withdrawn meanwhile is finished, or a busy name would never have a whole one. That holds
-    /// only while no chunk that was seen here can have been freed.
+    /// Fails if the version was last seen in the catalogue more than half the grace period ago.
+    ///
+    /// A version that is withdrawn during its download is still finished, because otherwise a frequently updated name
+    /// would never have a complete version. This is safe only while none of the chunks already found in the store can
+    /// have been garbage-collected.
     fn check_live(&mut self) -> Result<(), FillError> {
         if self.deps.records.is_live(self.version) {
             self.live_at = Instant::now();

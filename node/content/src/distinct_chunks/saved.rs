@@ -1,7 +1,8 @@
-//! Keeps a set of chunks with its uses in a file, which grows by each change of the set (`SPEC.md`, "On disk").
+//! Persists a set of chunks and their use counts in a file, to which each change of the set is appended (`SPEC.md`, "On
+//! disk").
 //!
-//! It is a cache, and is never synced. One checksum covers all of it, so whatever a crash, a full disk or a second
-//! writer leaves is either whole or refused.
+//! The file is a cache and is never synced to disk. One checksum covers the whole file, so after a crash, a full disk
+//! or a concurrent writer it is either intact or rejected.
 
 use std::{
     fs::File,
@@ -13,19 +14,19 @@ use p2p_node_platform::{self as platform, PositionedIo as _};
 
 use super::{DistinctChunks, READ_RECORDS, RECORD_BYTES, uses_of};
 
-/// Another layout of the file or of its records needs another text.
+/// Key derivation context of the checksum. Change it whenever the layout of the file or of its records changes.
 const CHECKSUM_CONTEXT: &str = "p2p-node saved chunks 1";
 const LABEL_BYTES: usize = 80;
 const TRAILER_BYTES: usize = LABEL_BYTES + blake3::OUT_LEN;
 
-/// What a saved set stands for, in its owner's terms.
+/// Opaque bytes, chosen by the caller, that identify what a saved set describes.
 pub type SetLabel = [u8; LABEL_BYTES];
 
 /// A file with the records of a set, then its label, and then the checksum of both. Every method blocks.
 #[derive(Debug)]
 pub struct SavedChunks {
     path: PathBuf,
-    /// Has hashed the records.
+    /// The hash state over all records in the file.
     hasher: Box<blake3::Hasher>,
     label: SetLabel,
 }
@@ -38,7 +39,7 @@ impl SavedChunks {
     /// The size of a record in the file.
     pub const RECORD_BYTES: u64 = RECORD_BYTES as u64;
 
-    /// Puts a file with `set` in place of any other at `path`, which is on the disk that the set spills to.
+    /// Saves `set` to `path`, replacing any existing file. `path` must be on the file system that the set spills to.
     pub fn create(path: &Path, set: &mut DistinctChunks, label: SetLabel) -> io::Result<Self> {
         std::fs::create_dir_all(&set.directory)?;
         let new = tempfile::NamedTempFile::new_in(&set.directory)?;
@@ -48,12 +49,12 @@ impl SavedChunks {
         Ok(saved)
     }
 
-    /// Returns the label of a file, unverified.
+    /// Returns the label of the file at `path` without verifying the checksum.
     pub fn peek_label(path: &Path) -> io::Result<SetLabel> {
         Ok(read_trailer(&File::open(path)?)?.1)
     }
 
-    /// Adds the uses in a file to `set`. Fails if a byte of it has changed.
+    /// Adds the use counts saved at `path` to `set`. Fails if the checksum does not match.
     pub fn load(path: &Path, mut set: DistinctChunks) -> io::Result<(Self, DistinctChunks)> {
         let file = File::open(path)?;
         let (end, label, checksum) = read_trailer(&file)?;
@@ -69,7 +70,8 @@ impl SavedChunks {
         if saved.checksum() == checksum { Ok((saved, set)) } else { Err(damaged()) }
     }
 
-    /// Adds the uses of `change`, after which the file stands for `label`. Fails if it is not as this writer left it.
+    /// Appends the use counts in `change` and sets the file's label to `label`. Fails if the file has changed since
+    /// this handle last read or wrote it.
     pub fn append(self, change: &mut DistinctChunks, label: SetLabel) -> io::Result<Self> {
         let file = File::options().read(true).write(true).open(&self.path)?;
         if read_trailer(&file)? != (self.end(), self.label, self.checksum()) {
@@ -78,12 +80,12 @@ impl SavedChunks {
         Self { label, ..self }.write(&file, change)
     }
 
-    /// Returns what the set stands for.
+    /// Returns the label that identifies what the set describes.
     pub fn label(&self) -> &SetLabel {
         &self.label
     }
 
-    /// Returns the number of records, among them those that cancel out.
+    /// Returns the number of records in the file, including records that cancel each other out.
     pub fn records(&self) -> u64 {
         self.end() / RECORD_BYTES as u64
     }
@@ -100,7 +102,7 @@ impl SavedChunks {
         self.hasher.clone().update(&self.label).finalize()
     }
 
-    /// Writes the records of `set` over the trailer, and a new one after them. A small set takes a single write.
+    /// Writes the records of `set` over the old trailer, followed by a new trailer. A small set takes a single write.
     fn write(mut self, file: &File, set: &mut DistinctChunks) -> io::Result<Self> {
         let mut sums = set.snapshot()?.source;
         loop {

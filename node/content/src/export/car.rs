@@ -26,9 +26,10 @@ use crate::inspect::{ResolvedNode, dag_error, fetch_error};
 
 /// Chunks that are fetched ahead of the reader.
 const AHEAD_CHUNKS: usize = 16;
-/// Bytes buffered or in flight for a lone reader. With a full window only the next chunk is requested.
+/// Maximum bytes buffered or in flight when this is the only reader. While the window is full, only the next chunk is
+/// requested.
 const AHEAD_BYTES: u64 = 32 << 20;
-/// Window cost of a chunk until its length is known: the default chunk size.
+/// Bytes charged to the read-ahead window for a chunk whose length is not known yet. Equals the default chunk size.
 const UNKNOWN_BYTES: u64 = 1 << 20;
 /// Size hint passed to the chunk source.
 const CHUNK_BYTES: u64 = 256 * 1024;

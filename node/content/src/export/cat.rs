@@ -24,11 +24,11 @@ use super::{
 };
 use crate::inspect::{ResolvedNode, dag_error, fetch_error};
 
-/// Content bytes prefetched for a lone reader: enough to keep several peers busy while the reader pauses.
+/// Content bytes prefetched when this is the only reader: enough to keep several peers busy while the reader pauses.
 const AHEAD_BYTES: u64 = 16 << 20;
 /// Maximum number of prefetched leaves.
 const AHEAD_LEAVES: usize = 64;
-/// A leaf is read partially if the range is at most its length divided by this.
+/// Only the requested range of a leaf is read if that range is at most the leaf's length divided by this number.
 const PARTIAL_READ_DIVISOR: u64 = 2;
 /// Maximum size of a yielded piece. The command line can detect a failure between pieces.
 pub(super) const PIECE_BYTES: usize = 256 * 1024;
@@ -47,7 +47,7 @@ struct CatStream<S> {
     /// Part of the current leaf that has not been yielded yet.
     piece: Bytes,
     disk: Option<(Arc<DiskSources>, BlockingPool)>,
-    /// What has cut the file by content, as far as its leaves have shown.
+    /// The content-defined chunker that split the file, inferred from the lengths of the leaves seen so far.
     chunker: Option<ChunkerKind>,
 }
 

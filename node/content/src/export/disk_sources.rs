@@ -1,4 +1,5 @@
-//! Takes the leaves of a streamed file from files on this disk that may have them. Each is checked by its hash.
+//! Reads the leaves of a streamed file from local files that may contain them, instead of downloading them. Each leaf
+//! is verified against its hash.
 
 use std::sync::Arc;
 
@@ -11,7 +12,7 @@ use tokio::sync::OnceCell;
 
 use super::reuse::ExistingFile;
 
-/// The files that spare a download some of its chunks. Either may change while it is read.
+/// The local files from which a download can reuse chunks. Either file may change while it is being read.
 #[derive(Default, Debug)]
 pub struct DiskSources {
     partial: Option<Arc<ExistingFile>>,
@@ -19,18 +20,18 @@ pub struct DiskSources {
     is_cut: OnceCell<()>,
 }
 
-/// A leaf and its place in the file that is streamed.
+/// A leaf and its position in the file being streamed.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct WantedLeaf {
     pub(super) cid: Cid,
     pub(super) offset: u64,
     pub(super) length: u64,
-    /// What has cut that file, if the cuts follow its content.
+    /// The chunker that split the streamed file, if it is a content-defined chunker.
     pub(super) chunker: Option<ChunkerKind>,
 }
 
 impl DiskSources {
-    /// Adds what an earlier attempt has written, if there is such a file. Blocks.
+    /// Adds the partial file of an earlier download attempt as a source, if it exists. Blocks.
     pub fn add_partial(&mut self, directory: &Dir, name: &str) {
         self.partial = ExistingFile::open(directory, name, None).map(Arc::new);
     }
@@ -40,7 +41,8 @@ impl DiskSources {
         self.replaced = ExistingFile::open(directory, name, None).map(Arc::new);
     }
 
-    /// Returns the content of a leaf that would otherwise come from another machine.
+    /// Returns the content of `leaf` if one of the local files contains it. Leaves that are in the local store are not
+    /// searched for.
     pub(super) async fn find(&self, source: &impl ChunkSource, leaf: WantedLeaf, pool: &BlockingPool) -> Option<Bytes> {
         if self.partial.is_none() && self.replaced.is_none() || source.is_here(leaf.cid) {
             return None;

@@ -13,7 +13,7 @@ pub enum ExportError {
     /// A chunk is unavailable. Data fetched so far remains in the partial.
     #[error("{why}")]
     Incomplete { why: ReadError, partial: String },
-    /// The same for one file or folder of a tree, whose other files may be whole.
+    /// A chunk of one file or folder in a tree is unavailable. The other files of the tree may be complete.
     #[error("{why}")]
     LostEntry { why: ReadError, partial: String },
     #[error("cannot write {0}: it already exists")]

@@ -1,5 +1,5 @@
-//! Writes one file. Leaves are written out of order at their offsets; leaves that the partial or the existing file
-//! has are reused.
+//! Writes one file of a `get`. Leaves are written out of order at their offsets. Leaves already present in the partial
+//! download or in the file being replaced are reused.
 
 use std::{fs::File, io, sync::Arc};
 
@@ -42,7 +42,8 @@ impl OutputFile {
         Ok(Arc::new(Self { writer: ContentWriter::resume(file)?, replaced, pieces: FilePieces::default() }))
     }
 
-    /// Finds a leaf in this file, or copies it from the replaced one. Returns whether it is in place. Blocks.
+    /// Reuses a leaf that this file already contains, or copies it from the file being replaced. Returns whether the
+    /// leaf is now at `offset`. Blocks.
     fn reuse(&self, source: &impl ChunkSource, cid: Cid, offset: u64, length: u64) -> io::Result<bool> {
         if offset + length <= self.writer.existing_len
             && let Some(piece) = find_piece(source, self.writer.file(), cid, offset, length)
@@ -61,7 +62,8 @@ impl OutputFile {
     }
 }
 
-/// Writes the file at `root` into `file`, which may hold an earlier attempt. Returns its pieces.
+/// Writes the file whose root chunk is `root` into `file`, which may hold data from an earlier attempt. Returns the
+/// pieces to store in the export record.
 pub(super) async fn write<S: ChunkSource>(
     job: &ExportJob<S>,
     root: &Chunk,
@@ -176,7 +178,7 @@ pub(super) async fn fetch_leaf<'a, S: ChunkSource>(
     Ok(Some(PendingLeaf { cid, sealed, from, offset, length, permit }))
 }
 
-/// Writes a batch of leaves. Returns their content bytes.
+/// Writes a batch of leaves. Returns the number of content bytes written.
 async fn write_leaves<S: ChunkSource>(
     job: &ExportJob<S>,
     output: Arc<OutputFile>,
@@ -237,7 +239,7 @@ fn write_batch(
     Ok(lengths)
 }
 
-/// Writes content that a node of the file at `root` holds itself. Returns its length.
+/// Writes content that is stored inline in a node of the file at `root`. Returns the number of bytes written.
 async fn write_inline<S: ChunkSource>(
     job: &ExportJob<S>,
     output: Arc<OutputFile>,

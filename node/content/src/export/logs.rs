@@ -1,30 +1,30 @@
-//! Writes the logs of a database beside the file that a `get` has written.
+//! Plans the download of a database's log files, so that `get` writes them beside the database file.
 
 use serde::{Deserialize, Serialize};
 
 use super::{ExportOutcome, GetOptions};
 
-/// The logs that hold a part of one database.
+/// The log files that hold part of one database's data.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ReferencedLogs {
-    /// The CID of the database that they belong to.
+    /// The CID of the database file that the logs belong to.
     pub database: String,
-    /// There is at least one.
+    /// The log files. Never empty.
     pub logs: Vec<ReferencedLog>,
 }
 
-/// One of them.
+/// One log file of a database.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ReferencedLog {
-    /// What its name has beyond the database's.
+    /// The suffix that is appended to the database's file name to form the log's name.
     pub ending: String,
-    /// Reads it.
+    /// The reference to pass to `get` to download the log.
     pub reference: String,
 }
 
 impl ReferencedLogs {
-    /// Returns the further downloads that make a `database` whole, which was written with `options`. Its notes name
-    /// them.
+    /// Returns the downloads of the log files that complete `database`, which was written with `options`. Adds a note
+    /// about each log to `database.notes`.
     pub fn plan(&self, database: &mut ExportOutcome, options: &GetOptions) -> Vec<GetOptions> {
         if database.root.to_string() != self.database {
             let path = database.path.display();
@@ -32,7 +32,7 @@ impl ReferencedLogs {
             return Vec::new();
         }
         let mut downloads = Vec::new();
-        // The answer of a daemon must not choose another place.
+        // Only known suffixes are accepted, so that a daemon's response cannot redirect the write to another path.
         for log in self.logs.iter().filter(|log| crate::scanner::companion_endings().any(|known| known == log.ending)) {
             let mut path = database.path.clone();
             path.as_mut_os_string().push(&log.ending);

@@ -1,4 +1,4 @@
-//! The modes with which files are created, and those that they get from the caller's umask.
+//! Computes the permission bits that exported files are created with, and the defaults derived from the caller's umask.
 
 use p2p_node_platform::{Dir, FileHandle as _};
 use p2p_protocol::dag::FileMetadata;
@@ -30,7 +30,7 @@ impl ModePolicy {
         Some(0o666 & !self.umask?)
     }
 
-    /// Returns the same for a directory.
+    /// Returns the mode of a finished directory that has no stored mode, or `None` to keep the initial mode.
     pub(super) fn default_dir_mode(self) -> Option<u32> {
         Some(0o777 & !self.umask?)
     }

@@ -1,4 +1,4 @@
-//! Substitutes for file names that a file system cannot store.
+//! Chooses substitutes for file names that the destination file system cannot store.
 //!
 //! exFAT, NTFS, SMB shares and macOS ignore case or Unicode form, drop a trailing dot, or reject characters.
 //! Substitutes depend only on the names in the directory, so a resumed `get` chooses the same ones.
@@ -13,7 +13,7 @@ use p2p_node_platform::{self as platform, Dir};
 use p2p_node_util::plain_text::composed;
 use p2p_protocol::dag::DirectoryEntry;
 
-/// The longest name that common file systems take.
+/// The longest file name that common file systems accept.
 const MAX_NAME_BYTES: usize = 255;
 /// The longest file name on any system: 255 characters of up to 4 bytes.
 const MAX_NAME_BYTES_ANYWHERE: usize = 4 * 255;
@@ -33,14 +33,14 @@ pub struct NameRules {
     trims_end: bool,
     /// Some characters are refused.
     rejects_chars: bool,
-    /// The names of Windows' devices are refused.
+    /// Windows device names, such as `aux`, are refused.
     reserves_devices: bool,
-    /// There are no symbolic links.
+    /// Symbolic links are not supported.
     pub lacks_links: bool,
 }
 
 impl NameRules {
-    /// A disk with every restriction.
+    /// The rules of a file system that has every restriction.
     const STRICT: Self = Self {
         folds_case: true,
         folds_unicode: true,
@@ -136,7 +136,7 @@ impl NameRules {
         }
     }
 
-    /// Returns `name`, or the nearest name that the file system can store and that is not taken.
+    /// Returns `name`, or the most similar name that the file system can store and for which `is_taken` is false.
     pub fn stand_in(self, name: &str, mut is_taken: impl FnMut(&str) -> bool) -> String {
         let clean = self.sanitise(name);
         let (stem, end) = split_extension(&clean);
@@ -144,7 +144,7 @@ impl NameRules {
         std::iter::once(clean.clone()).chain(numbered).find(|name| !is_taken(name)).unwrap_or(clean)
     }
 
-    /// Returns the one of `entries` that the file system takes `name` for.
+    /// Returns the entry of `entries` whose name the file system treats as equal to `name`.
     pub fn find<'a, T>(self, entries: &'a BTreeMap<String, T>, name: &str) -> Option<(&'a String, &'a T)> {
         if self.is_unrestricted() {
             return entries.get_key_value(name);

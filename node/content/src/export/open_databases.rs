@@ -1,5 +1,5 @@
-//! Keeps a `get` from replacing a database that a program has open. The program would go on committing to the old file,
-//! and its `-shm` would not fit the new one. Every function blocks.
+//! Prevents a `get` from replacing an SQLite database that a program has open. The program would keep committing to the
+//! old file, and its `-shm` file would not match the new database. Every function blocks.
 
 use std::{
     io,
@@ -13,7 +13,8 @@ use crate::{
     scanner::{database_of, may_be_database},
 };
 
-/// Fails if the entry `name` is such a database, belongs to one, or is a directory with one.
+/// Fails if the entry `name` is an open database, a companion file of an open database, or a directory that contains
+/// either.
 pub(super) fn check_entry(directory: &Dir, name: &str) -> io::Result<()> {
     if let Ok(inside) = directory.open_directory(name) {
         return inside.names()?.iter().try_for_each(|name| check_entry(&inside, &name.to_string_lossy()));
@@ -29,7 +30,8 @@ pub(super) fn check_entry(directory: &Dir, name: &str) -> io::Result<()> {
     Ok(())
 }
 
-/// Checks what the `partial` would replace in `destination`, and the `extras` that would be moved out of that.
+/// Fails if a program has a database open that `partial` would replace in `destination`, or that is among the `extras`
+/// to be moved out of `destination`.
 pub(super) fn check_tree(partial: &Dir, destination: &Dir, extras: &[PathBuf]) -> io::Result<()> {
     for extra in extras {
         check_path(destination, extra)?;

@@ -1,16 +1,16 @@
-//! Opens the partial of an earlier `get` only if no other user can modify it.
+//! Opens the partial download of an earlier `get` only if no other user can modify it.
 //!
 //! The output directory may be world-writable. A file with the partial's name could then belong to another user and
 //! change after verification, or be a hard link through which an unrelated file would be overwritten.
 //!
-//! exFAT, NTFS and network shares give all files the owner and mode of the mount. There a partial is as private as any
-//! file can be.
+//! exFAT, NTFS and network shares give all files the owner and mode of the mount. On those file systems a partial is
+//! accepted if it is as private as a newly created file.
 
 use std::{fs::File, io};
 
 use p2p_node_platform::{self as platform, Dir, FileHandle, FileKind, FileStatus};
 
-/// Opens or creates a file for writing. An existing one may also belong to `owner`. Blocks.
+/// Opens or creates a file for writing. An existing file must belong to the current user or to `owner`. Blocks.
 ///
 /// # Errors
 ///

@@ -1,8 +1,8 @@
-//! The memory that all readers of a node share for chunks that they fetch ahead.
+//! Limits the memory that all readers of a node together use for prefetched chunks.
 //!
-//! A reader's window shrinks by the share of the budget that other readers hold: a lone reader has all of its window,
-//! and busy readers converge on equal shares. No reader waits for another, because [`FLOOR_BYTES`] are always granted.
-//! The total is at most [`BUDGET_BYTES`], plus the floor and one chunk for each reader.
+//! A reader's window shrinks in proportion to the share of the budget that other readers hold: a single reader gets its
+//! full window, and concurrent readers converge on equal shares. No reader waits for another, because [`FLOOR_BYTES`]
+//! are always granted. The total is at most [`BUDGET_BYTES`], plus the floor and one chunk for each reader.
 
 use std::sync::{
     Arc,
@@ -12,17 +12,18 @@ use std::sync::{
 use p2p_protocol::MAX_CHUNK_BYTES;
 use tokio::sync::{Mutex, Notify};
 
-/// An eighth of the memory limit of the Kubernetes manifest, and more than the largest window.
+/// Read-ahead memory shared by all readers. It is an eighth of the memory limit in the Kubernetes manifest, and larger
+/// than the largest window.
 const BUDGET_BYTES: u64 = 64 << 20;
-/// The smallest window: small chunks are still requested in batches.
+/// Minimum size of a reader's window. It is large enough for small chunks to be requested in batches.
 const FLOOR_BYTES: u64 = 256 * 1024;
 
-/// The bytes that all readers hold. Clones share the count.
+/// The total read-ahead bytes that all readers currently hold. Clones share the count.
 #[derive(Clone, Default, Debug)]
 pub(super) struct ReadBudget(Arc<AtomicU64>);
 
 impl ReadBudget {
-    /// Opens the window of a reader that fetches `lone_bytes` ahead while it is the only one.
+    /// Opens the window of a reader that prefetches up to `lone_bytes` when no other reader is active.
     pub(super) fn window(&self, lone_bytes: u64) -> Arc<ReadAheadWindow> {
         let (held, queue, released) = Default::default();
         Arc::new(ReadAheadWindow { budget: self.clone(), lone_bytes, held, queue, released })
@@ -41,7 +42,7 @@ pub struct ReadAheadWindow {
 }
 
 impl ReadAheadWindow {
-    /// Whether the reader may fetch another chunk. Always true while it holds none.
+    /// Returns whether the reader may fetch another chunk. Always true while the reader holds no chunks.
     pub(super) fn has_space(&self) -> bool {
         let held = self.held.load(Relaxed);
         let of_others = self.budget.0.load(Relaxed).saturating_sub(held);
@@ -50,7 +51,7 @@ impl ReadAheadWindow {
 
     /// Charges a chunk of `bytes` to the window, even if it is full.
     pub(super) fn lease(self: &Arc<Self>, bytes: u64) -> ReadLease {
-        // A parent node can claim any length.
+        // The length comes from a parent node, which can claim any value, so it is capped.
         let bytes = bytes.min(MAX_CHUNK_BYTES as u64);
         self.held.fetch_add(bytes, Relaxed);
         self.budget.0.fetch_add(bytes, Relaxed);
@@ -67,7 +68,7 @@ impl ReadAheadWindow {
     }
 }
 
-/// A chunk's bytes in the budget, returned on drop.
+/// Reserves a chunk's bytes in the read-ahead budget, and releases them on drop.
 #[derive(Debug)]
 pub struct ReadLease {
     window: Arc<ReadAheadWindow>,

@@ -1,8 +1,9 @@
-//! The record of what `get` wrote to one destination, kept in a [`FolderRecord`].
+//! Records what `get` wrote to one destination, in a [`FolderRecord`].
 //!
-//! A directory has two blocks: the entries that the last [survey](super::survey) *found* unchanged, and those that were
-//! *written* since. The written block counts if there is one. After an interrupted update both do, because the
-//! destination is then a mix of them. The destination itself is the only entry of a directory with the root's id.
+//! Each directory has two blocks: the *found* block lists the entries that the last [survey](super::survey) found
+//! unchanged, and the *written* block lists the entries written since. The written block takes precedence if it exists.
+//! After an interrupted update both apply, because the destination is then a mix of the two. The destination itself is
+//! stored as the only entry of a directory that has the root's id.
 
 use std::{
     io,
@@ -16,30 +17,34 @@ use bytes::Bytes;
 use super::{ExportError, Result};
 use crate::record::{FolderRecord, PathId, RecordUse, RecordedBlock, RecordedDirectory, RecordedEntry};
 
-/// Takes the place of a key, from which the ids of paths derive.
+/// The secret from which path ids are derived. Export records use this constant in place of a key.
 const SECRET: &[u8] = b"1";
-/// Suffixes of block ids. No file name has a slash.
+/// Suffixes appended to a path id to form the id of a block. They cannot collide with a file name, which never contains
+/// a slash.
 const WRITTEN: &[u8] = b"/written";
 const STATE: &[u8] = b"/state";
-/// The state block while an update changes the destination. At other times it holds [`directory_identity`].
+/// The value of the state block while an update is modifying the destination. Otherwise the block holds
+/// [`directory_identity`].
 const UPDATING: &[u8] = b"updating";
 
-/// A locked record. The default one is empty and keeps nothing. Every method may block.
+/// The locked record of what `get` wrote to a destination. The default value is empty and persists nothing. Every
+/// method may block.
 #[derive(Default, Debug)]
 pub(super) struct ExportRecord {
     file: Mutex<Option<FolderRecord>>,
     pub(super) root: PathId,
     /// The state block as the last `get` left it.
     state: Bytes,
-    /// Unix time at which all recorded files had their recorded content.
+    /// Unix time at which every recorded file was known to have its recorded content.
     pub(super) verified_at: Duration,
 }
 
 impl ExportRecord {
-    /// Opens the record in `records` of the gets of `origin` to `path`, whose last component is not followed.
+    /// Opens the record, stored in the directory `records`, of downloads of `origin` to `path`. A symbolic link in the
+    /// last component of `path` is not followed.
     ///
     /// # Errors
-    /// Another `get` holds the record. Any other failure gives the default record.
+    /// Fails if another `get` holds the record. Any other failure returns the default record.
     pub(super) fn open(records: Option<&Path>, path: &Path, origin: Option<&str>, create: bool) -> Result<Self> {
         let canonical = || Some(path.parent()?.canonicalize().ok()?.join(path.file_name()?));
         let Some((records, canonical)) = records.zip(canonical()) else { return Ok(Self::default()) };
@@ -73,7 +78,8 @@ impl ExportRecord {
         self.state == UPDATING
     }
 
-    /// Returns whether `path` is the directory that the last `get` wrote, and not a later one of the same name.
+    /// Returns whether `path` is still the directory that the last `get` wrote, rather than a directory created later
+    /// under the same name.
     pub(super) fn describes(&self, path: &Path) -> bool {
         self.was_interrupted() || self.state == directory_identity(path)[..]
     }
@@ -86,7 +92,7 @@ impl ExportRecord {
         self.found(id.child(WRITTEN))
     }
 
-    /// Replaces both blocks of a directory.
+    /// Saves a directory's block of found entries, and clears its block of written entries.
     pub(super) fn save_found(&self, id: PathId, block: RecordedBlock) {
         self.save(id, block);
         self.save_note(id.child(WRITTEN), &[]);
@@ -102,7 +108,8 @@ impl ExportRecord {
         self.save_written(self.root, block);
     }
 
-    /// Notes durably that the destination is about to change from the found entries to the written ones.
+    /// Durably records that an update is starting, which will change the destination from the found entries to the
+    /// written entries.
     pub(super) fn begin_update(&self, verified_at: Duration) -> io::Result<()> {
         self.save_note(self.root.child(STATE), UPDATING);
         self.file().as_mut().map_or(Ok(()), |file| file.checkpoint(verified_at.as_secs()))
@@ -142,7 +149,8 @@ impl ExportRecord {
     }
 }
 
-/// Returns the time of creation if the disk has one, because inodes are reused at once.
+/// Identifies a directory by its creation time, or by its inode number if the file system has no creation times. The
+/// time is preferred because inode numbers are reused immediately.
 fn directory_identity(path: &Path) -> [u8; 16] {
     let inode = || p2p_node_platform::status(path).map_or(0, |found| found.id.inode.into());
     p2p_node_platform::birth_time(path).map_or_else(inode, |time| time.as_nanos()).to_be_bytes()

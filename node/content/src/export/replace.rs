@@ -18,7 +18,7 @@ use super::{
 /// Buffer size for comparing two files.
 const COMPARE_BYTES: usize = 256 * 1024;
 
-/// Opens the directory for replaced entries, which is made when it is first needed.
+/// Opens the directory that replaced entries are moved to, creating it on first use.
 type OpenAside<'a> = &'a mut dyn FnMut() -> io::Result<Dir>;
 
 /// Moves the entries at `paths` below `from` to the same paths under the directory that `aside` returns.
@@ -36,16 +36,17 @@ pub(super) fn move_aside(from: &Dir, paths: &[PathBuf], aside: OpenAside<'_>) ->
 
 /// Moves the contents of a partial into an existing directory.
 pub(super) struct DirectoryMerge<'a> {
-    /// Whether the version has modes and times, which then also replace those of equal files and of directories.
+    /// Whether the version stores modes and mtimes. If so, they are also applied to existing directories and to files
+    /// with identical content.
     pub(super) preserved: bool,
-    /// Whether it has attributes.
+    /// Whether the version has an attribute tree.
     pub(super) has_attributes: bool,
     pub(super) unrestored: &'a UnrestoredSet,
 }
 
 impl DirectoryMerge<'_> {
-    /// Entries in the way that differ are moved to the same path under the directory that `aside` returns. `into` then
-    /// gets the `wanted` state.
+    /// Moves the entries of `from` into `into`, then applies the `wanted` state to `into`. An existing entry with the
+    /// same name but different content is first moved to the same path under the directory that `aside` returns.
     pub(super) fn run(&self, from: &Dir, into: &Dir, wanted: WantedState, aside: OpenAside<'_>) -> io::Result<()> {
         let _ = unlock(from);
         while_writable(into, || from.names()?.iter().try_for_each(|name| self.entry(from, into, name, aside)))?;
@@ -69,7 +70,7 @@ impl DirectoryMerge<'_> {
         }
         if !is_same(from, name, into, name)? {
             let aside = aside()?;
-            // With a hard link, the name is never missing from the destination.
+            // Hard-linking the old file instead of moving it means that its name is never missing from the destination.
             let can_link = there == FileKind::File && !is_directory;
             if !can_link || into.hard_link(name, &aside, name).is_err() {
                 relocate(into, name, &aside, name)?;
@@ -93,7 +94,7 @@ pub(super) fn relocate(from: &Dir, name: &OsStr, into: &Dir, new_name: &OsStr) -
     from.open_directory(name).map_or_else(|_| rename(), |directory| while_writable(&directory, rename))
 }
 
-/// Runs `work` with a read-only directory unlocked.
+/// Runs `work`, temporarily making `directory` writable if it is read-only.
 pub(super) fn while_writable<T>(directory: &Dir, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
     let before = unlock(directory);
     let done = work();

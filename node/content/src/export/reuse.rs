@@ -1,4 +1,5 @@
-//! Uses what the destination has already: whole entries, or the chunks of a file that is being replaced.
+//! Reuses data that is already in the destination of a `get`: whole entries, or the chunks of a file that is being
+//! replaced.
 
 use std::{
     collections::HashMap,
@@ -17,11 +18,12 @@ use p2p_protocol::{
 use super::{ExportJob, Result, file::fetch_node, wanted::WantedState};
 use crate::record::{PathId, RecordedEntry, RecordedPiece};
 
-/// Chunks of a file that are remembered, at 64 bytes each: 256 GiB in chunks of 1 MiB. A file with more is recognised
-/// by its stamp alone.
+/// Maximum number of chunks recorded per file, at 64 bytes each. This covers 256 GiB in chunks of 1 MiB. A file with
+/// more chunks is recognised by its `FileStamp` alone.
 const MAX_PIECES: usize = 1 << 18;
 
-/// Chunks of one length that are tried. More have it only where the content offers no cut.
+/// Maximum number of same-length chunks of the existing file that are hashed in search of a leaf. More chunks than this
+/// share a length only where the chunker finds no boundary in the content.
 const MAX_EQUAL_LENGTHS: usize = 8;
 
 /// Collects the pieces of a file, in any order.
@@ -36,7 +38,7 @@ impl FilePieces {
         }
     }
 
-    /// Returns the pieces in the order of the file, or none if there were too many.
+    /// Returns the pieces in file order, or an empty list if there were more than `MAX_PIECES`.
     pub(super) fn take(&self) -> Vec<RecordedPiece> {
         let mut pieces = std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner));
         pieces.sort_by_key(|(offset, _)| *offset);
@@ -48,18 +50,19 @@ impl FilePieces {
 #[derive(Debug)]
 pub(super) struct ExistingFile {
     file: File,
-    /// From before the first read.
+    /// The file's status, taken before it was first read.
     status: FileStatus,
     /// The recorded pieces, with their offsets.
     recorded: HashMap<Cid, (u64, RecordedPiece)>,
-    /// Without a record: the offsets of the file's content-defined chunks, by length.
+    /// The offsets of the file's content-defined chunks, keyed by chunk length. Computed only if the file has no
+    /// recorded pieces.
     cuts: OnceLock<HashMap<u64, Vec<u64>>>,
 }
 
 /// The result of comparing a file in the destination with its new version.
 pub(super) enum FileComparison {
     Same(RecordedEntry),
-    /// The file must be written, with chunks from the existing one if there is one.
+    /// The file must be written. Holds the existing file, if any, from which chunks can be reused.
     Different(Option<Arc<ExistingFile>>),
 }
 
@@ -67,7 +70,7 @@ impl ExistingFile {
     /// Opens `name` if it is a regular file. Blocks.
     pub(super) fn open(directory: &Dir, name: &str, recorded: Option<RecordedEntry>) -> Option<Self> {
         let is_file = |status: &FileStatus| status.kind == FileKind::File;
-        // Opening a device or a pipe can have effects.
+        // Check the type first, because opening a device or a pipe can have side effects.
         directory.status_of(name).ok().filter(is_file)?;
         let file = directory.open_file(name).ok()?;
         let status = file.status().ok().filter(is_file)?;
@@ -95,7 +98,7 @@ impl ExistingFile {
         offsets.filter_map(|offset| read(&self.file, offset, length)).find(|bytes| source.matches(cid, bytes.clone()))
     }
 
-    /// Fills `cuts`. Blocks.
+    /// Splits the file with the chunker `kind` and stores the chunk offsets in `cuts`. Blocks.
     pub(super) fn cut(&self, kind: ChunkerKind) {
         let Ok(mut chunker) = Chunker::new(kind) else { return };
         let mut lengths = Vec::new();
@@ -139,8 +142,8 @@ pub(super) fn find_piece(
     source.matches(cid, bytes).then_some(piece)
 }
 
-/// Compares `existing` with the content of the file at `root` and with its `wanted` state, which first takes over what
-/// must stay of the existing file. Fetches no raw leaf.
+/// Compares `existing` with the content of the file at `root` and with its `wanted` state. `wanted` is first updated
+/// with the properties of the existing file that must be preserved. Does not fetch raw leaves.
 pub(super) async fn compare<S: ChunkSource>(
     job: &ExportJob<S>,
     root: &Chunk,
@@ -172,8 +175,8 @@ pub(super) async fn compare<S: ChunkSource>(
     Ok(FileComparison::Different(Some(existing)))
 }
 
-/// Returns the chunker that has cut a leaf of this `length`, which is not a file's last, if it went by content. Only
-/// that makes odd sizes.
+/// Infers from the `length` of a leaf which content-defined chunker produced it. The leaf must not be the last of its
+/// file. Returns `None` for multiples of 1 KiB, because only content-defined chunking produces other sizes.
 pub(super) fn chunker_of_leaf(length: u64) -> Option<ChunkerKind> {
     match CutStyle::of_first_leaf(length) {
         _ if length.is_multiple_of(1024) => None,
@@ -182,7 +185,8 @@ pub(super) fn chunker_of_leaf(length: u64) -> Option<ChunkerKind> {
     }
 }
 
-/// Returns the chunker that finds the leaves of the file at `root` again after an insertion.
+/// Returns the content-defined chunker that split the file at `root`, if any. Running it on another version of the file
+/// finds the same leaves even after an insertion.
 async fn content_chunker<S: ChunkSource>(job: &ExportJob<S>, root: &Chunk) -> Result<Option<ChunkerKind>> {
     const EXAMINED_BYTES: u64 = 64 << 20;
     let mut walker = FileWalker::new(root, 0..EXAMINED_BYTES).map_err(|why| job.dag_error(why))?;
@@ -200,7 +204,7 @@ async fn content_chunker<S: ChunkSource>(job: &ExportJob<S>, root: &Chunk) -> Re
     Ok(None)
 }
 
-/// Returns the pieces of the file at `root` if `existing` has each in its place.
+/// Returns the pieces of the file at `root` if `existing` contains every piece at the right offset.
 async fn same_pieces<S: ChunkSource>(
     job: &ExportJob<S>,
     root: &Chunk,
@@ -232,7 +236,7 @@ async fn same_pieces<S: ChunkSource>(
     Ok(Some(pieces.take()))
 }
 
-/// Counts an entry that stays as it is, and all below it, in the job's progress and statistics.
+/// Adds an unchanged entry, and everything below it, to the job's progress and statistics.
 pub(super) async fn count_kept<S: ChunkSource>(job: &ExportJob<S>, id: PathId, entry: &RecordedEntry) -> Result<()> {
     let count = |id: PathId, entry: &RecordedEntry| -> Result<Option<PathId>> {
         let others = entry.pieces.iter().map(|piece| &piece.cid).filter(|cid| **cid != entry.link.cid);

@@ -22,20 +22,20 @@ use super::{ExportError, ExportJob, Result, tree::NODE_BYTES, writer::is_zero};
 
 /// Lower bound on the encoded size of a directory entry, which bounds the number of files in a tree.
 const ENTRY_BYTES: u64 = 32;
-/// Rounding to blocks is assumed to add at most this plus the tree's size, so that a disk with ample space needs no
-/// second walk.
+/// Rounding files up to whole blocks is assumed to add at most this many bytes plus the size of the tree. With this
+/// bound, the DAG need not be walked if the disk has ample space.
 const ROUNDING_BYTES: u64 = 1 << 30;
-/// A hole counts as its length divided by this. A few chunks can describe petabytes of zeros, which would never finish
-/// writing.
+/// A hole in a sparse file is charged its length divided by this number. Holes cannot be free, because a few chunks can
+/// describe petabytes of zeros, which would never finish writing.
 const HOLE_RATIO: u64 = 4096;
-/// Distinct nodes of one level that are remembered, at about 120 bytes each. Further nodes count with their stated
-/// size.
+/// Maximum number of distinct nodes tracked per DAG level, at about 120 bytes each. Further nodes are counted at the
+/// size that their link states.
 const MAX_LEVEL: usize = 100_000;
 /// Nodes that are fetched at once.
 const CONCURRENT_FETCHES: usize = 32;
 
 /// Fails if the DAG at `root` does not fit on the partial's disk. `stated_bytes` is the content size according to the
-/// publisher. `held_bytes` blocks and returns the space that an earlier attempt occupies.
+/// publisher. `held_bytes` is a blocking function that returns the space occupied by an earlier attempt.
 pub(super) async fn check<S: ChunkSource>(
     job: &ExportJob<S>,
     root: &Chunk,
@@ -99,7 +99,7 @@ struct DiskFootprint<'a, S> {
     job: &'a ExportJob<S>,
     block: u64,
     holes: bool,
-    /// Leaves that are all zeros: one for each length.
+    /// The leaves known to contain only zeros. There is at most one for each length.
     zeros: BTreeSet<Cid>,
     /// The nodes of the next level, and how often each occurs.
     next: BTreeMap<Cid, u64>,
@@ -118,7 +118,7 @@ impl<S: ChunkSource> DiskFootprint<'_, S> {
             while self.bytes <= limit
                 && let Some((fetched, times)) = nodes.next().await
             {
-                // The write reports a missing chunk, and keeps what it has fetched by then.
+                // A missing chunk is left for the write phase to report, which keeps the data fetched up to that point.
                 let Ok((chunk, _)) = fetched else { return Ok(()) };
                 self.count_node(&chunk, times).await?;
             }

@@ -7,11 +7,13 @@ use p2p_node_platform::{Dir, FileKind, FileStatus};
 use super::{record::ExportRecord, target::PARTIAL_SUFFIX, wanted::TIME_ROUNDING_SECONDS};
 use crate::record::{FileStamp, PathId, RecordedBlock, RecordedDirectory, RecordedEntry};
 
-/// Deeper directories count as changed. Each level of a survey or an update takes stack space and descriptors.
+/// Maximum depth that is compared; deeper directories count as changed. The limit exists because each level of a survey
+/// or an update uses stack space and file descriptors.
 pub(super) const MAX_COMPARED_DEPTH: usize = 256;
 
-/// Saves the entries of the destination that are still as recorded as the *found* ones. The destination is `name` in
-/// `parent`, shown as `path`. Returns its entry, and a description of the first difference. Blocks.
+/// Compares the destination with the record, and saves the unchanged entries as the record's *found* entries. The
+/// destination is `name` in `parent`; `path` names it in messages. Returns the destination's entry and a description of
+/// the first difference. Blocks.
 pub(super) fn run(
     record: &ExportRecord,
     parent: &Dir,
@@ -36,7 +38,7 @@ struct DestinationSurvey<'a> {
 }
 
 impl DestinationSurvey<'_> {
-    /// Returns the states that a directory may be in, the older first.
+    /// Returns the recorded states that a directory may be in, oldest first. There are two after an interrupted update.
     fn recorded(&self, id: PathId) -> Vec<RecordedDirectory> {
         let written = self.record.written(id);
         let found = if written.is_none() || self.record.was_interrupted() { self.record.found(id) } else { None };
@@ -56,7 +58,7 @@ impl DestinationSurvey<'_> {
         depth: usize,
     ) -> Option<RecordedEntry> {
         if !recorded.iter().any(|state| state.contains(id)) {
-            // The partial is inside a destination whose parent cannot hold it.
+            // Ignore the partial, which is placed inside the destination if the parent directory cannot hold it.
             if depth != 1 || !name.as_encoded_bytes().ends_with(PARTIAL_SUFFIX.as_bytes()) {
                 self.note("is not from the last get");
             }
@@ -107,8 +109,9 @@ impl DestinationSurvey<'_> {
     }
 }
 
-/// Returns whether the entry `name`, which has `status`, is as recorded. Of a directory only the kind is compared. A file
-/// is read unless its stamp is the recorded one and had settled by `verified_at`. Blocks.
+/// Returns whether the entry `name`, which has `status`, matches the recorded `entry`. For a directory, only the file
+/// type is compared. A file's content is read unless its stamp equals the recorded stamp and was old enough at
+/// `verified_at` to be trusted. Blocks.
 pub(super) fn is_unchanged(
     record: &ExportRecord,
     (parent, name): (&Dir, &OsStr),

@@ -1,4 +1,4 @@
-//! The destination of a `get`: the target path, the partial beside it, and the final rename.
+//! Manages the destination of a `get`: the target path, the partial download beside it, and the final rename.
 //!
 //! The partial is named `.<name>.<end of the CID>.p2p-partial`, so a `get` of the same content to the same path resumes
 //! it. It is locked while being written; the lock is released when the process exits.
@@ -39,9 +39,9 @@ use crate::{
 
 /// The longest file name that all common file systems accept.
 const MAX_FILE_NAME_BYTES: usize = 255;
-/// Trailing CID characters in a partial's name. Twelve carry 60 bits.
+/// Number of trailing CID characters in a partial's name. Twelve characters carry 60 bits.
 const CID_CHARACTERS: usize = 12;
-/// The end of a partial's name.
+/// The suffix of a partial's name.
 pub(super) const PARTIAL_SUFFIX: &str = ".p2p-partial";
 
 /// Describes the content that a target is opened for.
@@ -49,7 +49,7 @@ pub(super) const PARTIAL_SUFFIX: &str = ".p2p-partial";
 pub(super) struct TargetSpec {
     /// Default file name.
     pub(super) label: String,
-    /// [`ResolvedNode::origin`].
+    /// Identifies the stored name that the content was resolved from. See [`ResolvedNode::origin`].
     pub(super) origin: Option<String>,
     pub(super) root: Cid,
     pub(super) directory: bool,
@@ -85,7 +85,8 @@ pub(super) struct ExportTarget {
     pub(super) record: Arc<ExportRecord>,
     /// Whether the target is from an earlier `get`, and is updated if a survey finds it unchanged.
     pub(super) updates: bool,
-    /// Whether a file had a database's logs beside it. Equal bytes do not make it the wanted database then.
+    /// Whether the existing file had SQLite log files beside it. If so, identical bytes do not prove that it is the
+    /// requested database.
     had_logs: bool,
     partial: String,
     existing: OverwritePolicy,
@@ -96,27 +97,30 @@ pub(super) struct ExportTarget {
     pub(super) tree: Option<Arc<Dir>>,
 }
 
-/// What remains to be done once the partial is written.
+/// The inputs for moving a fully written partial to the target.
 pub(super) struct FinishedPartial {
     /// The target of a symbolic link.
     pub(super) link: Option<Bytes>,
-    /// The state of a link or of the top of a tree. A file has its own already.
+    /// The metadata to apply to a symbolic link or to the root of a tree. A regular file's metadata has already been
+    /// applied.
     pub(super) wanted: WantedState,
     pub(super) has_attributes: bool,
     /// The entries of the target that are to be moved aside because the version lacks them.
     pub(super) extras: Vec<PathBuf>,
     pub(super) unrestored: Arc<UnrestoredSet>,
-    /// For the record.
+    /// The Unix time at which the content was verified, to be saved in the export record.
     pub(super) verified_at: Duration,
 }
 
 /// How a `get` treats an existing target.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub enum OverwritePolicy {
-    /// Fail with an error, unless the target is exactly what a `get` of the same name wrote. That is updated.
+    /// Fail with an error, unless the target is exactly what an earlier `get` of the same name wrote, in which case it
+    /// is updated.
     #[default]
     Refuse,
-    /// Make the target the same as the content. What differs from it or is not in it is moved aside.
+    /// Make the target identical to the content. Files that differ from the content or are not part of it are moved
+    /// aside.
     Replace,
     /// Merge a directory into the target, keeping unrelated files. Any other target is replaced.
     Merge,
@@ -236,7 +240,8 @@ impl ExportTarget {
         let linked = platform::canonicalize(&target.path).ok().filter(|path| merges && path.is_dir());
         let (path, origin) = (linked.as_ref().unwrap_or(&target.path), spec.origin.as_deref());
         target.record = Arc::new(ExportRecord::open(options.records.as_deref(), path, origin, !target.updates)?);
-        // Nothing says that one CID is a version of another.
+        // Only names can be updated: a bare CID gives no evidence that the target is an earlier version of the same
+        // content.
         if target.updates && (origin.is_none() || !target.record.has_earlier_get()) {
             return Err(already_exists(&target.path));
         }
@@ -251,7 +256,8 @@ impl ExportTarget {
                 why: reason(&why),
             })?;
         }
-        // What goes into an existing place may be private there.
+        // The existing target may be private, so a partial that will replace it or be merged into it is accessible only
+        // to its owner.
         let is_private = target.merge_into.is_some() || !spec.directory && there == Some(FileKind::File);
         let metadata = if is_private { FileMetadata { mode: Some(0o700), mtime: None } } else { spec.metadata };
         if spec.directory {
@@ -269,8 +275,9 @@ impl ExportTarget {
         Ok(target)
     }
 
-    /// Opens the directory to merge into, if any, following a symbolic link. The partial is placed inside it if files
-    /// cannot be moved in from its parent: that is on another disk or not writable, as for a home directory.
+    /// Opens the directory to merge into, if any, following a symbolic link. The partial is placed inside that
+    /// directory if files cannot be moved in from its parent, because the parent is on another disk or is not writable,
+    /// as with a home directory.
     fn prepare_merge(&mut self) -> io::Result<()> {
         let into = match self.parent.follow(&self.name) {
             Err(why) if why.kind() == io::ErrorKind::NotFound || platform::is_other_kind(&why) => return Ok(()),
@@ -286,7 +293,8 @@ impl ExportTarget {
         Ok(())
     }
 
-    /// Returns a directory, and the name in it of the existing target, if the `get` builds on that.
+    /// Returns the existing target as a directory and a name within it, or `None` if this `get` does not reuse the
+    /// target's data.
     pub(super) fn base(&self) -> Option<(Arc<Dir>, String)> {
         (self.updates || self.existing != OverwritePolicy::Refuse && !self.had_logs).then(|| match &self.merge_into {
             Some(into) => (into.clone(), ".".to_owned()),
@@ -302,7 +310,7 @@ impl ExportTarget {
         self.parent_path.join(&self.partial)
     }
 
-    /// Returns whether SQLite would apply a log to the file that is written. Blocks.
+    /// Returns whether the target file has a log beside it that SQLite would apply to the new file. Blocks.
     fn has_logs(&self) -> bool {
         self.file.is_some() && companions(&self.name).any(|log| is_database_log(&self.parent, &log))
     }
@@ -366,14 +374,16 @@ impl ExportTarget {
         Ok((self.path(), aside.map(|name| self.parent_path.join(name))))
     }
 
-    /// Makes the partial durable, and what the target is to be.
+    /// Syncs the partial and gives it the target's final metadata. For a symbolic link, creates the link under the
+    /// partial's name.
     fn complete(&self, FinishedPartial { link, wanted, unrestored, .. }: &FinishedPartial) -> io::Result<()> {
         if let Some(file) = &self.file {
             platform::sync_file(file)?;
         }
         if let Some(tree) = &self.tree {
             tree.sync_tree()?;
-            // This comes last, because no `get` resumes a partial that belongs to another user.
+            // The metadata is applied last: it may change the owner, and a partial that belongs to another user cannot
+            // be resumed.
             if self.merge_into.is_none() || self.updates {
                 wanted.apply(&**tree, self.modes.default_dir_mode(), unrestored)?;
                 tree.sync()?;
@@ -421,10 +431,10 @@ impl ExportTarget {
     }
 
     /// Renames the partial to the target, moving an existing target aside unless it has the same content. Returns the
-    /// name under which that is kept.
+    /// name under which the old target is kept.
     fn replace_existing(&self) -> io::Result<Option<String>> {
         let aside = self.aside_name();
-        // A database's logs go with it. They would damage the one that takes its name.
+        // The old database's logs are moved aside with it, because they would corrupt the new database.
         let mut logs: Vec<_> = companions(&self.name).zip(companions(&aside)).collect();
         logs.retain(|(log, _)| is_database_log(&self.parent, log));
         let moved = logs.iter().try_for_each(|(log, kept)| self.parent.rename_new(log, kept));
@@ -433,7 +443,7 @@ impl ExportTarget {
             done => done.map(|()| false),
         });
         if has_replaced.is_err() {
-            // The old database stays, and needs them.
+            // The old database stays in place, so its logs are moved back.
             for (log, kept) in &logs {
                 let _was_not_moved = self.parent.rename_new(kept, log);
             }
@@ -453,7 +463,8 @@ impl ExportTarget {
             end -= 1;
         }
         let lacks = |directory: &Dir, name: &str| directory.status_of(name).is_err();
-        // A merge can move the entries of the tree into the same directory.
+        // The name must also be unused in the partial, because a merge can move the partial's entries into this same
+        // directory.
         let is_free = |name: &String| {
             lacks(&self.parent, name)
                 && companions(name).all(|log| lacks(&self.parent, &log))

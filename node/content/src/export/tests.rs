@@ -201,7 +201,7 @@ async fn resume_reuses_intact_data_and_refetches_damaged_data() {
     let again = fixture.memory.take_requested().len();
     assert!(again < 12, "{again} chunks were fetched again");
     assert_eq!(fs::read(fixture.out().join("file")).expect("it is there"), bytes);
-    // A partial that is longer than the file, and wrong from end to end.
+    // Plant a partial that is longer than the file and has wrong content throughout.
     fs::remove_file(fixture.out().join("file")).expect("it is ours");
     fs::write(fixture.out().join(partial), noise(13 << 20, 3)).expect("a file");
     fixture.get(root, "file").await.expect("all of it came");
@@ -240,7 +240,7 @@ async fn foreign_partial_is_refused_and_left_untouched() {
             mode(0o777);
             refused("every user may write into it").await;
             mode(0o755);
-            // Only the superuser can give files away.
+            // Only the superuser can change a file's owner.
             if platform::is_superuser() {
                 std::os::unix::fs::chown(&partial, Some(12345), None).expect("the superuser may");
                 refused("it is another user's").await;
@@ -276,7 +276,7 @@ async fn unavailable_content_leaves_no_partial() {
     assert!(fixture.names().is_empty(), "{:?}", fixture.names());
 }
 
-/// Otherwise a full window of oversized leaves could be in memory at once.
+/// Without the early check, a full window of oversized leaves could be in memory at once.
 #[tokio::test]
 async fn oversized_leaf_is_rejected_before_it_is_queued() {
     let fixture = ExportFixture::new();
@@ -329,7 +329,8 @@ async fn tree_round_trips_and_resumes() {
         fixture.add("tree", ReadOptions { chunker: ChunkerKind::Fixed { bytes: 4096 }, ..ReadOptions::default() });
     let leaves = |asked: Vec<Cid>| asked.into_iter().filter(|cid| cid.codec == Codec::Raw).count();
     let all = leaves(fixture.memory.cids());
-    // Chunks that were read ahead but not written are lost, and a busy machine has hundreds of those.
+    // Chunks that were prefetched but not yet written are lost on failure, and on a busy machine there are hundreds of
+    // them.
     fixture.memory.fail_after(3000);
     let error = fixture.get(root, "copy").await.expect_err("not all of it came");
     assert!(matches!(error, ExportError::LostEntry { .. }), "{error:?}");
@@ -501,7 +502,8 @@ async fn a_deep_tree_is_written_with_few_files_open() {
         fixture.memory.insert(leaf);
         link
     };
-    // Windows has no limit of 1,024 open files, and Wine resolves the whole path of each.
+    // The tree is shallower on Windows, which has no limit of 1,024 open files to exceed, and where Wine resolves the
+    // whole path of every file.
     let depth = if cfg!(windows) { 150 } else { 1200 };
     for _ in 0..depth {
         let mut builder = DirectoryBuilder::new(dag::FileMetadata { mode: Some(0o755), mtime: None });

@@ -38,48 +38,51 @@ use crate::{
     scanner::{database_of, is_database_log},
 };
 
-/// The process's limit of open files divided by this bounds the entries in flight. Each takes up to two descriptors,
-/// and half as many directories wait with one each. The store and the connections need the rest.
+/// The number of entries in flight is at most the process's open-file limit divided by this number. Each entry takes up
+/// to two descriptors, and half as many waiting directories hold one each. The remaining descriptors are left for the
+/// store and the connections.
 const DESCRIPTOR_SHARE: u64 = 8;
-/// Queued entries (about 110 bytes each) above which directories are entered one at a time.
+/// Number of queued entries (about 110 bytes each) above which directories are entered one at a time.
 const SOFT_MAX_QUEUED: usize = 100_000;
 /// Maximum number of queued entries. A tree that needs more was built to exhaust memory.
 const MAX_QUEUED: usize = 600_000;
 /// Maximum entries per `get`; more than most disks have inodes for. A few nodes with repeated links can expand to 2^30
 /// files without exceeding the queue limit.
 pub(super) const MAX_WRITTEN_ENTRIES: u64 = 1 << 24;
-/// Bytes written between background syncs. Lower than for a single file, because 20,000 small files have only 80 MiB.
+/// Bytes written between background syncs. The value is lower than for a single file, because even 20,000 small files
+/// add up to only 80 MiB.
 const SYNC_EVERY_BYTES: u64 = 24 << 20;
 /// Entries between checks of the free inodes.
 const INODE_CHECK_EVERY: u64 = 4096;
-/// The disk's inode count divided by this stays free, so that other programs can still create files.
+/// The disk's total inode count divided by this number is kept free, so that other programs can still create files.
 const INODE_RESERVE_DIVISOR: u64 = 20;
 /// Expected size of a DAG node that is not a raw leaf.
 pub(super) const NODE_BYTES: u64 = 64 * 1024;
-/// Number of deepest directories searched for work, so that writing continues while some wait for shards.
+/// How many of the deepest open directories are searched for work, so that writing continues while some of them wait
+/// for shards.
 const MAX_SCANNED_FRAMES: usize = 8;
 
-/// A directory that is being written. It gets its wanted state when the last reference is released.
+/// A directory that is being written. Its `wanted` metadata is applied when the last reference to it is released.
 #[derive(Debug)]
 struct OutputDir {
     parent: Option<Arc<OutputDir>>,
     name: String,
     depth: usize,
     wanted: WantedState,
-    /// What the attribute tree says of it and its entries, if the version has one.
+    /// The attributes of the directory and its entries, if the version has an attribute tree.
     attributes: Option<AttributeNode>,
     descriptor: Mutex<Option<Arc<Dir>>>,
     /// Set before the first entry is started, on file systems that restrict names.
     plan: OnceLock<NamePlan>,
     id: PathId,
-    /// The top of the destination, if that has a directory at this one's path.
+    /// The root directory of the destination. Set only if the destination has a directory at this directory's path.
     destination: Option<Arc<Dir>>,
-    /// The entries that the survey found unchanged there.
+    /// The entries that the survey found unchanged in the corresponding directory of the destination.
     found: RecordedDirectory,
     contents: Mutex<OutputContents>,
 }
 
-/// The finished entries of a directory, for the record.
+/// The finished entries of a directory, collected for the export record.
 #[derive(Debug)]
 struct OutputContents {
     /// The directory's own entry.
@@ -87,9 +90,10 @@ struct OutputContents {
     block: RecordedBlock,
     /// Number of entries that are not in the partial.
     kept: usize,
-    /// The [keys](NameRules::key) of all its names, if the destination is to have no others or shards may be skipped.
+    /// The [keys](NameRules::key) of all names in the directory. Collected only if extra files are to be removed from
+    /// the destination, or if lost shards may be skipped.
     names: HashSet<String>,
-    /// Whether a shard is lost, so that the directory has entries beyond `names`.
+    /// Whether a shard of the directory is lost, in which case `names` is incomplete.
     has_unknown_entries: bool,
 }
 
@@ -156,7 +160,7 @@ impl OutputDir {
         Ok(descriptor)
     }
 
-    /// Opens its counterpart in the destination. Blocks.
+    /// Opens the directory at the same path in the destination. Blocks.
     fn open_destination(&self) -> Option<Arc<Dir>> {
         open_below(self.destination.clone()?, &self.path("")).ok()
     }
@@ -185,7 +189,7 @@ impl OutputDir {
     }
 }
 
-/// Opens the directory at `path` below `top`, through no symbolic link. Blocks.
+/// Opens the directory at `path` below `top` without following symbolic links. Blocks.
 fn open_below(top: Arc<Dir>, path: &str) -> io::Result<Arc<Dir>> {
     path.split_terminator('/').try_fold(top, |at, name| at.open_directory(name).map(Arc::new))
 }
@@ -218,13 +222,13 @@ impl WriteFrame {
 
 /// Result of a completed write or fetch.
 enum TreeWriteEvent {
-    /// An entry of `dir` is complete, for which `size` bytes were written.
+    /// An entry of `dir` is complete. `size` is the number of bytes written for it.
     Written { dir: Arc<OutputDir>, size: u64, node: bool },
     /// A subdirectory of `dir` was created.
     Entered { dir: Arc<OutputDir>, frame: Box<WriteFrame> },
     /// A shard arrived for the frame with this id.
     Shard(u64, Chunk),
-    /// That frame goes on without this shard.
+    /// The shard with this CID is unavailable, and the frame with this id continues without it.
     LostShard(u64, Cid),
 }
 
@@ -233,12 +237,12 @@ struct TreeWriter<'a, S> {
     /// Whether the partial was empty at the start.
     fresh: bool,
     names: NameRules,
-    /// The most entries in flight.
+    /// Maximum number of entries in flight.
     window: usize,
     frames: BTreeMap<u64, WriteFrame>,
     next: u64,
     queued: usize,
-    /// Entries in flight that may turn out to be directories.
+    /// Number of entries in flight that may turn out to be directories.
     nodes: usize,
     /// Number of entries started so far.
     started: u64,
@@ -249,9 +253,9 @@ struct TreeWriter<'a, S> {
     finished: Option<RecordedEntry>,
 }
 
-/// Writes the directory at `root` into `top`, which may hold an earlier attempt. Fails beyond `max_entries`
-/// ([`MAX_WRITTEN_ENTRIES`]). Leaves out what `destination` has, in which a survey has `found` some entries. The
-/// caller gives `top` its `wanted` state.
+/// Writes the directory at `root` into `top`, which may hold an earlier attempt. Entries that `destination` already has
+/// are skipped; `found` lists those that the survey found unchanged. Fails if the tree has more than `max_entries`
+/// ([`MAX_WRITTEN_ENTRIES`]) entries. The caller must apply the `wanted` state to `top`.
 pub(super) async fn write<S: ChunkSource>(
     job: &ExportJob<S>,
     root: Chunk,
@@ -474,7 +478,7 @@ impl<'a, S: ChunkSource> TreeWriter<'a, S> {
             TreeWriteEvent::LostShard(id, cid) => {
                 let Some(mut frame) = self.frames.remove(&id) else { return Ok(()) };
                 frame.walker.skip(cid);
-                // Entries may have waited for the last shard.
+                // Queue any entries that were held back until the last shard had been handled.
                 let added = self.queue_entries(&mut frame);
                 self.frames.insert(id, frame);
                 self.add_queued(added)
@@ -493,7 +497,8 @@ impl<'a, S: ChunkSource> TreeWriter<'a, S> {
         }
     }
 
-    /// Notes what the destination has in a finished directory beyond the version, if that is to go.
+    /// Collects the entries that the destination has in a finished directory but the version does not, if they are to
+    /// be moved aside.
     fn note_extras(&self, dir: &OutputDir) -> io::Result<()> {
         let Some(extras) = &self.job.extras else { return Ok(()) };
         let Some(destination) = dir.open_destination() else { return Ok(()) };
@@ -501,7 +506,7 @@ impl<'a, S: ChunkSource> TreeWriter<'a, S> {
         let is_in_version = |name: &str| dir.contents().names.contains(&self.names.key(name));
         names.retain(|name| !name.to_str().is_some_and(is_in_version));
         if self.job.existing == OverwritePolicy::Merge {
-            // Such a log would damage the database of the version.
+            // A merge keeps extra files, except for stale database logs, which would corrupt the version's database.
             let is_stale =
                 |name: &str| database_of(name).is_some_and(is_in_version) && is_database_log(&destination, name);
             names.retain(|name| name.to_str().is_some_and(is_stale));
@@ -510,7 +515,8 @@ impl<'a, S: ChunkSource> TreeWriter<'a, S> {
         Ok(())
     }
 
-    /// Releases a reference to a directory. The last release gives it its state, and records it.
+    /// Releases a reference to a directory. Releasing the last reference applies the directory's metadata and saves the
+    /// directory in the record.
     fn release(&mut self, dir: Arc<OutputDir>) -> Result<()> {
         let mut dir = Some(dir);
         while let Some(mut last) = dir.and_then(Arc::into_inner) {

@@ -1,5 +1,5 @@
-//! Updates what an earlier `get` wrote: moves in the partial, which holds what differs, and deletes what the new
-//! version lacks.
+//! Updates a destination that an earlier `get` wrote: moves in the changed entries from the partial download, and
+//! deletes the entries that are not in the new version.
 //!
 //! A download can take hours, so each entry is compared with the record again just before it is replaced or deleted.
 
@@ -28,7 +28,7 @@ pub(super) struct DestinationUpdate<'a> {
 }
 
 impl DestinationUpdate<'_> {
-    /// Updates `target`, which is shown as `path`, and consumes `partial`.
+    /// Updates `target` by moving the contents of `partial` into it. `path` names the target in errors.
     pub(super) fn run(&self, partial: EntryAt<'_>, target: EntryAt<'_>, path: &Path) -> io::Result<()> {
         let (old, new) = self.load(self.record.root)?;
         self.record.begin_update(self.verified_at).map_err(|_| unsaved())?;
@@ -52,7 +52,8 @@ impl DestinationUpdate<'_> {
             Some(old) if old.is_directory() && is_directory => {
                 let (below, into) = (from.0.open_directory(from.1)?, to.0.open_directory(to.1)?);
                 let new = new.get(id).ok_or_else(unsaved)?;
-                // A mode or attributes that were set by hand stay, unless the versions differ in them.
+                // A mode or attributes that the user changed locally are kept, unless they also differ between the old
+                // and the new version.
                 let has_new_attributes = new.attributes.is_some() && new.attributes != old.attributes;
                 let mut wanted = WantedState::of(&below, has_new_attributes)?;
                 let has_new_mode = new.metadata.mode.is_some() && new.metadata.mode != old.metadata.mode;
@@ -71,7 +72,8 @@ impl DestinationUpdate<'_> {
     fn update_directory(&self, from: &Dir, into: &Dir, id: PathId, path: &Path) -> io::Result<()> {
         let (old, new) = self.load(id)?;
         let _ = unlock(from);
-        // Removals come first: the disk may take a new name for an old one that differs in case.
+        // Remove old entries first: on a case-insensitive file system, a new name may collide with an old name that
+        // differs only in case.
         for name in into.names()? {
             let child = id.child(name.as_encoded_bytes());
             if old.contains(child) && !new.contains(child) {
@@ -98,7 +100,8 @@ impl DestinationUpdate<'_> {
         at.0.remove_directory(at.1)
     }
 
-    /// Returns `recorded` if that is on the disk, and `None` if nothing is. Fails if something else is.
+    /// Returns `recorded` if the entry on disk still matches it, or `None` if the entry does not exist. Fails if the
+    /// entry on disk differs from the record.
     fn check(
         &self,
         at: EntryAt<'_>,

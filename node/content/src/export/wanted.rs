@@ -1,4 +1,5 @@
-//! Gives a written file or directory its owner, extended attributes, mode and time, as far as the destination can.
+//! Applies the owner, extended attributes, mode and mtime to an exported file or directory, as far as the destination
+//! supports them.
 
 use std::{collections::BTreeSet, io, sync::Mutex};
 
@@ -13,10 +14,10 @@ const GROUP: u32 = 0o070;
 const GROUP_AND_OTHERS: u32 = 0o077;
 /// FAT rounds a restored time by up to this many seconds.
 pub(super) const TIME_ROUNDING_SECONDS: u64 = 2;
-/// The start of the names of extended attributes that grant rights or serve the system.
+/// Name prefix of the extended attributes that grant privileges or are managed by the system.
 const SECURITY: &[u8] = b"security.";
 
-/// A way in which the destination differs from the version.
+/// A kind of metadata that could not be restored at the destination.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Unrestored {
     Owners,
@@ -24,7 +25,7 @@ pub(super) enum Unrestored {
     Times,
     HardLinks,
     ExtendedAttributes,
-    /// A file or folder stays private.
+    /// A file or folder was kept private, although the version lets other users read it.
     Sharing,
 }
 
@@ -37,7 +38,7 @@ impl UnrestoredSet {
         lock(&self.0).insert(what);
     }
 
-    /// Returns the lines for the user.
+    /// Returns messages that tell the user what could not be restored.
     pub(super) fn notes(&self) -> Vec<String> {
         let all = lock(&self.0);
         let name = |what: &Unrestored| match what {
@@ -57,17 +58,18 @@ impl UnrestoredSet {
     }
 }
 
-/// What an entry is to be like apart from its content. What is `None` is left as the system makes it.
+/// The metadata that an exported entry should have. Fields that are `None` keep the system's defaults.
 #[derive(Clone, Default, Debug)]
 pub(super) struct WantedState {
     pub(super) metadata: FileMetadata,
     attributes: Option<EntryAttributes>,
-    /// Whether the mode and attributes are those of the entry that it replaces.
+    /// Whether the mode and attributes were copied from the entry being replaced, rather than taken from the version.
     is_carried_over: bool,
 }
 
 impl WantedState {
-    /// Without `attributes` only the permission bits count, so that a stranger cannot plant a set-user-id file.
+    /// Creates the state. Without `attributes`, the mode is reduced to its permission bits, so that an untrusted
+    /// publisher cannot plant a set-user-id file.
     pub(super) fn new(mut metadata: FileMetadata, attributes: Option<EntryAttributes>) -> Self {
         metadata.mtime = metadata.mtime.map(platform::storable_time);
         if !platform::HAS_MODES {
@@ -79,15 +81,16 @@ impl WantedState {
         Self { metadata, attributes, is_carried_over: false }
     }
 
-    /// Returns the state of a directory that was written, with or without its attributes.
+    /// Reads the state of an already written directory, including its attributes if `with_attributes` is set.
     pub(super) fn of(directory: &Dir, with_attributes: bool) -> io::Result<Self> {
         let status = directory.status()?;
         let attributes = with_attributes.then(|| attributes_of(directory, &status)).transpose()?;
         Ok(Self::new(FileMetadata { mode: Some(status.mode), mtime: Some(status.modified) }, attributes))
     }
 
-    /// Returns the state for an entry that takes the place of `existing`. What the version says nothing about stays as
-    /// it was. With `private`, what only its owner could use also stays so, which is noted there.
+    /// Adapts the state for an entry that replaces `existing`. Metadata that the version does not specify is copied
+    /// from `existing`. If `private` is given, an entry that was accessible only to its owner stays so, and this is
+    /// noted in `private`.
     pub(super) fn over(mut self, existing: &impl FileHandle, private: Option<&UnrestoredSet>) -> Self {
         let Ok(status) = existing.status() else { return self };
         match (self.metadata.mode, private) {
@@ -106,7 +109,7 @@ impl WantedState {
         self
     }
 
-    /// Returns whether [`apply`](Self::apply) would change nothing of an existing file.
+    /// Returns whether an existing file already has this state, so that [`apply`](Self::apply) would not change it.
     pub(super) fn is_met(&self, file: &impl FileHandle, status: &FileStatus) -> bool {
         let has_attributes = |wanted: &EntryAttributes| {
             (wanted.owner.is_none_or(|owner| owner == status.owner) || !platform::is_superuser())
@@ -118,7 +121,8 @@ impl WantedState {
                     && self.attributes.as_ref().is_none_or(has_attributes))
     }
 
-    /// Returns the mode for an entry that has got this owner. Rights must not pass to another user or group.
+    /// Returns the mode to set on an entry that is owned by `user` and `group`. Rights meant for a different owner are
+    /// removed, so that they do not pass to another user or group.
     fn mode_for(&self, (user, group): (u32, u32)) -> Option<u32> {
         let wanted = self.attributes.as_ref().and_then(|attributes| attributes.owner);
         let mut mode = self.metadata.mode?;
@@ -131,9 +135,11 @@ impl WantedState {
         Some(mode)
     }
 
-    /// Gives the state to an entry, with `default_mode` if it has no mode. Returns the entry's status. Blocks.
+    /// Applies the state to `entry`, using `default_mode` if the state has no mode. Returns the entry's new status.
+    /// Blocks.
     ///
-    /// The order matters: a new owner clears capabilities and set-id bits, and an access control list sets the mode.
+    /// The order matters: changing the owner clears capabilities and set-id bits, and setting an access control list
+    /// changes the mode.
     pub(super) fn apply(
         &self,
         entry: &impl FileHandle,
@@ -154,12 +160,13 @@ impl WantedState {
                     note(Unrestored::Owners);
                 }
             }
-            // A new entry inherits the default access control list of its directory.
+            // Remove extended attributes that the version does not have: a new entry inherits the default access
+            // control list of its directory.
             let present = entry.extended_attributes().unwrap_or_default();
             for name in present.keys().filter(|name| !extended.contains_key(*name) && !name.starts_with(SECURITY)) {
                 let _kept = entry.set_extended_attribute(name, None);
             }
-            // `user.*` comes first, while the entry is still writable.
+            // Reverse order sets `user.*` first, before an access control list can make the entry read-only.
             for (name, value) in extended.iter().rev().filter(|(name, value)| present.get(*name) != Some(*value)) {
                 if entry.set_extended_attribute(name, Some(value)).is_err() {
                     note(Unrestored::ExtendedAttributes);
@@ -172,7 +179,8 @@ impl WantedState {
         // In a folder that a group shares, a directory keeps the set-group-id bit that it inherited.
         let inherited = if status.kind == FileKind::Directory { status.mode & SET_GROUP } else { 0 };
         let mode = self.mode_for(status.owner);
-        // Setting what is there already would change the entry's stamp for every other backup program.
+        // Values that are already correct are not set again, because that would update the entry's ctime, and other
+        // backup programs would see it as changed.
         if let Some(mode) = mode.or(default_mode).filter(|mode| mode | inherited != status.mode) {
             unless_unsupported(entry.set_mode(mode | inherited))?;
         }
@@ -190,7 +198,7 @@ impl WantedState {
         Ok(status)
     }
 
-    /// Gives a symbolic link its owner and time. Blocks.
+    /// Sets the owner and mtime of a symbolic link. Blocks.
     pub(super) fn apply_to_link(&self, directory: &Dir, name: &str) -> io::Result<()> {
         if let Some(owner) = self.attributes.as_ref().and_then(|of| of.owner).filter(|_| platform::is_superuser()) {
             unless_unsupported(directory.set_owner_of(name, owner))?;
@@ -198,7 +206,7 @@ impl WantedState {
         self.metadata.mtime.map_or(Ok(()), |time| unless_unsupported(directory.set_time_of(name, time)))
     }
 
-    /// Returns the user that an earlier attempt may have given the entry to.
+    /// Returns the user that an earlier attempt, running as root, may have made the entry's owner.
     pub(super) fn user(&self) -> Option<u32> {
         self.attributes.as_ref()?.owner.map(|owner| owner.0).filter(|_| platform::is_superuser())
     }
@@ -212,7 +220,8 @@ fn attributes_of(entry: &impl FileHandle, status: &FileStatus) -> io::Result<Ent
     Ok(EntryAttributes { owner: Some(status.owner), hard_link: None, extended: entry.extended_attributes()? })
 }
 
-/// Ignores the errors of file systems without modes or times, and for a directory of another user.
+/// Ignores the errors that occur if the file system does not support modes or times, or if a directory belongs to
+/// another user.
 fn unless_unsupported(done: io::Result<()>) -> io::Result<()> {
     match done {
         Err(why) if why.kind() == io::ErrorKind::PermissionDenied || platform::is_unsupported(&why) => Ok(()),

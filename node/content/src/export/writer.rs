@@ -1,4 +1,4 @@
-//! Puts content into a file, for `get` and for a two-way folder. Blocks of zeros become holes.
+//! Writes content to a file, turning blocks of zeros into holes. Used by `get` and by two-way folders.
 
 use std::{
     fs::File,
@@ -9,7 +9,7 @@ use std::{
 use p2p_node_platform::PositionedIo as _;
 use p2p_node_util::lock;
 
-/// The smallest hole of common file systems.
+/// The smallest hole that common file systems support.
 const BLOCK_BYTES: usize = 4096;
 static ZEROS: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
 
@@ -22,30 +22,31 @@ pub(super) fn is_zero(bytes: &[u8]) -> bool {
 #[derive(Debug)]
 pub struct ContentWriter {
     file: Arc<File>,
-    /// The length that an earlier attempt has left.
+    /// The length of the file as an earlier attempt left it.
     pub(super) existing_len: u64,
-    /// The length now. The kernel serialises writes to a file and makes the other writers spin; the mutex lets them sleep.
+    /// The current length of the file. The mutex is held while writing: the kernel serialises writes to a file by
+    /// making other writers spin, whereas the mutex lets them sleep.
     len: Mutex<u64>,
 }
 
 impl ContentWriter {
-    /// Begins a file that has just been created.
+    /// Creates a writer for a new, empty file.
     pub fn of_empty(file: Arc<File>) -> Self {
         Self { file, existing_len: 0, len: Mutex::new(0) }
     }
 
-    /// Begins a file that may hold an earlier attempt.
+    /// Creates a writer for a file that may hold data from an earlier attempt.
     pub fn resume(file: Arc<File>) -> io::Result<Self> {
         let existing_len = file.metadata()?.len();
         Ok(Self { file, existing_len, len: Mutex::new(existing_len) })
     }
 
-    /// Returns the file that it writes.
+    /// Returns the file being written.
     pub fn file(&self) -> &File {
         &self.file
     }
 
-    /// Writes `bytes` at `offset`, but for the blocks of zeros that read as zeros already.
+    /// Writes `bytes` at `offset`, skipping blocks of zeros where the file already reads as zeros.
     pub fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         let mut len = lock(&self.len);
         let mut write = |from: usize, to: usize| {
@@ -83,7 +84,7 @@ impl ContentWriter {
         self.file.read_exact_at(found, position).is_ok() && is_zero(found)
     }
 
-    /// Gives the file its `size`, which a hole at its end or an earlier attempt may have left wrong.
+    /// Sets the file's length to `size`. It may differ because of a trailing hole or an earlier attempt.
     pub fn finish(&self, size: u64) -> io::Result<&File> {
         if *lock(&self.len) != size {
             self.file.set_len(size)?;

@@ -1,4 +1,4 @@
-//! The chunks that one read step of an add produces.
+//! Collects the chunks that one read step of an add produces.
 
 use std::collections::HashSet;
 
@@ -6,14 +6,15 @@ use p2p_protocol::{Chunk, ChunkRef, Cid};
 
 use super::chunk_set::IngestMarker;
 
-/// Bytes per batch. One batch plus a full window is at most 32 MiB.
+/// Maximum bytes per batch. One batch plus the bytes already in flight is at most 32 MiB.
 pub(super) const BATCH_BYTES: usize = 8 << 20;
 /// Chunks per batch.
 pub(super) const BATCH_CHUNKS: usize = 256;
-/// Chunks per batch, including unsent ones: some tens of milliseconds of an unchanged tree.
+/// Maximum chunks listed per batch, including those of unchanged files, which are not sent. Listing this many takes
+/// some tens of milliseconds.
 const BATCH_LISTED: usize = 8192;
 
-/// The end of a batch at some moment.
+/// The numbers of chunks and markers that a batch held at some point.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct BatchPosition {
     pub(super) chunks: usize,
@@ -24,7 +25,8 @@ pub(super) struct BatchPosition {
 #[derive(Debug, Default)]
 pub(super) struct IngestBatch {
     pub(super) chunks: Vec<Chunk>,
-    /// Those that describe directories. An encrypted chunk does not show that.
+    /// The CIDs of the chunks that describe directories. They are tracked here because an encrypted chunk does not
+    /// reveal its type.
     pub(super) nodes: HashSet<Cid>,
     /// Payload bytes of the chunks that were pushed.
     pub(super) chunk_bytes: usize,
@@ -75,7 +77,7 @@ impl IngestBatch {
             || self.seen.len() >= BATCH_LISTED
     }
 
-    /// Drops the chunks: the add has failed already.
+    /// Drops the batch's chunks. Called when the add has already failed.
     pub(super) fn discard(&mut self) {
         self.chunks.clear();
         self.chunk_bytes = 0;

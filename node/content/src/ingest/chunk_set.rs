@@ -1,5 +1,5 @@
-//! Collects the distinct chunks of an add. A large file's chunks are emitted before it is fully read, and count only if
-//! the read succeeds.
+//! Collects the distinct chunks of an add. A large file's chunks are emitted before it is fully read, and enter the set
+//! only if the read succeeds.
 
 use std::io;
 
@@ -14,9 +14,9 @@ use crate::distinct_chunks::DistinctChunks;
 pub(super) enum IngestMarker {
     /// The following chunks belong to a file or repository that is not fully read yet. Such parts do not nest.
     Begin,
-    /// The file was fully read, so its chunks count.
+    /// The file was fully read, so its chunks enter the manifest.
     Keep,
-    /// The read failed or restarts, so its chunks do not count.
+    /// The read failed or will restart, so the chunks since `Begin` are discarded.
     Drop,
     /// The tree also contains this DAG from the previous version.
     Previous(Cid),
@@ -62,7 +62,7 @@ impl IngestMarker {
 #[derive(Debug)]
 pub(super) struct IngestChunkSet {
     all: DistinctChunks,
-    /// With the number of `previous_roots` at its begin.
+    /// The chunks since the last `Begin` marker, and the length of `previous_roots` at that marker.
     unfinished: Option<(DistinctChunks, usize)>,
     /// Roots of entries taken from the previous version.
     pub(super) previous_roots: Vec<Cid>,

@@ -1,8 +1,10 @@
-//! Takes an SQLite database and the files beside it as they were at one moment, while programs write them.
+//! Takes a consistent snapshot of an SQLite database and its journal or write-ahead log while programs are writing to
+//! them.
 //!
-//! If the database file stays the same while its journal and log are copied, they are together what a power cut would
-//! have left. Programs that never pause for so long are made to wait by SQLite's own locks, as its backup command does
-//! (sqlite.org/lockingv3.html and walformat.html). The large file is read in place if it is at rest.
+//! If the database file does not change while its journal and log are copied, the files together are in a state that a
+//! power cut could have left. Writers that never pause for that long are blocked with SQLite's own locks, as its backup
+//! command does (sqlite.org/lockingv3.html and walformat.html). The database file itself, which is the large one, is
+//! read in place if it has not been modified recently.
 
 use std::{
     fs::File,
@@ -22,26 +24,31 @@ use crate::{
 
 /// The first bytes of a database that is not encrypted.
 pub const MAGIC: &[u8] = b"SQLite format 3\0";
-/// A database's header has its count of changes, and a log's the number that changes when the log starts over.
+/// Length of the header that is compared to detect writes. It includes a database's change counter, or the number in a
+/// log that changes when the log restarts.
 const HEADER_BYTES: usize = 32;
-/// In the database: the byte that a writer locks to keep new readers out, and those that readers share.
+/// SQLite's lock ranges in the database file: a writer locks `PENDING` to keep new readers out, and readers share
+/// `SHARED`.
 const PENDING: Range<u32> = 0x4000_0000..0x4000_0001;
 const SHARED: Range<u32> = 0x4000_0002..0x4000_0200;
-/// In the index: the byte that a checkpoint locks before it writes to the database.
+/// The byte in the WAL index (`-shm`) file that a checkpoint locks before it writes to the database.
 const CHECKPOINT: Range<u32> = 123..124;
 
-/// Longer than a tick of any kernel's clock. A write after this pause changes a file's time.
+/// A pause that is longer than the clock tick of any kernel, so that a write after it is certain to change the file's
+/// mtime.
 const TICK: Duration = Duration::from_millis(25);
-/// Attempts without locks, which no program notices, and with them.
+/// Number of snapshot attempts without locks, which do not disturb other programs, followed by the number of attempts
+/// with locks.
 const UNLOCKED_ATTEMPTS: usize = 6;
 const LOCKED_ATTEMPTS: usize = 3;
 const MAX_LOCK_WAIT: Duration = Duration::from_secs(1);
 const LOCK_POLL: Duration = Duration::from_micros(200);
-/// How long a writer is kept waiting. Most language bindings give up after five seconds.
+/// The longest time for which a snapshot blocks a writer. Most SQLite language bindings give up after five seconds.
 const MAX_WRITER_WAIT: Duration = Duration::from_secs(3);
-/// A program that has held its lock without a journal or a write for so long keeps the lock for good.
+/// A program that has held its write lock for this long without a journal or a write is assumed to hold the lock
+/// permanently, rather than to be committing.
 const ABANDONED_LOCK: Duration = Duration::from_secs(60);
-/// Bytes that are copied between two looks at the original.
+/// Bytes copied between two checks that the original file is unchanged.
 const COPY_STEP_BYTES: u64 = 16 << 20;
 
 /// Returns whether a file is an SQLite database that is not encrypted.
@@ -49,14 +56,15 @@ pub fn is_database(file: &File, status: &FileStatus) -> bool {
     status.size > 0 && may_be_database(status) && header(file).starts_with(MAGIC)
 }
 
-/// Returns whether the file `name` is a database that a program has open. With a rollback journal, it has no lock
-/// between transactions. Blocks.
+/// Returns whether the file `name` is a database that a program has open. Open file handles are checked as well as
+/// locks, because a database with a rollback journal is not locked between transactions. Blocks.
 pub fn is_open_database(file: &File, name: &str, status: &FileStatus) -> bool {
     let has_writer = || platform::has_writer(file).unwrap_or_else(|| OpenFiles::default().has_writer(name, status.id));
     is_database(file, status) && (platform::is_locked(file, &(PENDING.start..SHARED.end)) || has_writer())
 }
 
-/// Returns a database and those of its logs that hold something, as of one moment. Copies go to `scratch`. Blocks.
+/// Returns a consistent snapshot of a database and its non-empty logs. Temporary copies are created in `scratch`.
+/// Blocks.
 pub fn capture_database(directory: &Dir, name: &str, scratch: &Path) -> io::Result<Vec<DatabaseFile>> {
     let files = DatabaseCapture { directory, name, in_place: true, scratch, is_recorded: &|_, _| false }.run()?;
     let mut files = files.ok_or_else(|| io::Error::other(super::open_file::KEEPS_CHANGING))?;
@@ -67,34 +75,36 @@ pub fn capture_database(directory: &Dir, name: &str, scratch: &Path) -> io::Resu
 /// One file of a database.
 #[derive(Debug)]
 pub struct DatabaseFile {
-    /// Its name in the directory.
+    /// The file's name in its directory.
     pub name: String,
-    /// That of the original, from before it was copied.
+    /// The status of the original file, taken before it was copied.
     pub status: FileStatus,
-    /// `None` if the folder's record has this content.
+    /// The file to read the content from, or `None` if the folder record already has this content.
     pub content: Option<File>,
-    /// Whether `content` is the original, which must stay as it is until it has been read.
+    /// Whether `content` is the original file rather than a copy. If so, it must not change until it has been read.
     pub is_original: bool,
 }
 
-/// How a database is taken. Every method blocks.
+/// The parameters for taking a snapshot of one database. Every method blocks.
 pub(super) struct DatabaseCapture<'a> {
     pub(super) directory: &'a Dir,
     pub(super) name: &'a str,
-    /// Whether a database at rest may be read in place.
+    /// Whether a database that has not been modified recently may be read in place instead of being copied.
     pub(super) in_place: bool,
-    /// Where copies go if this user may write there.
+    /// The directory for temporary copies. If it is not writable, the system's temporary directory is used.
     pub(super) scratch: &'a Path,
-    /// Says whether the record has a file with this name and status.
+    /// Returns whether the folder record has a file with the given name and status.
     pub(super) is_recorded: &'a dyn Fn(&str, &FileStatus) -> bool,
 }
 
 impl DatabaseCapture<'_> {
-    /// Returns the database, followed by the files that belong to it. Returns `None` if it is never at rest.
+    /// Returns the database, followed by its companion files. Returns `None` if no attempt produced a consistent
+    /// snapshot.
     pub(super) fn run(&self) -> io::Result<Option<Vec<DatabaseFile>>> {
         for attempt in 0..UNLOCKED_ATTEMPTS + LOCKED_ATTEMPTS {
             let locks = if attempt < UNLOCKED_ATTEMPTS { Vec::new() } else { self.lock()? };
-            // With the second lock the database has a log, to which its writers go on writing.
+            // Only a single lock blocks writers, and so needs a deadline. With two locks the database is in WAL mode,
+            // and writers can keep appending to the log.
             let deadline = (locks.len() == 1).then(|| Instant::now() + MAX_WRITER_WAIT);
             if let Some(files) = self.attempt(deadline)? {
                 return Ok(Some(files));
@@ -106,7 +116,8 @@ impl DatabaseCapture<'_> {
         Ok(None)
     }
 
-    /// Takes a reader's locks as far as it can. They end with the returned files.
+    /// Takes as many of an SQLite reader's locks as possible. The locks are released when the returned files are
+    /// closed.
     fn lock(&self) -> io::Result<Vec<File>> {
         let deadline = Instant::now() + MAX_LOCK_WAIT;
         let wait = |lock: &dyn Fn() -> bool| loop {
@@ -152,7 +163,8 @@ impl DatabaseCapture<'_> {
         }
         let mut files = vec![DatabaseFile { name: self.name.to_owned(), status, content, is_original }];
         for name in companions(self.name) {
-            // SQLite rebuilds the index, and Windows lets no other program read the bytes that are locked in it.
+            // The WAL index is skipped: SQLite rebuilds it, and Windows does not let other programs read its locked
+            // bytes.
             if name.ends_with(DATABASE_INDEX) && may_be_database(&status) {
                 continue;
             }
@@ -166,13 +178,14 @@ impl DatabaseCapture<'_> {
             }
             let is_recorded = (self.is_recorded)(&name, &status);
             let content = if is_recorded { None } else { self.copy(&file, status.size, || true)? };
-            // A log only grows until it starts over.
+            // A log only grows until it restarts, so the copy is valid unless the header changed or the file shrank.
             if !name.ends_with(DATABASE_INDEX) && (header(&file) != before || file.status()?.size < status.size) {
                 return Ok(None);
             }
             files.push(DatabaseFile { name, status, content, is_original: false });
         }
-        // Without a log, nothing could undo half a commit.
+        // A snapshot taken during a commit is valid only with a log, without which the half-written commit could not be
+        // rolled back.
         let has_log = files[1..].iter().any(|file| !file.name.ends_with(DATABASE_INDEX));
         let is_recent = FileStamp::settled(&status, now.saturating_sub(ABANDONED_LOCK)).is_none();
         if !is_same() || header(&database) != before || is_committing && !has_log && is_recent {
@@ -184,7 +197,8 @@ impl DatabaseCapture<'_> {
         Ok(Some(files))
     }
 
-    /// Copies the first `size` bytes to an anonymous file, for as long as it `goes_on`.
+    /// Copies the first `size` bytes of `file` to an anonymous file. Returns `None` as soon as `goes_on` returns
+    /// `false`.
     fn copy(&self, file: &File, size: u64, goes_on: impl Fn() -> bool) -> io::Result<Option<File>> {
         let in_scratch = std::fs::create_dir(self.scratch).or_else(|_| self.scratch.metadata().map(drop));
         let mut copy =

@@ -1,4 +1,4 @@
-//! Reads files that a caller opens one after another, and that belong to no tree.
+//! Ingests individual files that a caller opens one after another, without building a directory tree.
 
 use std::{
     fs::File,
@@ -25,28 +25,30 @@ use super::{
     store_error, submit_content,
 };
 
-/// Up to this size a file is stored inside its root, as one chunk instead of two. A listing reads every root, and equal
-/// files with different times share none, so it is small.
+/// Files up to this size are stored inline in their root node, as one chunk instead of two. The limit is small because
+/// a directory listing reads every root, and because identical files with different mtimes do not share a root.
 const MAX_INLINE_BYTES: u64 = 4096;
 
 /// A file that has been read.
 #[derive(Debug)]
 pub struct FedFile {
-    /// Its root, without time or mode.
+    /// The link to the file's root, built without mtime or mode.
     pub link: DagLink,
-    /// The root that it would have with standard cuts.
+    /// The root CID that the file would have with the standard chunker.
     pub standard_root: Cid,
     /// The BLAKE3 hash of its bytes.
     pub digest: [u8; 32],
-    /// Its bytes, if they belong into the root that the feed makes. Nothing is stored at `link` then.
+    /// The file's content, if the feed must embed it in the root node that it builds. In that case nothing is stored at
+    /// `link`.
     pub inline: Option<Bytes>,
 }
 
-/// Supplies files, and links them. The chunks that it has `made` are stored too. Every method may block.
+/// Supplies the files to ingest, and builds the nodes that link to them. Chunks that a method pushes to `made` are
+/// stored too. Every method may block.
 pub trait FileFeed: Send {
-    /// Does a piece of work, which may open a file. Its name is shown as progress.
+    /// Performs one unit of work, and may return the next file to read. The returned name is shown in progress reports.
     fn step(&mut self, made: &mut Vec<Chunk>) -> Option<(String, File)>;
-    /// Takes that file, or why it was not read.
+    /// Receives the result of reading the file that `step` last returned, or the reason why it could not be read.
     fn take(&mut self, read: Result<FedFile, String>, made: &mut Vec<Chunk>);
     /// Returns whether no step is left, and no file is being read.
     fn is_done(&self) -> bool;
@@ -119,18 +121,18 @@ impl BatchReader for FeedReader {
         None
     }
 
-    /// The feed has the roots, so the outcome is that of no content.
+    /// Returns the outcome of an empty file, because the feed has already received the real roots.
     fn outcome(self) -> Result<ReaderOutcome> {
         Ok(ReaderOutcome::complete(DagLink { cid: Cid::of(Codec::Raw, &[]), size: 0, tsize: 0 }, ContentKind::File))
     }
 }
 
 impl IngestService {
-    /// Stores the files of `feed`, which messages call `shown`. Without `replication` they are only hashed. With
-    /// adaptive `cuts`, small files are [inline](FedFile::inline).
+    /// Stores the files of `feed`. `shown` names them in messages. If `replication` is `None`, they are only hashed. If
+    /// `cuts` is the adaptive chunker, small files are stored [inline](FedFile::inline).
     ///
     /// # Errors
-    /// Fails if the store does. A file that cannot be read is the feed's matter.
+    /// Fails if the store fails. An unreadable file is reported to the feed instead.
     #[boxed]
     pub async fn stage_files(
         &self,

@@ -27,7 +27,7 @@ use super::{
     tree::TreeReader,
 };
 
-/// Size at which a block of unsent chunks is sent.
+/// The list of unsent chunks (those of unchanged files) is forwarded as a block once it reaches this size.
 const UNSENT_BLOCK_BYTES: usize = 64 << 10;
 
 /// Result of [`forward_path`].
@@ -35,9 +35,9 @@ const UNSENT_BLOCK_BYTES: usize = 64 << 10;
 pub struct ForwardedTree {
     /// Unreadable entries.
     pub skipped: Vec<SkippedEntry>,
-    /// Lines for the user about entries that were left out automatically.
+    /// Messages for the user about entries that were excluded automatically.
     pub notes: Vec<String>,
-    /// The given patterns that matched nothing.
+    /// The exclude patterns that matched nothing.
     pub unmatched: Vec<String>,
     /// The scan to commit once the node has stored the tree.
     pub scan: Option<TreeScan>,
@@ -133,7 +133,8 @@ fn with_markers(batch: IngestBatch) -> Vec<Chunk> {
     blocks
 }
 
-/// Encodes the trailer: `[kind u8][content bytes u64 LE][chunk bytes u64 LE][root]`, and any root of attributes.
+/// Encodes the trailer: `[kind u8][content bytes u64 LE][chunk bytes u64 LE][root]`, followed by the root of the
+/// attribute tree if there is one.
 fn encode_trailer(link: &DagLink, kind: ContentKind, attributes: Option<Cid>) -> Bytes {
     let mut out = BytesMut::new();
     out.put_u8(kind.code());

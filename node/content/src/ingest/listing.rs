@@ -1,4 +1,5 @@
-//! Builds the listing of an add: inline for a few chunks, otherwise a manifest that is stored like other chunks.
+//! Builds the chunk list of an add: inline if there are only a few chunks, otherwise as a manifest that is stored like
+//! other chunks.
 
 use p2p_node_util::blocking::BlockingPool;
 use p2p_protocol::{

@@ -1,7 +1,7 @@
 //! Reads a consistent snapshot of a file that may be changing.
 //!
-//! Only the length at the time of opening is read, so a log may grow meanwhile. A file that changed is read again. If
-//! two consecutive reads agree, the file had that content between them.
+//! Only as many bytes are read as the file had when it was opened, so a log file may keep growing. A file that changed
+//! during the read is read again. If two consecutive reads agree, the file had that content at some point between them.
 
 use std::{
     fs::File,
@@ -34,25 +34,29 @@ pub(super) struct OpenFile {
     file: File,
     /// The file's status at the start of this attempt.
     before: FileStatus,
-    /// Whether it is read again if it changes. A file that belongs together with others is not.
+    /// Whether to read the file again if it changes. Not set for a file that must be consistent with others, such as a
+    /// database.
     pub(super) rereads: bool,
-    /// Whether it fails if a program begins to write it anew. A synced folder then waits for the rest.
+    /// Whether the read fails if a program truncates the file and starts rewriting it. A synced folder then waits for
+    /// the program to finish.
     pub(super) waits_for_writer: bool,
-    /// Hashes the bytes of this attempt, if the caller wants that.
+    /// Hashes the bytes read in this attempt, if the caller asked for a digest.
     pub(super) digest: Option<Box<blake3::Hasher>>,
-    /// Goes along with `digest` if the file has small cuts.
+    /// Computes the root that the standard chunker would produce. Set only if `digest` is set and the file is split
+    /// into smaller chunks.
     pub(super) standard_root: Option<Box<StandardRoot>>,
-    /// The standard leaves that it was stored in. It keeps these cuts unless it turns out to have changed.
+    /// The standard-size leaves in which the file was stored before. The file keeps these chunk boundaries unless its
+    /// content turns out to have changed.
     pub(super) stored_leaves: Vec<Cid>,
     must_cut_anew: bool,
-    /// The leaves of this attempt so far.
+    /// Number of leaves produced so far in this attempt.
     leaf_count: usize,
     read: u64,
     leaves: LeafHasher,
     metadata: FileMetadata,
     profile: DagProfile,
     attempts: usize,
-    /// Root from the previous attempt, if that reached the end.
+    /// The root computed by the previous attempt, if that attempt reached the end of the file.
     previous_root: Option<Cid>,
     /// Whether this attempt has already emitted chunks.
     emitted: bool,
@@ -64,7 +68,7 @@ pub(super) enum FileReadStep {
     More,
     /// The file was fully read.
     Done(DagLink),
-    /// It has changed, and is not to be read again.
+    /// The file changed during the read, and `rereads` is not set.
     Changed,
     /// The file cannot be added, for this reason.
     Failed(String),
@@ -119,7 +123,7 @@ impl OpenFile {
         self.leaves.flush(batch);
     }
 
-    /// Reads the next piece. `chunker` is empty at the beginning of a file, and again at its end.
+    /// Reads the next piece of the file. `chunker` must be empty at the start of a file, and is left empty at its end.
     pub(super) fn step(&mut self, chunker: &mut Chunker, batch: &mut IngestBatch) -> FileReadStep {
         if self.must_cut_anew {
             drop(chunker.finish());
@@ -135,13 +139,15 @@ impl OpenFile {
         }
         let whole = chunker.next_length().filter(|length| *length as u64 <= left);
         let read = match whole {
-            // A pooled buffer bypasses the chunker's, because allocating for each chunk costs more than hashing it.
+            // A whole chunk is read into a pooled buffer rather than the chunker's own, because allocating a buffer for
+            // each chunk costs more than hashing it.
             Some(length) => fill(&mut self.file, Buffer::new(length)).map(|(buffer, read)| {
                 self.digest.iter_mut().for_each(|digest| _ = digest.update(&buffer[..read]));
                 if read == length {
                     self.push_leaf(buffer.freeze());
                 } else {
-                    // The file has shrunk, which `end` detects. The chunker has space for less than a chunk.
+                    // The file has shrunk, which `end` will detect. The push cannot fail, because the chunker has space
+                    // for a partial chunk.
                     let _ = chunker.push(&buffer[..read]);
                 }
                 read
@@ -229,7 +235,8 @@ impl OpenFile {
         if self.attempts == MAX_ATTEMPTS {
             return self.fail(KEEPS_CHANGING.to_owned(), batch);
         }
-        // Two readings that differ mean that the file was rewritten: its old length would cut the new content off.
+        // If two reads differ, the file was rewritten rather than appended to, so its old length would truncate the new
+        // content.
         let may_have_grown = complete && self.previous_root.is_none();
         let size = if may_have_grown { self.before.size.min(after.size) } else { after.size };
         self.before = FileStatus { size, ..after };
@@ -296,8 +303,8 @@ mod tests {
 
     use super::*;
 
-    /// Returns the added length of a file of 3000 ones that is overwritten with `content` after its first chunk is
-    /// read.
+    /// Ingests a 3000-byte file that is overwritten with `content` after its first chunk has been read. Returns the
+    /// ingested length.
     fn size_after_overwrite(content: &[u8]) -> u64 {
         let named = tempfile::NamedTempFile::new().expect("a file");
         std::fs::write(&named, [1; 3000]).expect("it is ours");

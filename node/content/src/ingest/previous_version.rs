@@ -1,4 +1,4 @@
-//! Access to the previous version of a name, from which an add takes entries that it cannot read.
+//! Provides access to the previous version of a name, from which an add takes the entries that it cannot read.
 
 use std::sync::Arc;
 
@@ -19,11 +19,11 @@ use crate::distinct_chunks::DistinctChunks;
 /// An entry of the previous version.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PreviousEntry {
-    /// Its content.
+    /// The link to the entry's content.
     pub link: DagLink,
-    /// What it is.
+    /// Whether the entry is a file, directory or symbolic link.
     pub kind: ContentKind,
-    /// Its part of the attribute tree, if it has one.
+    /// The link to the entry's subtree of the attribute tree, if it has one.
     pub attributes: Option<ChildLink>,
 }
 

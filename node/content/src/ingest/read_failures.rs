@@ -4,7 +4,7 @@ use std::fmt::{self, Display};
 
 use p2p_node_util::io_reason::{SkipCause, SkippedEntry, SkippedList};
 
-/// Failures listed in a message; the rest are only counted.
+/// Maximum number of failures listed in a message; the rest are only counted.
 const MAX_SHOWN: usize = 20;
 
 /// The entries that one add could not read.

@@ -1,7 +1,8 @@
-//! What a walk must know to read a git repository while git changes it (gitrepository-layout(5)).
+//! Helps a tree walk read a consistent copy of a git repository while git is modifying it (gitrepository-layout(5)).
 //!
-//! git writes objects before the references to them, so a walk that reads the objects last has all that it needs. Only
-//! packing moves objects and references to where the walk may have been already. The walk then starts over.
+//! git writes objects before the references to them, so a walk that reads the objects last gets every object that it
+//! needs. The exception is packing, which moves objects and references into files that the walk may already have
+//! passed. The walk then reads the repository again.
 
 use std::ffi::OsStr;
 
@@ -12,14 +13,16 @@ use crate::{
     scanner::{OBJECTS, is_unfinished},
 };
 
-/// The directories whose files describe or hold many objects or references. git gives each new content a new file.
+/// The directories whose files hold or index many objects or references. git writes changes in them to new files
+/// instead of modifying existing ones.
 const PACK_DIRECTORIES: [&[&str]; 4] =
     [&[OBJECTS, "pack"], &[OBJECTS, "info"], &[OBJECTS, "info", "commit-graphs"], &["reftable"]];
 
-/// Levels that are measured. Each holds a descriptor, and those of nested submodules have fewer.
+/// Maximum directory depth when measuring a repository. Each level holds a file descriptor, and even repositories with
+/// nested submodules are shallower.
 const MAX_MEASURED_DEPTH: usize = 16;
 
-/// Returns the bytes of a repository's files, as far as they can be listed. Blocks.
+/// Returns the total size in bytes of a repository's files, ignoring those that cannot be listed. Blocks.
 pub(super) fn size(repository: &Dir) -> u64 {
     size_below(repository, MAX_MEASURED_DEPTH)
 }
@@ -39,7 +42,8 @@ fn size_below(directory: &Dir, levels: usize) -> u64 {
 pub(super) fn packing(repository: &Dir) -> blake3::Hash {
     let mut hasher = blake3::Hasher::new();
     let mut add = |directory: &Dir, name: &OsStr| {
-        // A pack gets a new time when one of its objects is written again.
+        // Pack files are identified by name alone, because git updates a pack's mtime when one of its objects is
+        // written again.
         let status = directory.status_of(name).ok().filter(|_| !name.as_encoded_bytes().starts_with(b"pack-"));
         let stamp = status.map_or([0; 2], |status| [FileStamp::of(&status).attributes, status.id.inode]);
         hasher.update(name.as_encoded_bytes()).update(stamp.map(u64::to_be_bytes).as_flattened());

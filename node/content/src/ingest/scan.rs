@@ -1,7 +1,7 @@
-//! Decides from a folder's [record](crate::record) which files to read, and records what the walk finds.
+//! Uses a folder's [record](crate::record) to decide which files an add must read, and records what the walk finds.
 //!
-//! A chunk that the record already has for the same path stays *unsent*: it is listed, but its bytes go nowhere. The
-//! add [confirms](super::unsent) afterwards that such chunks are still stored.
+//! A chunk that the record already has for the same path is *unsent*: it is listed in the manifest, but not submitted
+//! for storage. The add [confirms](super::unsent) afterwards that these chunks are still stored.
 
 use std::{
     collections::HashSet,
@@ -21,7 +21,8 @@ use crate::record::{
     FileStamp, FolderRecord, PathId, RecordUse, RecordedBlock, RecordedDirectory, RecordedEntry, RecordedPiece,
 };
 
-/// Inodes are ignored once this many files in a row had a new inode, but their old attributes and content.
+/// Inode numbers are ignored once this many consecutive files had a new inode number but unchanged attributes and
+/// content.
 const RENUMBERED_FILES: u32 = 16;
 
 /// Where folder records are kept, and how long they are trusted.
@@ -29,27 +30,29 @@ const RENUMBERED_FILES: u32 = 16;
 pub struct ScanOptions {
     /// The directory of the records.
     pub directory: PathBuf,
-    /// Every file is read once in this period, because some changes leave its attributes alone. Zero means never.
+    /// Every file is re-read once per period, because some changes do not alter its size or times. Zero disables
+    /// re-reading.
     pub reread_period: Duration,
 }
 
-/// One walk's use of a folder's record. Dropping it leaves the record as it was.
+/// Reads and updates a folder's record during one walk. Dropping it without a commit leaves the record unchanged.
 #[derive(Debug)]
 pub struct TreeScan {
     record: FolderRecord,
     reread: bool,
     chunker: ChunkerKind,
     pub(super) reread_period: Duration,
-    /// When the walk began, also as Unix time.
+    /// When the walk began, as a monotonic instant and as Unix time.
     began: (Instant, Duration),
-    /// The open directories. The first stands for the parent of the tree.
+    /// The stack of open directories. The first element represents the parent of the tree's root.
     directories: Vec<ScannedDirectory>,
     reading: Option<ScanReading>,
-    /// Files counted towards [`RENUMBERED_FILES`], or `None` once only an inode has revealed a change.
+    /// Number of files counted towards [`RENUMBERED_FILES`]. `None` once a file's content has changed with a new inode
+    /// number as the only sign, which shows that inode numbers must not be ignored.
     renumbered: Option<u32>,
-    /// Whether the walk leaves directories out. The turns to read files again then wait for a whole walk.
+    /// Whether the walk skips some directories. If so, periodic re-reads are deferred to the next full walk.
     pub(super) is_partial: bool,
-    /// Whether the chunks of directories are submitted even if they are recorded.
+    /// Whether directory chunks are submitted even if the record already has them.
     pub(super) resends_directories: bool,
 }
 
@@ -66,7 +69,7 @@ impl ScannedDirectory {
     }
 }
 
-/// An entry whose chunks are being made.
+/// A file or directory that is currently being chunked.
 #[derive(Debug)]
 struct ScanReading {
     id: PathId,
@@ -75,7 +78,7 @@ struct ScanReading {
     has_extended: Option<bool>,
     pieces: Vec<RecordedPiece>,
     recorded: HashSet<Cid>,
-    /// The recorded link, if the stamps differ in the inode alone.
+    /// The entry's recorded link, if its stamp differs from the recorded stamp only in the inode number.
     renumbered: Option<DagLink>,
 }
 
@@ -84,12 +87,14 @@ fn is_cut_small(file: &RecordedEntry) -> bool {
 }
 
 impl TreeScan {
-    /// Opens the record of the canonical `path`, for the options that determine its chunks. Blocks.
+    /// Opens the record of the canonical `path`. Each combination of the options that affect chunking has its own
+    /// record. Blocks.
     pub(super) fn open(scan: &ScanOptions, path: &Path, options: &ReadOptions) -> Option<Self> {
         let chunker = match options.chunker {
             ChunkerKind::Fixed { bytes } => bytes,
             ChunkerKind::FastCdc => 0,
-            // A synced folder goes on from the record of an add or of an earlier release.
+            // The adaptive chunker shares the record of the standard chunker, so that a synced folder can continue from
+            // the record of an `add` or of an earlier release.
             ChunkerKind::Adaptive => STANDARD_CHUNK_BYTES,
         };
         let flags = [options.preserve, options.key.is_some()].map(u8::from);
@@ -110,7 +115,7 @@ impl TreeScan {
         })
     }
 
-    /// Enters a directory. The tree's own name is empty.
+    /// Enters the directory `name`. The root of the tree has the empty name.
     pub(super) fn enter(&mut self, name: &str) {
         self.directories.push(ScannedDirectory::load(&self.record, self.id_of(name)));
     }
@@ -121,7 +126,8 @@ impl TreeScan {
         }
     }
 
-    /// Returns the entry of a file that need not be read. `status` is called only if there is an entry.
+    /// Returns the recorded entry of a file if the file is unchanged and need not be read. `status` is called only if
+    /// the record has an entry.
     pub(super) fn unchanged(
         &self,
         name: &str,
@@ -129,7 +135,8 @@ impl TreeScan {
     ) -> Option<(PathId, RecordedEntry, FileStatus)> {
         let id = self.id_of(name);
         let entry = self.recorded(id).filter(|_| !self.is_due(id))?;
-        // The CID of an add does not depend on whether the folder is synced too.
+        // A plain add must not reuse the smaller chunks of a synced folder, or its CID would depend on whether the
+        // folder is also synced.
         if self.chunker == ChunkerKind::default() && is_cut_small(&entry) {
             return None;
         }
@@ -139,13 +146,14 @@ impl TreeScan {
         (status.kind == FileKind::File && (before == stamp || is_renumbered)).then_some((id, entry, status))
     }
 
-    /// Returns the size that a file was last read with, and whether its stamp is still that of then.
+    /// Returns the size that a file had when it was last read, and whether its stamp is unchanged since then.
     pub(super) fn last_reading(&self, name: &str, status: &FileStatus) -> Option<(u64, bool)> {
         let entry = self.recorded(self.id_of(name))?;
         Some((entry.link.size, entry.stamp == Some(FileStamp::of(status))))
     }
 
-    /// Returns the standard leaves of a file that had this `size`, if adaptive cuts would store it again.
+    /// Returns the recorded leaves of a file that was stored in standard-size chunks and had this `size`. Returns
+    /// `None` unless the adaptive chunker is in use, which would split the file differently and store it again.
     pub(super) fn standard_leaves(&self, name: &str, size: u64) -> Option<Vec<Cid>> {
         let directory = self.directories.last().filter(|_| self.chunker == ChunkerKind::Adaptive)?;
         let entry =
@@ -170,7 +178,7 @@ impl TreeScan {
         self.put(id, &entry);
     }
 
-    /// Keeps what is recorded of an entry that the walk leaves out.
+    /// Carries over the recorded entry of `name`, which the walk skips.
     pub(super) fn keep(&mut self, name: &str) {
         let id = self.id_of(name);
         if let Some(entry) = self.recorded(id) {
@@ -178,14 +186,14 @@ impl TreeScan {
         }
     }
 
-    /// Begins an entry whose content has no stamp.
+    /// Starts recording an entry that has no stamp to detect changes by, such as a directory or a symbolic link.
     pub(super) fn begin(&mut self, name: &str, kind: FileKind) {
         let id = self.id_of(name);
         self.begin_reading(id, kind, self.recorded(id).filter(|_| !self.resends_directories));
     }
 
-    /// Begins a file. Its `status` is from before it is read, and `has_extended` says whether it has extended
-    /// attributes, if that is known.
+    /// Starts recording a file. `status` must be taken before the file is read. `has_extended` says whether the file
+    /// has extended attributes, if that is known.
     pub(super) fn begin_file(&mut self, name: &str, status: &FileStatus, has_extended: Option<bool>) {
         let id = self.id_of(name);
         let (entry, stamp) = (self.recorded(id), FileStamp::settled(status, self.began.1 + self.began.0.elapsed()));
@@ -203,7 +211,8 @@ impl TreeScan {
         self.reading.insert(ScanReading { id, stamp, kind, has_extended, pieces: Vec::new(), recorded, renumbered })
     }
 
-    /// Notes the chunks that the current entry added to `batch` after `from`, and drops the bytes of recorded ones.
+    /// Records the chunks that the current entry added to `batch` after `from`. Chunks that the record already had are
+    /// removed from `batch.chunks`, so that they are not sent.
     pub(super) fn collect(&mut self, batch: &mut IngestBatch, from: BatchPosition) {
         let Some(reading) = &mut self.reading else { return };
         if batch.marks[from.marks..].iter().any(|(_, mark)| *mark == IngestMarker::Drop) {
@@ -234,8 +243,8 @@ impl TreeScan {
         }
     }
 
-    /// Saves the record of a finished walk. Call it once the chunks are stored: the next add reads everything if a
-    /// recorded chunk is nowhere. Blocks.
+    /// Saves the record of a finished walk. Call this only once the chunks are stored: if a recorded chunk does not
+    /// exist, the next add has to re-read every file. Blocks.
     pub fn commit(mut self) {
         self.leave();
         let mut scanned_at = self.began.1.as_secs();
@@ -254,7 +263,8 @@ impl TreeScan {
         self.directories.last().filter(|_| !self.reread)?.old.get(id)
     }
 
-    /// Returns whether a file's turn has come since the last scan. The turns are spread evenly over the period.
+    /// Returns whether a file's periodic re-read has become due since the last scan. The due times of files are spread
+    /// evenly over the period.
     fn is_due(&self, id: PathId) -> bool {
         let period = self.reread_period.as_secs().max(1);
         let round = |time: u64| time.saturating_add(id.number() % period) / period;

@@ -1,4 +1,5 @@
-//! Stores content without listing its chunks. The file system finds those by the difference of trees.
+//! Stores folders and streams without building a list of their chunks. The `vfs` layer finds the chunks later by
+//! diffing the old and the new tree.
 
 use std::{
     fmt::Debug,
@@ -20,87 +21,89 @@ use super::{
 };
 use crate::scanner::FolderFilter;
 
-/// Steers the walk of a folder that is kept in step. What the walk leaves out, also by a pattern, stays as the previous
-/// version has it. Paths are relative to the folder. Every method may block.
+/// Controls the walk of a synced folder. Entries that the walk skips, including those excluded by a pattern, keep their
+/// content from the previous version. Paths are relative to the folder. Every method may block.
 pub trait WalkGuide: Debug + Send + Sync {
-    /// Returns the folder's filter, which has its given patterns, and which the walk keeps up to date.
+    /// Returns the folder's filter, which holds its configured exclude patterns. The walk keeps the filter up to date.
     fn filter(&self) -> FolderFilter;
     /// Returns whether any directory may be [skipped](Self::skips).
     fn is_partial(&self) -> bool;
-    /// Returns whether the directories of the last walk may be in no version, and so may have been freed.
+    /// Returns whether directory chunks must be sent again, because those of the last walk may not be part of any
+    /// version and so may have been garbage-collected.
     fn resends_directories(&self) -> bool;
-    /// Returns whether nothing has changed in and below a directory.
+    /// Returns whether `directory` can be skipped, because nothing in or below it has changed.
     fn skips(&self, directory: &[&str]) -> bool;
-    /// Is called before a directory is listed, and may give a reason not to. If the previous version lacks the
-    /// directory, the call is repeated with `is_new` and must succeed.
+    /// Called before a directory is listed. Returning an error skips the directory for that reason. If the previous
+    /// version lacks the directory, the call is repeated with `is_new` set, and must then succeed.
     fn enter(&self, directory: &[&str], is_mount_point: bool, is_new: bool) -> Result<(), String>;
-    /// Says what becomes of a changed file, or of a database with its logs.
+    /// Decides what to do with a changed file, or with a database and its logs.
     fn advise(&self, path: &[&str], file: &FoundFile<'_>) -> FileAdvice;
-    /// Says what becomes of a git repository, which is read whole or not at all.
+    /// Decides what to do with a git repository, which is read either entirely or not at all.
     fn advise_repository(&self, path: &[&str], repository: &FoundRepository<'_>) -> FileAdvice;
-    /// Returns the pace of the walk's upload.
+    /// Returns the pacer that limits the walk's upload, so that other writes get a share of the links.
     fn pace(&self) -> Arc<UploadPace>;
 
     /// Returns whether a file may have changed although its stamp has not.
     fn distrusts(&self, file: &[&str], status: &FileStatus) -> bool;
 
-    /// Is told what the walk has found at a path.
+    /// Called with each notable finding of the walk at `path`.
     fn notice(&self, path: &[&str], finding: WalkFinding);
 }
 
-/// A file that a walk would read.
+/// A file that a walk is about to read.
 #[derive(Debug)]
 pub struct FoundFile<'a> {
-    /// That of a database has the newest time and the sum of the sizes of its files.
+    /// The file's status. For a database, it has the newest mtime and the total size of the database and its logs.
     pub status: FileStatus,
     /// The open file, unless it is a database.
     pub file: Option<&'a File>,
-    /// Its size at the last walk that read it.
+    /// The file's size when a walk last read it.
     pub saved_size: Option<u64>,
-    /// Whether it was [postponed](FileAdvice::Postpone) in vain.
+    /// Whether the file was [postponed](FileAdvice::Postpone) but turned out not to exist in the previous version.
     pub is_new: bool,
 }
 
-/// A git repository that a walk would read.
+/// A git repository that a walk is about to read.
 #[derive(Debug)]
 pub struct FoundRepository<'a> {
     pub(super) directory: &'a Dir,
-    /// That of its directory.
+    /// The inode number of the repository's directory.
     pub inode: u64,
-    /// Its size at the last walk that read it.
+    /// The repository's size when a walk last read it.
     pub saved_size: Option<u64>,
 }
 
 impl FoundRepository<'_> {
-    /// Adds up its files. Blocks.
+    /// Returns the total size of the repository's files in bytes. Blocks.
     pub fn measure(&self) -> u64 {
         super::repository::size(self.directory)
     }
 }
 
-/// What becomes of a changed file.
+/// A `WalkGuide`'s decision on what to do with a changed file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FileAdvice {
-    /// It is read.
+    /// Read the file.
     Read,
-    /// It stays as the previous version has it. If that lacks it, the guide is asked again.
+    /// Keep the file's previous version. If there is none, the guide is asked again.
     Postpone,
-    /// It stays as the previous version has it, or absent.
+    /// Keep the file's previous version. If there is none, omit the file.
     Keep,
-    /// It counts as unreadable, for this reason.
+    /// Treat the file as unreadable, for the given reason.
     Refuse(&'static str),
 }
 
-/// What a guide is told.
+/// An observation that a walk reports to its `WalkGuide`.
 #[derive(Clone, Debug)]
 pub enum WalkFinding {
-    /// The entry was listed and is gone now. It stays as it was, because it may have moved to a part that was read.
+    /// The entry disappeared after its directory was listed. Its previous version is kept, because it may have moved to
+    /// a directory that was already read.
     Vanished,
-    /// The file has several names.
+    /// The file has several hard links.
     HardLink {
-        /// What its names have in common.
+        /// The inode number that the links share.
         inode: u64,
-        /// Whether it is new or has changed.
+        /// Whether the file is read because it is new or has changed.
         is_read: bool,
     },
     /// The directory is a git repository, which is read as a whole.
@@ -110,46 +113,49 @@ pub enum WalkFinding {
 /// A folder whose new chunks are stored.
 #[derive(Debug)]
 pub struct StagedFolder {
-    /// The root. Its size leaves out what was taken from the previous version.
+    /// The link to the folder's root. Its size excludes the entries that were taken from the previous version.
     pub link: DagLink,
-    /// The root of its attribute tree, if attributes are stored.
+    /// The root of the folder's attribute tree, if attributes are stored.
     pub attributes: Option<Cid>,
     /// Number of files in the directories that were visited.
     pub files: u64,
     /// The entries that could not be read.
     pub skipped: Vec<SkippedEntry>,
-    /// Lines for the user about entries that were left out automatically.
+    /// Messages for the user about entries that were excluded automatically.
     pub notes: Vec<String>,
-    /// The given patterns that matched nothing.
+    /// The exclude patterns that matched nothing.
     pub unmatched: Vec<String>,
-    /// Set if the walk has sent every chunk that it made, and no peer has refused one.
+    /// The confirmed copies. Set only if the walk sent every chunk that it produced and no peer refused any.
     pub sent: Option<SentCopies>,
 }
 
-/// The copies that holders have confirmed of all chunks of a walk.
+/// How many copies of a walk's chunks the storing peers have confirmed, and when.
 #[derive(Clone, Copy, Debug)]
 pub struct SentCopies {
-    /// The fewest that a chunk has.
+    /// The lowest copy count of any chunk.
     pub copies: u8,
-    /// The end of the walk by both clocks, because only the date counts a sleep.
+    /// When the walk ended, by the monotonic clock and by the wall clock. Only the wall clock advances while the
+    /// machine is suspended.
     ended: (Instant, SystemTime),
 }
 
 impl SentCopies {
-    /// Returns the copies of a job that has just ended, unless a peer has refused one.
+    /// Returns the confirmed copies of a replication job that has just ended, or `None` if a peer refused a chunk.
     pub(super) fn of(report: &ReplicationReport) -> Option<Self> {
         report.failures.is_empty().then(|| Self { copies: report.min, ended: (Instant::now(), SystemTime::now()) })
     }
 
-    /// Returns whether the chunks need no renewal before a publication. A walk leaves them three quarters of the
-    /// `grace` period.
+    /// Returns whether the walk ended recently enough for its chunks to be published without renewing their
+    /// garbage-collection protection. When a walk ends, its chunks have at least three quarters of the `grace` period
+    /// left.
     pub fn is_recent(&self, grace: Duration) -> bool {
         self.ended.0.elapsed().max(self.ended.1.elapsed().unwrap_or_default()) < grace / 8
     }
 }
 
 impl IngestService {
-    /// Stores the chunks of a folder that its record lacks. Otherwise as [`add_path`](Self::add_path).
+    /// Stores those chunks of a folder that are not in its folder record. Otherwise behaves like
+    /// [`add_path`](Self::add_path).
     #[boxed]
     pub async fn stage_folder(
         &self,
@@ -163,16 +169,18 @@ impl IngestService {
         if let Some(scan) = &mut tree.scan {
             scan.is_partial = guide.is_partial();
             scan.resends_directories = guide.resends_directories();
-            // Bytes that differ under an unchanged stamp may have rotted. A synced folder reports them instead.
+            // Periodic re-reads are disabled: content that changed under an unchanged stamp may be bit rot, which a
+            // synced folder reports instead of saving.
             scan.reread_period = Duration::ZERO;
         }
         tree.filter = guide.filter();
         let pace = guide.pace();
         tree.guide = Some(guide);
         let reader = FallbackReader::new(tree, previous);
-        // Other folders share the links.
+        // The upload is paced, because other folders share the network links.
         let job = self.replicate.begin(replication).await.with_pace(pace);
-        // Whether the folder has shrunk is known only after the walk. New files fail it all the same.
+        // The job may use the space reserved for removals, because it is not known until after the walk whether the
+        // folder has shrunk. New file content still fails on a full store.
         job.allow_reserve();
         let context = (shown, &NoPreviousVersion as &dyn PreviousVersion);
         let read = submit_content(reader, &job, IngestChunkSet::unused(), context, progress, &self.blocking).await?;
@@ -185,13 +193,13 @@ impl IngestService {
         Ok(StagedFolder { link, attributes, files, skipped, notes, unmatched, sent })
     }
 
-    /// Waits until the chunks of the writes that have failed give way to others.
+    /// Waits until the chunks of failed writes can be evicted to make space for new writes.
     pub async fn settle_failed_writes(&self) {
         self.replicate.settle_failed_jobs().await;
     }
 
-    /// Stores all bytes of `reader` as one file, which gets the `annotation` if there is one. A machine without
-    /// capacity holds it in its outbox while that has room.
+    /// Stores all bytes of `reader` as one file, with the `annotation` if one is given. A light machine holds the
+    /// chunks in its outbox as long as the outbox has free space.
     #[boxed]
     pub async fn stage_stream(
         &self,

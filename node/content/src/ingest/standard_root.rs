@@ -1,4 +1,4 @@
-//! Computes the root that a plain `add` gives a file, while the file is cut in another way.
+//! Computes the root CID that a plain `add` would give a file, while the file is being split by a different chunker.
 
 use p2p_protocol::{
     Cid, Codec, HashCode, Multihash,
@@ -44,7 +44,8 @@ impl StandardRoot {
     }
 }
 
-/// Returns whether a file of `size` bytes whose first leaf has this length is cut finer than by a plain `add`.
+/// Returns whether a file of `size` bytes, whose first leaf has `first_leaf_bytes`, is split into smaller chunks than a
+/// plain `add` would produce.
 pub(super) fn has_small_cuts(size: u64, first_leaf_bytes: u64) -> bool {
     first_leaf_bytes < size.min(STANDARD_CHUNK_BYTES.into())
 }

@@ -14,7 +14,8 @@ use tokio::io::{AsyncRead, AsyncReadExt as _};
 
 use super::{AddError, BatchReader, IngestBatch, ReadOptions, ReaderOutcome, Result, leaves::LeafHasher};
 
-/// Makes the annotation of a file after its last byte, so that it can hold a checksum.
+/// Creates a file's annotation. It is called after the last byte has been read, so that the annotation can include a
+/// checksum.
 pub type AnnotationMaker = Box<dyn FnOnce() -> FileAnnotation + Send>;
 
 /// Reads a stream in batches.
@@ -24,7 +25,8 @@ pub(super) struct StreamReader {
     profile: DagProfile,
     leaves: Option<LeafHasher>,
     root: Option<DagLink>,
-    /// The annotated root is in the last batch, so that a small file takes one sync.
+    /// Creates the file's annotation, if any. The annotated root joins the last batch, so that a small file needs only
+    /// one disk sync.
     pub(super) annotation: Option<AnnotationMaker>,
 }
 

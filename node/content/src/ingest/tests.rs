@@ -184,7 +184,7 @@ fn number_bytes(number: u32) -> [u8; 4] {
     number.to_be_bytes()
 }
 
-/// Other systems refuse to create names that are not UTF-8.
+/// Runs only on Linux, because other systems refuse to create file names that are not UTF-8.
 #[cfg(target_os = "linux")]
 #[tokio::test]
 async fn all_failures_are_reported_and_fail_the_add() {
@@ -483,7 +483,8 @@ fn a_deep_tree_is_read_with_few_files_open() {
     let tree = IngestFixture::new();
     let mut path = tree.path();
     fs::create_dir(&path).expect("a directory");
-    // Windows has no limit of 1,024 open files, and Wine resolves the whole path of each.
+    // The tree is shallower on Windows, which has no limit of 1,024 open files to exceed, and where Wine resolves the
+    // whole path of every file.
     let depth = if cfg!(windows) { 150 } else { 1500 };
     for _ in 0..depth {
         path.push("d");

@@ -2,7 +2,7 @@
 //!
 //! The walk has an explicit stack and opens entries relative to their directory without following symbolic links. It is
 //! therefore safe against deep trees, loops and directories that are swapped for links. It reads a [`directory`] entry
-//! by entry, a [`file`](mod@file) piece by piece, and puts their [`attributes`] into a tree of their own.
+//! by entry and a [`file`](mod@file) piece by piece, and stores their [`attributes`] in a separate tree.
 
 mod attributes;
 mod directory;
@@ -35,7 +35,8 @@ use crate::scanner::{
     EntryScanner, EntryVerdict, FolderFilter, ListedName, NOT_UTF8, PatternList, companions, is_temporary_in_repository,
 };
 
-/// Size from which a file that is added on its own gets a record. A smaller one is read as fast as a record.
+/// Minimum size at which a single added file gets a folder record. Reading a smaller file is as fast as reading its
+/// record.
 const MIN_RECORDED_BYTES: u64 = 1 << 20;
 /// File names per step of a dry run.
 const DRY_RUN_BATCH: usize = 1024;
@@ -55,19 +56,21 @@ pub(super) struct TreeReader {
     scratch: PathBuf,
     /// Canonical form of the top-level path.
     top: PathBuf,
-    /// The entry to read before the next that is listed. The top has its path in place of a name.
+    /// An entry to read before continuing with the directory listing. For the top-level entry, the name is its full
+    /// path.
     next: Option<WalkEntry>,
     frames: Vec<ReadFrame>,
-    /// With what the attribute tree is to say of it.
+    /// The file being read, and the attributes to store for it in the attribute tree.
     file: Option<(OpenFile, dag::EntryAttributes)>,
     /// The files of a database that are yet to be read.
     database: VecDeque<DatabaseFile>,
     /// The outermost git repository that the walk is in.
     repository: Option<RepositoryRead>,
-    /// How often the repository that is entered next has been read in vain.
+    /// Number of failed attempts to read the git repository that is about to be entered.
     failed_attempts: usize,
     pub(super) filter: FolderFilter,
-    /// The top as its patterns know it, and the path of the current directory below that.
+    /// The top-level path in the form that exclude patterns are resolved against. `inside` is the path of the current
+    /// directory below it.
     place: PathBuf,
     inside: Vec<String>,
     stats: WalkStats,
@@ -79,7 +82,8 @@ pub(super) struct TreeReader {
     root: Option<(DagLink, ContentKind, Option<Cid>)>,
     pub(super) scan: Option<TreeScan>,
     pub(super) guide: Option<Arc<dyn WalkGuide>>,
-    /// Tests replace it, because only a cloud's driver can make a placeholder.
+    /// Detects placeholders of online-only cloud files. Tests replace the function, because only a cloud provider's
+    /// driver can create a real placeholder.
     pub(super) has_placeholder: fn(&Dir, &OsStr) -> bool,
 }
 
@@ -87,7 +91,7 @@ pub(super) struct TreeReader {
 #[derive(Clone, Debug)]
 struct WalkEntry {
     listed: ListedName,
-    /// Whether it is read against the guide's advice, because the previous version lacks it.
+    /// Whether the entry is read although the guide advised skipping it, because the previous version lacks it.
     is_new: bool,
 }
 
@@ -101,12 +105,12 @@ impl WalkEntry {
 #[derive(Debug)]
 struct UnreadableEntry {
     name: String,
-    /// `None` if that is no failure.
+    /// Why the entry could not be read, or `None` if it is skipped on purpose.
     why: Option<String>,
     cause: SkipCause,
-    /// What to read in case there is no previous version.
+    /// The entry to read instead if the previous version lacks it.
     otherwise: Option<WalkEntry>,
-    /// Whether the files that belong to a database of this name are taken too.
+    /// Whether the entry is a database, whose companion files must also be taken from the previous version.
     is_database: bool,
 }
 
@@ -125,7 +129,8 @@ fn failure(why: &str) -> io::Error {
 }
 
 impl TreeReader {
-    /// Starts a walk of `path`, which messages call `shown`. Refuses a path inside the data directory `own_data`.
+    /// Starts a walk of `path`. `shown` names the path in messages. Refuses a path inside the data directory
+    /// `own_data`.
     pub(super) fn open(path: &Path, shown: &str, options: ReadOptions, own_data: Option<&Path>) -> Result<Self> {
         let chunker = Chunker::new(options.chunker)
             .map_err(|why| AddError::BadChunker { shown: shown.to_owned(), why: why.to_string() })?;
@@ -193,7 +198,7 @@ impl TreeReader {
     pub(super) fn outcome(self) -> Result<ReaderOutcome> {
         let whole = self.failures.is_empty();
         let mut notes = self.stats.notes();
-        // A synced folder shows them itself, for as long as they last.
+        // A synced folder displays the filter's warnings itself, for as long as they apply.
         if self.guide.is_none() {
             notes.extend(self.filter.warnings());
         }
@@ -253,7 +258,7 @@ impl TreeReader {
         std::mem::take(&mut self.names)
     }
 
-    /// Returns the counts of entries visited and left out so far.
+    /// Returns the counts of entries visited and excluded so far.
     pub(super) fn stats(&self) -> &WalkStats {
         &self.stats
     }
@@ -330,7 +335,8 @@ impl TreeReader {
     }
 
     fn record_failure_of(&mut self, entry: UnreadableEntry, why: impl fmt::Display) {
-        // Old and new parts of a repository do not fit together.
+        // In a synced folder the whole repository fails, because mixing its files from the previous version with new
+        // ones would corrupt it.
         if self.guide.is_some()
             && let Some(repository) = &mut self.repository
         {
@@ -365,7 +371,8 @@ impl TreeReader {
         }
     }
 
-    /// Returns the guide, unless the walk is in a repository, which is read whole or not at all.
+    /// Returns the guide to consult about an entry. Returns `None` inside a git repository, which is read either
+    /// entirely or not at all.
     fn adviser(&self) -> Option<&dyn WalkGuide> {
         self.guide.as_deref().filter(|_| self.repository.is_none())
     }
@@ -375,7 +382,7 @@ impl TreeReader {
         EntryScanner { has_placeholder: self.has_placeholder, ..scanner }
     }
 
-    /// A synced folder keeps what it had saved of an entry that is left out now.
+    /// In a synced folder, keeps the previously saved version of an entry that is now excluded.
     fn keep_if_synced(&mut self, name: &str) {
         if self.guide.is_some() {
             self.unreadable.push(UnreadableEntry::new(name));
@@ -390,7 +397,7 @@ impl TreeReader {
         }
         match self.try_to_begin(&entry, &name, batch) {
             Ok(()) => {}
-            // No previous version can have this name.
+            // A name that is not UTF-8 cannot exist in the previous version, so there is nothing to fall back to.
             Err(why) if why.kind() == io::ErrorKind::InvalidFilename && entry.listed.raw.to_str().is_none() => {
                 self.failures.add(&self.display_path(&name), why, SkipCause::Other);
             }
@@ -414,7 +421,7 @@ impl TreeReader {
             }
             EntryVerdict::Special(kind) => {
                 self.stats.count_special(kind);
-                // A folder that has moved may leave one.
+                // Moving a folder may leave a junction in its place, so the saved version is kept.
                 if kind == FileKind::Junction {
                     self.keep_if_synced(name);
                 }
@@ -426,7 +433,8 @@ impl TreeReader {
         Ok(())
     }
 
-    /// Returns the kind of the top, which is never left out, because the user has asked for that very path.
+    /// Returns the file type of the top-level path, or fails if it cannot be added. That path is never excluded,
+    /// because the user asked for it explicitly.
     fn check_top(&mut self, top: &ListedName) -> io::Result<FileKind> {
         let kind = top.kind.ok_or_else(|| failure(CHANGED))?;
         // The file name becomes the publication's label, so it must be UTF-8.
@@ -446,7 +454,8 @@ impl TreeReader {
         }
     }
 
-    /// Returns the current directory, or `None` at the top. Only its ancestors are ever closed.
+    /// Returns the current directory, or `None` before the top-level directory is entered. The current directory is
+    /// always open; only its ancestors are ever closed.
     fn directory(&self) -> io::Result<Option<&Dir>> {
         self.frames.last().map(|frame| frame.directory.as_ref().ok_or_else(|| failure(CHANGED))).transpose()
     }
@@ -459,13 +468,13 @@ impl TreeReader {
         }
     }
 
-    /// Passes the chunks after `from` to the folder's record. With `link`, they complete the current entry.
+    /// Passes the chunks after `from` to the folder record. If `link` is given, the current entry is complete.
     fn collect(&mut self, batch: &mut IngestBatch, from: BatchPosition, link: Option<DagLink>) {
         if let Some(scan) = &mut self.scan {
             scan.collect(batch, from);
             link.into_iter().for_each(|link| scan.finish(link));
         }
-        // A repository's chunks count or not as a whole.
+        // A repository's chunks are kept or dropped as a whole, so the markers of its individual files are removed.
         if let Some(repository) = &mut self.repository {
             repository.is_spoiled |= batch.marks.drain(from.marks..).any(|(_, mark)| mark == IngestMarker::Drop);
         }
@@ -501,7 +510,7 @@ impl TreeReader {
         if !self.options.preserve {
             return FileMetadata::default();
         }
-        // A symbolic link's own mode means nothing and differs between systems.
+        // A symbolic link's own mode is not stored, because it has no effect and differs between systems.
         let has_mode = platform::HAS_MODES && status.kind != FileKind::Symlink;
         FileMetadata { mode: has_mode.then_some(status.mode), mtime: Some(status.modified) }
     }

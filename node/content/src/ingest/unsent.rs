@@ -1,7 +1,9 @@
-//! Lists a tree whose unchanged chunks were not submitted, and makes sure that they are stored all the same.
+//! Builds the chunk list of a tree whose unchanged chunks were not submitted, and verifies that those chunks are still
+//! stored.
 //!
-//! The [baseline](p2p_node_cluster::copies::baseline) vouches for the chunks that it lists. Holders are asked about all others, and get
-//! those that they lack. If a chunk is nowhere, the add fails with [`AddError::Outdated`] and must read its files.
+//! Chunks listed in the [baseline](p2p_node_cluster::copies::baseline) version are known to be stored. The storing
+//! peers are asked about all other chunks, and are sent those that they lack. If no machine has a chunk, the add fails
+//! with [`AddError::Outdated`] and must re-read its files.
 
 use std::{
     collections::HashMap,
@@ -37,7 +39,7 @@ pub(super) struct UnsentChunks<'a> {
 }
 
 impl UnsentChunks<'_> {
-    /// Returns the listing of the DAG `root` and its `attributes`, whose chunks are `distinct`, and their number.
+    /// Returns the listing and the number of the `distinct` chunks, which make up the DAG `root` and its `attributes`.
     pub(super) async fn list(
         &self,
         (root, attributes): (Cid, Option<Cid>),
@@ -66,7 +68,8 @@ impl UnsentChunks<'_> {
         }
     }
 
-    /// Builds a prefix tree, and stores only the entries and nodes for which `baseline` does not vouch.
+    /// Builds a prefix-tree manifest, and stores only the entries and nodes that `baseline` does not guarantee to be
+    /// stored.
     async fn list_changes(&self, distinct: DistinctChunks, baseline: &Baseline) -> Result<(ChunkListing, u64)> {
         let scratch = self.scratch.to_owned();
         let spool = &Arc::new(self.on_disk(move || NodeSpool::new(&scratch)).await?);
@@ -114,8 +117,8 @@ impl UnsentChunks<'_> {
     }
 }
 
-/// The nodes of a new manifest in an anonymous file. They are written bottom-up, but compared top-down. Memory holds
-/// about two bytes per entry. Every method blocks.
+/// Spools the nodes of a new manifest to an anonymous file, because they are written bottom-up but compared top-down.
+/// Uses about two bytes of memory per manifest entry. Every method blocks.
 struct NodeSpool {
     file: File,
     /// The offset and length of each node.

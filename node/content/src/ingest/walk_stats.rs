@@ -1,4 +1,4 @@
-//! Counts the entries that a tree walk visited or left out, and summarises them for the user.
+//! Counts the entries that a tree walk visited or excluded, and summarises them for the user.
 
 use p2p_node_platform::FileKind;
 
@@ -10,7 +10,7 @@ pub(super) struct WalkStats {
     /// Content bytes; counted only in a dry run.
     pub(super) bytes: u64,
     pub(super) excluded: u64,
-    /// Files and directories whose content is only in a cloud.
+    /// Number of online-only files and directories, whose content exists only in cloud storage.
     pub(super) placeholders: u64,
     pub(super) mounts: u64,
     pub(super) own_data: bool,

@@ -53,7 +53,7 @@ pub struct DagCheck {
     pub damaged_hashes: Vec<Multihash>,
     /// Number of linked or listed chunks that neither this node nor a responding peer has.
     pub missing: u64,
-    /// The files that cannot be read for lack of them.
+    /// The files that cannot be read because of missing chunks.
     pub lost: LostFiles,
     /// Number of chunks with at least one copy but fewer than wanted.
     pub under_replicated: u64,
@@ -77,10 +77,11 @@ pub struct ListingDiff {
 }
 
 impl Inspect {
-    /// Returns for each of up to 1,024 chunks whether a connected machine holds it. This machine's copies are read.
+    /// Returns, for each of up to 1,024 chunks, whether a connected machine holds it. Local copies are read and
+    /// verified.
     ///
     /// # Errors
-    /// Fails if the store does.
+    /// Fails if the local store fails.
     #[boxed]
     pub async fn are_held(&self, hashes: &[Multihash], replicas: u8) -> Result<Vec<bool>, StoreError> {
         let read = stream::iter(hashes.to_vec()).map(async |hash| Ok(self.store.verify(&hash).await?.is_some()));
@@ -94,10 +95,10 @@ impl Inspect {
         Ok(held)
     }
 
-    /// Returns whether the connected machines hold every chunk of a version. This reads only its manifest.
+    /// Returns whether the connected machines hold every chunk of a version. Only the version's manifest is read.
     ///
     /// # Errors
-    /// Fails if the store does.
+    /// Fails if the local store fails.
     #[boxed]
     pub async fn is_whole(&self, version: &Publication) -> Result<bool> {
         let fetch = self.fetch.for_purpose(FetchPurpose::Background);

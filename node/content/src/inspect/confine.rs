@@ -1,4 +1,5 @@
-//! Decides whether a reference can only mean certain names, however a command reads it (law 19).
+//! Checks that a reference can only resolve to permitted names, however a command interprets it. This confines a
+//! limited login to the names that it may access.
 
 use p2p_node_util::boxed;
 
@@ -7,18 +8,19 @@ use super::{
     resolve::{ContentPathBase, split_key, split_version},
 };
 
-/// Some of the names.
+/// A set of permitted names.
 pub trait NameFilter: Sync {
-    /// Returns whether this name is among them.
+    /// Returns whether `name` is permitted.
     fn allows(&self, name: &str) -> bool;
 }
 
 impl Inspect {
-    /// Returns whether each reading of a reference is a name that `only` allows, or a version or path of one. The name
-    /// need not exist. A CID, a key and a pasted address never pass. Cancel-safe.
+    /// Returns whether every interpretation of `reference` is a name that `only` allows, or a version of or a path in
+    /// such a name. The name need not exist. CIDs, references with a key and pasted URLs are always rejected.
+    /// Cancel-safe.
     #[boxed]
     pub async fn stays_within(&self, reference: &str, only: &dyn NameFilter) -> bool {
-        // A name that arrives later could give the reference another reading.
+        // Wait for the catalogue sync, because a name that arrives later could change how the reference resolves.
         if self.find_version(reference).is_err() {
             self.wait_for_catalogue().await;
         }
@@ -33,7 +35,7 @@ impl Inspect {
         }
         match self.find_version(reference) {
             Ok(_) => true,
-            // Readers would fall back on unnamed content with that label.
+            // Reject a name that is also the label of unnamed content, because a read would fall back to that content.
             Err(why) => !matches!(self.suggest_by_label(reference, why).await, ReadError::OnlyLabel { .. }),
         }
     }

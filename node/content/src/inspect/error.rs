@@ -94,7 +94,7 @@ pub enum ReadError {
 }
 
 impl ReadError {
-    /// Returns whether a catch-up may bring what was not found.
+    /// Returns whether the error may be caused by an outdated catalogue, so that a catalogue sync could resolve it.
     pub fn may_be_outdated(&self) -> bool {
         matches!(self, Self::UnknownName(_) | Self::UnknownRoot(_) | Self::InTrash(_) | Self::NoVersion { .. })
     }

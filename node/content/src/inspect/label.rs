@@ -1,4 +1,4 @@
-//! Labels in references: a machine's label resolves to its id, and the label of unnamed content to its CIDs.
+//! Resolves labels in references: a machine's label to its id, and the label of unnamed content to its CIDs.
 
 use futures::StreamExt as _;
 use p2p_node_util::{boxed, plain_text, similar::most_similar};
@@ -46,7 +46,8 @@ impl Inspect {
         Ok(parsed)
     }
 
-    /// Returns `PEER/NAME/path` for a reference whose start is both a name and the label of a machine that has NAME.
+    /// Reinterprets `X/NAME/path` as `PEER/NAME/path` if `X` is both a stored name and the label of a machine that has
+    /// published `NAME`.
     pub fn machine_reading(&self, reference: &str) -> Option<String> {
         let ContentPath { base: ContentPathBase::Name { peer: None, text }, path } = self.parse(reference).ok()? else {
             return None;
@@ -69,10 +70,10 @@ impl Inspect {
         }
     }
 
-    /// Rewrites a reference so that it has one reading, for a command that changes something. Cancel-safe.
+    /// Rewrites a reference so that it has only one interpretation. Used by commands that modify data. Cancel-safe.
     ///
     /// # Errors
-    /// Fails if it is both a path in a name and a name of a machine.
+    /// Fails if the reference matches both a path inside a stored name and a name published by a machine.
     #[boxed]
     pub async fn disambiguate(&self, reference: &str) -> Result<String> {
         let reading = self.machine_reading(reference).filter(|reading| self.find_version(reading).is_ok());
@@ -100,8 +101,8 @@ impl Inspect {
         usable.unwrap_or_else(|| peer.to_string())
     }
 
-    /// Adds the matching CIDs to an unknown-name error if the name is the label of unnamed entries, or else a stored
-    /// name that differs only in case. Returns any other error unchanged. Cancel-safe.
+    /// Improves an unknown-name error with suggestions: the CIDs of unnamed entries that have the name as their label,
+    /// or otherwise a similar stored name. Returns any other error unchanged. Cancel-safe.
     #[boxed]
     pub async fn suggest_by_label(&self, reference: &str, why: ReadError) -> ReadError {
         let (ReadError::UnknownName(name) | ReadError::InTrash(name)) = &why else { return why };

@@ -1,4 +1,4 @@
-//! The limits on the length of references, names and paths, which are checked before anything is looked up.
+//! Checks the length limits of references, names and paths before anything is looked up.
 
 use p2p_node_util::plain_text::composed;
 use p2p_protocol::catalogue::MAX_NAME_BYTES;
@@ -24,10 +24,10 @@ pub(super) fn check_path_length(path: &[String]) -> Result<()> {
     check("path", path.iter().map(|part| part.len() + 1).sum::<usize>().saturating_sub(1), MAX_PATH_BYTES)
 }
 
-/// Checks the lengths of a name, which may have a version and a key, and of a path in it.
+/// Checks the length of a name, which may include a version and a key, and the length of a path inside it.
 ///
 /// # Errors
-/// [`ReadError::TooLong`] if nothing can have that name or be read by that path.
+/// [`ReadError::TooLong`] if the name or the path exceeds its limit.
 pub fn check_lengths(name: &str, path: &[String]) -> Result<()> {
     let (name, _) = split_key(name);
     let versioned = name.rsplit_once('@').filter(|(_, version)| version.len() <= MAX_VERSION_BYTES);

@@ -19,7 +19,7 @@ use super::{FETCH_CONCURRENCY, ReadError, Result, dag_error, fetch_error, kind};
 pub(super) const NODE_BYTES: u64 = 64 * 1024;
 /// Maximum inner nodes per level, at about 120 bytes of memory each: enough for 40 million files or one 300 TiB file.
 pub(super) const MAX_LEVEL_WIDTH: usize = 300_000;
-/// Maximum DAG depth. Every honest tree is shallower, because a path has at most 4096 bytes.
+/// Maximum DAG depth. Every real tree is shallower, because a path has at most 4096 bytes.
 pub(super) const MAX_LEVELS: usize = 8192;
 
 /// Returns a DAG's kind and content size. Calls `visit` for each chunk, without fetching raw leaves.
@@ -45,7 +45,8 @@ pub(super) async fn walk<S: ChunkSource>(
 ) -> Result<u64> {
     let mut visit = |cid, bytes| visit(source.stored_cid(cid), bytes);
     let mut size = 0_u64;
-    // The value is how often a node's content counts. It is 0 inside a file, whose root already counted it.
+    // Maps each node to the number of times that its content counts towards the size. The number is 0 for nodes inside
+    // a file, whose root has already been counted.
     let mut level = BTreeMap::from([(root, 1_u64)]);
     for _ in 0..MAX_LEVELS {
         if level.is_empty() {

@@ -22,12 +22,12 @@ pub(super) struct ListingCursor<'a> {
     job: &'a FetchJob,
     /// The manifest, if it is flat.
     manifest: Option<ManifestRef>,
-    /// Its reader, or `None` if nothing is left to read.
+    /// The reader of the flat manifest, or `None` if nothing is left to read.
     reader: Option<ManifestReader>,
     ahead: ManifestPrefetcher,
     /// The manifest, if it is a prefix tree.
     tree: Option<ManifestRef>,
-    /// Its reader, or `None` if nothing is left to read.
+    /// The reader of the prefix tree, or `None` if nothing is left to read.
     tree_reader: Option<ManifestDiff>,
     /// Entries read but not yet consumed.
     buffered: VecDeque<(Key, ChunkRef)>,
@@ -160,7 +160,8 @@ impl<'a> ListingCursor<'a> {
         self.unreadable
     }
 
-    /// Returns the manifest's own chunks, as far as its inner nodes are available: a byte per listed chunk at most.
+    /// Returns the manifest's own chunks, except those below an unavailable inner node. The result takes at most one
+    /// byte of memory per listed chunk.
     pub(super) async fn manifest_chunks(&mut self) -> Result<Vec<ChunkRef>, FetchError> {
         let mut manifest_chunks = Vec::new();
         let mut tree = ManifestDiff::new(None, self.tree, KeyRangeSet::new());

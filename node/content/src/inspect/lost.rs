@@ -1,4 +1,4 @@
-//! Names the files that missing chunks belong to. A film that lacks one chunk is lost.
+//! Finds the files that missing chunks belong to. A file counts as lost if even one of its chunks is missing.
 
 use std::collections::HashSet;
 
@@ -14,23 +14,23 @@ use super::{
     level_walk::{MAX_LEVEL_WIDTH, NODE_BYTES},
 };
 
-/// Bytes of the paths that are listed, which with their escapes fit one line of the local API.
+/// Maximum total bytes of the listed paths. With escaping, they still fit into one line of the local API.
 const MAX_LISTED_BYTES: usize = 512 * 1024;
-/// A walk follows this many links, and so many more for each distinct chunk. A few nodes with repeated links can stand
-/// for 2^30 files.
+/// A walk follows at most `BASE_LINKS` links, plus `LINKS_PER_CHUNK` for each distinct chunk. The limit is needed
+/// because a few nodes with repeated links can expand to 2^30 files.
 const BASE_LINKS: u64 = 1 << 20;
 const LINKS_PER_CHUNK: u64 = 16;
 
 /// The files of a tree that cannot be read.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct LostFiles {
-    /// Their number. A folder whose list of files is lost counts as one.
+    /// The number of lost files. A folder whose directory node is lost counts as one.
     pub count: u64,
-    /// The paths of the first that were found, sorted. The root has the empty path.
+    /// The sorted paths of the first lost files that were found. The root has the empty path.
     pub paths: Vec<String>,
 }
 
-/// A set of chunks, at about 16 bytes each. A false match costs only a fetch.
+/// A set of missing chunks, keyed by hash prefix at about 16 bytes each. A false positive only costs a fetch.
 #[derive(Default, Debug)]
 pub(super) struct MissingChunks(HashSet<[u8; 8]>);
 
@@ -39,22 +39,23 @@ impl MissingChunks {
         self.0.extend(hash.digest.first_chunk::<8>());
     }
 
-    /// Returns whether a link is worth following: only a raw leaf that a machine holds is known to be whole.
+    /// Returns whether the DAG at `cid` may contain a missing chunk. Only a raw leaf that is not in this set is known
+    /// to be intact.
     fn may_affect(&self, cid: Cid) -> bool {
         cid.codec != Codec::Raw || cid.hash.digest.first_chunk::<8>().is_some_and(|start| self.0.contains(start))
     }
 }
 
-/// What was read of one file or folder.
+/// The result of examining one file or folder.
 #[derive(Default)]
 struct ExaminedEntry {
     is_lost: bool,
-    /// The entries of a folder that may be lost.
+    /// For a folder, the children that may be lost.
     children: Vec<(String, Cid)>,
     links: u64,
 }
 
-/// Finds the files below `root` that cannot be read. The tree has so many distinct `chunks`.
+/// Finds the files below `root` that cannot be read. `chunks` is the number of distinct chunks in the tree.
 pub(super) async fn find<S: ChunkSource>(
     source: &S,
     root: Cid,
@@ -68,7 +69,8 @@ pub(super) async fn find<S: ChunkSource>(
     let mut waiting = vec![(String::new(), root)];
     let mut running = FuturesUnordered::new();
     while links_left > 0 {
-        // Each running entry may be a large folder, so a long list is worked off one by one.
+        // While the queue is long, entries are examined one at a time, because each may be a large folder that
+        // lengthens it further.
         let concurrency = if waiting.len() > MAX_LEVEL_WIDTH { 1 } else { FETCH_CONCURRENCY };
         while running.len() < concurrency
             && let Some((path, cid)) = waiting.pop()
@@ -109,7 +111,8 @@ async fn examine<S: ChunkSource>(
         if !missing.may_affect(cid) || !seen.insert(cid) {
             continue;
         }
-        // A missing leaf is asked for too: no machine counts its cache as a copy, but `get` reads from it.
+        // Even a leaf that was reported missing is fetched: cached chunks do not count as copies, but `get` can read
+        // them.
         let Some(chunk) = fetch(source, cid, reference).await? else {
             entry.is_lost = true;
             if is_file {

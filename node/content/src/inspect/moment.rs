@@ -1,4 +1,4 @@
-//! Reads dates and times as people type them, and as `history` prints them.
+//! Parses dates and times as people type them, and as `history` prints them.
 
 use std::fmt;
 
@@ -8,7 +8,7 @@ use jiff::{
     tz::{Offset, TimeZone},
 };
 
-/// The forms that a message suggests.
+/// Example date formats to suggest in error messages.
 pub const DATE_FORMS: &str = "2026-05-03, \"2026-05-03 09:00\", yesterday or 3d (three days ago)";
 
 const MONTHS: [&str; 12] = [
@@ -26,34 +26,34 @@ const MONTHS: [&str; 12] = [
     "december",
 ];
 const WEEKDAYS: [&str; 7] = ["monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday"];
-/// A longer text is no date, and is not examined.
+/// Maximum length of a date. Longer text is rejected without being parsed.
 const MAX_BYTES: usize = 64;
 
-/// Why a text is no time.
+/// An error from parsing a date or time.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum MomentError {
-    /// It has none of the known forms, or there is no such day.
+    /// The text matches no known format, or the date does not exist.
     #[error("{0} is not a date")]
     Unknown(String),
-    /// It reads as one day in America and as another elsewhere.
+    /// The text gives different dates in month-first (US) and day-first order.
     #[error("{0} can mean {1} or {2}")]
     Ambiguous(String, Date, Date),
 }
 
-/// A month, day, minute, second or instant, as precise as it was written.
+/// A period of time as precise as the text that it was parsed from: a month, a day, a minute, a second or an instant.
 #[derive(Clone, Debug)]
 pub struct Moment {
-    /// Its first and last millisecond.
+    /// The first and last millisecond of the period.
     first: Timestamp,
     last: Timestamp,
     zone: TimeZone,
 }
 
 impl Moment {
-    /// Reads `text` in the zone of `now`, unless it has an offset.
+    /// Parses `text` in the time zone of `now`, unless it has a UTC offset.
     ///
     /// # Errors
-    /// Fails if it is no date, or can be two.
+    /// Fails if `text` is not a date, or is ambiguous.
     pub fn parse(text: &str, now: &ZonedDateTime) -> Result<Self, MomentError> {
         let unknown = || MomentError::Unknown(text.to_owned());
         let plain = Some(text.trim_matches([' ', '"', '\'', '“', '”'])).filter(|plain| plain.len() <= MAX_BYTES);
@@ -76,7 +76,8 @@ impl Moment {
             let zone = offset.map_or_else(|| now.time_zone().clone(), TimeZone::fixed);
             let start = date.to_datetime(time);
             let instant = |time| zone.to_timestamp(time).ok();
-            // A minute lasts a minute also when the clocks change, and a day until the next begins.
+            // Across a daylight-saving change, a clock time keeps its fixed length, whereas a day lasts until the next
+            // day begins.
             let end = if clock.is_some() {
                 instant(start)?.checked_add(length).ok()?
             } else {
@@ -87,22 +88,22 @@ impl Moment {
         period().ok_or_else(unknown)
     }
 
-    /// Returns whether `text` has the form of a time, even if it can be two.
+    /// Returns whether `text` looks like a date or time, even an ambiguous one.
     pub fn is_time(text: &str) -> bool {
         !matches!(Self::parse(text, &ZonedDateTime::now()), Err(MomentError::Unknown(_)))
     }
 
-    /// Returns its start in Unix milliseconds.
+    /// Returns the start of the period in Unix milliseconds.
     pub fn first_millisecond(&self) -> i64 {
         self.first.as_millisecond()
     }
 
-    /// Returns its end in Unix milliseconds.
+    /// Returns the last millisecond of the period in Unix milliseconds.
     pub fn last_millisecond(&self) -> i64 {
         self.last.as_millisecond()
     }
 
-    /// Returns its end in a form that means the same in every time zone.
+    /// Formats the end of the period with its UTC offset, so that it means the same in every time zone.
     pub fn end_with_offset(&self) -> String {
         self.last.to_zoned_datetime(self.zone.clone()).strftime("%Y-%m-%dT%H:%M:%S%.3f%:z").to_string()
     }
@@ -112,7 +113,7 @@ impl Moment {
         self.zoned(milliseconds).date()
     }
 
-    /// Writes a time in Unix milliseconds to the second, in this moment's zone.
+    /// Formats a time in Unix milliseconds to the second, in this moment's time zone.
     pub(super) fn format(&self, milliseconds: u64) -> String {
         self.zoned(milliseconds).strftime("%Y-%m-%d %H:%M:%S").to_string()
     }
@@ -131,7 +132,8 @@ impl fmt::Display for Moment {
     }
 }
 
-/// Reads `3d`, `1h30m`, `2 weeks ago`, `last week` or `now`. Case counts only in `6M`, which is months, and `6m`, minutes.
+/// Parses an age such as `3d`, `1h30m`, `2 weeks ago`, `last week` or `now`. Case is ignored, except that `6M` means
+/// months and `6m` minutes.
 fn age(typed: &str) -> Option<Span> {
     let mut text = String::new();
     for word in typed.split_inclusive(|c: char| !c.is_alphabetic()) {
@@ -150,7 +152,7 @@ fn age(typed: &str) -> Option<Span> {
     text.parse().ok().filter(|_| has_unit && !text.contains(':'))
 }
 
-/// Splits the time of day off the end: it has a colon, or ends in `am` or `pm`.
+/// Splits a trailing time of day off `text`. A time of day contains a colon, or ends in `am` or `pm`.
 fn split_clock(text: &str) -> (&str, Option<&str>) {
     let hour_end =
         text.find(':').or_else(|| Some(text.strip_suffix("am").or(text.strip_suffix("pm"))?.trim_end().len()));
@@ -165,7 +167,7 @@ fn number<T: std::str::FromStr>(digits: &str) -> Option<T> {
     digits.parse().ok().filter(|_| digits.bytes().all(|byte| byte.is_ascii_digit()))
 }
 
-/// Reads `9:00`, `9 pm` or `09:00:30.5+02:00`. Returns the time, its precision, and any offset.
+/// Parses `9:00`, `9 pm` or `09:00:30.5+02:00`. Returns the time, its precision, and any UTC offset.
 fn time_of_day(text: &str) -> Option<(Time, Span, Option<Offset>)> {
     let (clock, rest) =
         text.split_at(text.find(|c: char| !c.is_ascii_digit() && !":.".contains(c)).unwrap_or(text.len()));
@@ -194,14 +196,14 @@ fn time_of_day(text: &str) -> Option<(Time, Span, Option<Offset>)> {
     Some((Time::new(hour, minute, second, milliseconds * 1_000_000).ok()?, length, offset))
 }
 
-/// Reads a day or a month. Returns its first day and its length.
+/// Parses a day or a month. Returns the first day of that period and its length.
 fn days(text: &str, today: Date) -> Option<(Date, Span)> {
     let named = |names: &[&str], word: &str| names.iter().position(|name| word.len() >= 3 && name.starts_with(word));
     let month = |word: &str| named(&MONTHS, word).map(|at| at as i8 + 1);
     let day = |word: &str| number::<i8>(word.trim_end_matches(char::is_alphabetic));
     let year = |word: &str| number::<i16>(word).filter(|_| word.len() == 4);
     let date = |year, month, day| Date::new(year?, month?, day?).ok();
-    // A day without a year is the last one of its kind.
+    // A date without a year means its most recent occurrence.
     let recent = |month, day| {
         let candidates = [today.year(), today.year() - 1].map(|year| date(Some(year), month, day));
         candidates.into_iter().flatten().find(|date| *date <= today)
@@ -224,7 +226,7 @@ fn days(text: &str, today: Date) -> Option<(Date, Span)> {
         [a, b, c] if year(a).is_some() => date(year(a), number(b), number(c)),
         [a, b, c] if month(a).is_some() => date(year(c), month(a), day(b)),
         [a, b, c] if month(b).is_some() => date(year(c), month(b), day(a)),
-        // With dots the day comes first everywhere.
+        // A date written with dots always has the day first.
         _ => {
             slashed(text).and_then(|(day_first, month_first)| day_first.or(month_first.filter(|_| !text.contains('.'))))
         }
@@ -232,7 +234,7 @@ fn days(text: &str, today: Date) -> Option<(Date, Span)> {
     Some((found?, 1.day()))
 }
 
-/// Reads `03/05/2026` with the day first, and with the month first.
+/// Parses a date such as `03/05/2026` both ways. Returns the day-first and the month-first result.
 fn slashed(text: &str) -> Option<(Option<Date>, Option<Date>)> {
     let [a, b, year] = text.split(['/', '-', '.']).map(str::trim).collect::<Vec<_>>()[..] else { return None };
     let (a, b, year) = (number(a)?, number(b)?, number(year).filter(|_| year.len() == 4)?);

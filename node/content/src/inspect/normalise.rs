@@ -42,8 +42,9 @@ impl Inspect {
         Ok(parsed)
     }
 
-    /// Returns the last kept version up to the end of the time in `NAME@2026-05-03`, or `None` if there is no such name
-    /// or no time follows it. A time without an offset is in this machine's zone.
+    /// Resolves a reference such as `NAME@2026-05-03` to the last kept version up to the end of that period. Returns
+    /// `None` if the name is unknown or is not followed by a date. A time without an offset is in this machine's time
+    /// zone.
     fn version_of_date(&self, peer: Option<PeerId>, text: &str) -> Result<Option<Publication>> {
         let Some((name, when)) = text.rsplit_once('@') else { return Ok(None) };
         let Some(name) = self.published_spelling(peer, name) else { return Ok(None) };
@@ -54,7 +55,8 @@ impl Inspect {
         kept.retain(|version| version.is_content() && peer.is_none_or(|peer| version.publisher == peer));
         let first = moment.format(kept.iter().map(|version| version.time_milliseconds).min().unwrap_or(0));
         kept.retain(|version| i128::from(version.time_milliseconds) <= moment.last_millisecond().into());
-        // Within a day the numbers decide, because the clocks of machines differ.
+        // Versions from the same day are ordered by version number rather than by time, because machines' clocks
+        // differ.
         let rank = |version: &Publication| {
             (moment.day_of(version.time_milliseconds), !version.lineage.yields, version.version)
         };
@@ -89,8 +91,8 @@ impl Inspect {
         path.is_empty() && plain_text::unicode_forms(&text).iter().any(is_published)
     }
 
-    /// Respells `NAME`, `NAME@VERSION` or `NAME@latest` as in the catalogue. Live names take precedence over removed
-    /// names.
+    /// Returns `NAME`, `NAME@VERSION` or `NAME@latest` with the name in the Unicode form that the catalogue uses. Live
+    /// names take precedence over removed names.
     pub(super) fn published_spelling(&self, peer: Option<PeerId>, text: &str) -> Option<String> {
         let mut readings = vec![(text, "")];
         readings.extend(split_version(text).map(|(name, _)| text.split_at(name.len())));
@@ -161,7 +163,7 @@ fn as_cid(text: &str) -> Option<Cid> {
     text.parse().or_else(|_| text.to_lowercase().parse()).ok()
 }
 
-/// Extracts `CID/path` from the URL of a path gateway or subdomain gateway, and `NAME/path` from that of the drive.
+/// Extracts `CID/path` from the URL of a path gateway or subdomain gateway, and `NAME/path` from a WebDAV URL.
 fn path_of_url(text: &str) -> Option<String> {
     let scheme = ["https://", "http://", "dav://", "davs://", "webdav://", "webdavs://"];
     let scheme = scheme.into_iter().find_map(|scheme| strip_prefix_ignore_case(text, scheme));
@@ -173,7 +175,7 @@ fn path_of_url(text: &str) -> Option<String> {
         None if scheme.is_some() && path.starts_with("dav/") => path["dav/".len()..].to_owned(),
         None => strip_prefix_ignore_case(&path, "ipfs/").filter(|_| !host.is_empty())?.to_owned(),
     };
-    // Browsers leave the scheme out of their address bar.
+    // A gateway URL without a scheme is accepted too, because browsers hide the scheme in their address bar.
     (scheme.is_some() || as_cid(split_root(&inside).0).is_some()).then_some(inside)
 }
 

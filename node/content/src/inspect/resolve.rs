@@ -17,7 +17,8 @@ use p2p_protocol::{
 
 use super::{Inspect, ReadError, Result, dag_error, fetch_error, level_walk::NODE_BYTES};
 
-/// Maximum length of text that is tried as a peer id or a key. Decoding Base58 takes time with the square of the length.
+/// Maximum length of text that is parsed as a peer id or a key. The limit exists because Base58 decoding takes
+/// quadratic time.
 const MAX_ADDRESS_BYTES: usize = 128;
 
 /// The DAG node that a reference resolves to.
@@ -29,7 +30,8 @@ pub struct ResolvedNode<S = FetchJob> {
     pub from: PeerId,
     /// A valid file name for the node: the last path component, the publication's name or label, or the CID.
     pub label: String,
-    /// `FOUNDER/NAME/path`, which all versions of this node share. `None` if the reference is a CID.
+    /// `FOUNDER/NAME/path`, which identifies this file or folder across all its versions. `FOUNDER` identifies the
+    /// machine that created the name. `None` if the reference is a CID.
     pub origin: Option<String>,
     /// The name and its version, if the reference is a whole name.
     pub base: Option<(String, BaseVersion)>,
@@ -39,9 +41,10 @@ pub struct ResolvedNode<S = FetchJob> {
     pub wanted: Option<u8>,
     /// The root of the version's attribute tree, if it has one.
     pub attributes: Option<Cid>,
-    /// Whether its publisher may say who owns a file: this machine, or a member of its private network.
+    /// Whether the publisher is trusted to set file owners. That is true for this machine and for members of its
+    /// private network.
     pub is_trusted: bool,
-    /// The path from the version's root, as the tree spells it.
+    /// The path from the version's root, with each name in the Unicode form that the tree stores.
     pub path: Vec<String>,
     /// Source of the remaining chunks.
     pub source: S,
@@ -86,7 +89,8 @@ impl<S> ResolvedNode<S> {
         })
     }
 
-    /// Returns the roots of all that its version lists: the node, and for a whole version its attributes.
+    /// Returns the roots of the DAGs whose chunks the version lists: this node and, if the reference has no path, the
+    /// attribute tree.
     pub(super) fn listed_roots(&self) -> impl Iterator<Item = Cid> + use<S> {
         [*self.chunk.cid()].into_iter().chain(self.attributes.filter(|_| self.path.is_empty()))
     }
@@ -154,11 +158,11 @@ pub(super) trait CatalogueQueries {
     fn snapshots(&self, _line: &Timeline) -> Vec<Publication> {
         Vec::new()
     }
-    /// Returns the versions that this machine has pinned, which outlast their history.
+    /// Returns the versions that this machine has pinned, which stay available after they are pruned from the history.
     fn pinned(&self) -> Vec<Publication> {
         Vec::new()
     }
-    /// Returns the dropped versions of a name that this machine holds as an archive.
+    /// Returns the versions of a name that were dropped from the catalogue, but that this machine keeps as an archive.
     fn held(&self, _name: &str) -> Vec<Publication> {
         Vec::new()
     }
@@ -306,7 +310,7 @@ pub(super) fn find_by_name(peer: Option<PeerId>, text: &str, names: &impl Catalo
     select_unique(peer, name, Some(version), versions, names)
 }
 
-/// Returns whether a reference with this publisher, or without one, can mean the timeline.
+/// Returns whether `peer` has published a version in the timeline. Always true if no `peer` is given.
 pub(super) fn has_publisher(line: &Timeline, peer: Option<PeerId>) -> bool {
     peer.is_none_or(|peer| line.by(peer).next().is_some())
 }
@@ -330,7 +334,7 @@ fn select_unique(
     }
 }
 
-/// Returns the error that lists a reference for each of `several` versions of a name.
+/// Returns an ambiguous-name error that lists a reference for each of the `several` versions of `name`.
 pub(super) fn ambiguous(
     name: &str,
     several: &[Publication],
@@ -340,7 +344,8 @@ pub(super) fn ambiguous(
     let choice = |version: &Publication| {
         let plain = format!("{}/{name}", names.machine(&version.publisher));
         let own = Vec::from_iter(several.iter().filter(|other| other.publisher == version.publisher));
-        // A restored machine may have used the number of a snapshot again.
+        // A machine restored from a backup may have reused a snapshot's version number. Only the CID is unambiguous
+        // then.
         if own.iter().any(|other| other.version == version.version && other.root != version.root) {
             return version.root.to_string();
         }
@@ -387,7 +392,8 @@ fn target_of_publication(publication: &Publication, names: &impl CatalogueQuerie
         let founder = publication.origins().first().map_or(0, |origin| u64::from_be_bytes(origin.founder.0));
         target.origin = Some(format!("{founder:016x}/{name}"));
         let mut base = BaseVersion::of(publication);
-        // Machines that began with equal content are continued together, or the name would become ambiguous.
+        // If several machines created this name independently with identical content, the base includes all of their
+        // timelines. Otherwise the next version would make the name ambiguous.
         let shared = names.named(name);
         let equal = shared.offered().into_iter().filter(|line| !line.includes(publication)).map(Timeline::current);
         equal.filter(|other| other.root == publication.root).for_each(|other| base.join(other));
@@ -404,13 +410,14 @@ fn attributes_of(version: &Publication, names: &impl CatalogueQueries) -> Option
     Some((version.lineage.attributes?, names.trusts(&version.publisher)))
 }
 
-/// Returns the name under which a version is written. A file gets its original name back if the published name lacks
-/// its extension, without which programs would not open it.
+/// Returns the file name under which `get` writes a version. A file gets its original name back if the published name
+/// lacks its extension, because programs would not open it otherwise.
 pub fn file_name(version: &Publication) -> &str {
     let Some(name) = &version.name else { return &version.label };
     let extension = |text: &str| Path::new(text).extension().map(OsStr::to_ascii_lowercase);
     let original = extension(&version.label).filter(|_| version.kind == ContentKind::File);
-    // A hidden file could take effect unnoticed, and the label is another machine's word.
+    // A label that starts with a dot is not used: it comes from another machine, and a hidden file could take effect
+    // unnoticed.
     if original.is_some() && original != extension(name) && !version.label.starts_with('.') {
         &version.label
     } else {
@@ -480,7 +487,8 @@ pub(super) async fn follow_path<S: ChunkSource>(
                 break;
             }
         }
-        // A name that was edited on another system can mix both forms.
+        // A name that was edited on another system can mix composed and decomposed Unicode, so compare all entries in
+        // composed form.
         if found.is_none() && !name.is_ascii() {
             let (name, entries) = (plain_text::composed(name), super::entries(&at.chunk, &source, reference).await);
             found = entries.unwrap_or_default().into_iter().find(|entry| plain_text::composed(&entry.name) == name);

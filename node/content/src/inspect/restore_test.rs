@@ -1,6 +1,7 @@
-//! A drill: reads a random sample of files from the other machines alone, as if this one were lost.
+//! Runs a restore test, which reads a random sample of files from the other machines only, as if this machine were
+//! lost.
 //!
-//! The sample is drawn from the top down, so its cost does not grow with the number of files.
+//! The sample is drawn from the root downwards, so its cost does not grow with the number of files.
 
 use std::sync::Arc;
 
@@ -14,23 +15,25 @@ use tokio::sync::watch::Sender;
 use super::{Inspect, ReadError, ResolvedNode, Result};
 use crate::export::{ExportError, ExportService};
 
-/// So many files show a fault in one of a hundred nineteen times out of twenty.
+/// Number of files to sample. If 1 % of the files are damaged, a sample of this size detects it with 95 % probability.
 pub const RESTORE_TEST_FILES: usize = 300;
-/// The traffic at which a drill ends early.
+/// A restore test ends early once it has read this many bytes.
 const MAX_BYTES: u64 = 256 << 20;
-/// Of a larger file, a random part of this size is read, so that one film does not use the drill up.
+/// Maximum bytes read per file. A larger file is sampled by a random range of this size, so that it does not use up the
+/// whole byte budget.
 const MAX_FILE_BYTES: u64 = 32 << 20;
-/// Each failure waits for every peer, and more of them tell nothing new.
+/// A restore test stops after this many failures, because each failure waits for every peer and further failures add no
+/// information.
 const MAX_FAILURES: usize = 20;
-/// Bounds the recursion. Deeper files are not drawn.
+/// Maximum directory depth, which bounds the recursion. Deeper files are not sampled.
 const MAX_DEPTH: usize = 64;
 
-/// What a drill found.
+/// The result of a restore test.
 #[derive(Clone, Default, Debug)]
 pub struct RestoreTestOutcome {
-    /// The files that were rebuilt.
+    /// Number of files that were read successfully.
     pub files: u64,
-    /// The bytes read of them.
+    /// Total content bytes read.
     pub bytes: u64,
     /// References to the files and folders that could not be read.
     pub failed: Vec<String>,
@@ -38,7 +41,7 @@ pub struct RestoreTestOutcome {
 
 struct RestoreTestItem {
     reference: String,
-    /// Its directory and entry, unless it is found by the reference.
+    /// The item's parent directory and its entry there, or `None` if the item is resolved from `reference`.
     place: Option<(Arc<ResolvedNode>, DirectoryEntry)>,
 }
 
@@ -49,7 +52,8 @@ struct RestoreTest {
 }
 
 impl Inspect {
-    /// Reads the `suspects`, and a sample of the files of `names`, which are sorted by size. Cancel-safe.
+    /// Runs a restore test that reads the `suspects` and a random sample of the files in `names`. `names` must be
+    /// sorted by size. Cancel-safe.
     #[boxed]
     pub async fn drill(
         &self,
@@ -93,7 +97,8 @@ impl RestoreTest {
         }
     }
 
-    /// Fills the sample up to `goal` files, with an equal share for each item. What small ones leave goes to the rest.
+    /// Grows the sample to `goal` files, drawing an equal share from each item. If an item has fewer files than its
+    /// share, the remainder goes to the later items.
     #[boxed]
     async fn draw(&mut self, items: Vec<RestoreTestItem>, goal: usize, depth: usize) {
         for (left, item) in (1..=items.len()).rev().zip(items) {
@@ -108,7 +113,7 @@ impl RestoreTest {
                 Err(why @ (ReadError::Missing { .. } | ReadError::InvalidDag { .. } | ReadError::WrongKey(_))) => {
                     self.fail(item.reference, &why);
                 }
-                // It was removed meanwhile, or only its owner has the key.
+                // Other errors are not failures: the item was removed in the meantime, or only its owner has the key.
                 Err(why) => tracing::debug!(%why, "a drill leaves a path out"),
             }
         }

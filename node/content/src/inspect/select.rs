@@ -20,7 +20,7 @@ use super::{
 /// What `restore` finds under a reference.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum RestoreChoice {
-    /// The versions whose content comes back; never empty.
+    /// The versions whose content is to be restored. Never empty.
     Versions(Vec<Publication>),
     /// The content with this name or label was not removed.
     NotRemoved(String),
@@ -61,7 +61,7 @@ impl Inspect {
         }
     }
 
-    /// Returns the heads that a reference passes over because it names neither a machine nor a version.
+    /// Returns the conflicting heads of a name, which a reference without a machine or version does not resolve to.
     pub fn others(&self, reference: &str) -> Vec<Publication> {
         let Ok(ContentPathBase::Name { peer: None, text }) =
             self.parse(&split_key(reference).0).map(|parsed| parsed.base)
@@ -71,8 +71,9 @@ impl Inspect {
         self.catalogue.named(&text).offered().into_iter().flat_map(Timeline::others).cloned().collect()
     }
 
-    /// Returns the current version of each timeline to remove, at least one. If this node has a part in some that
-    /// match, the others are left alone. `from_trash` lets a timeline in the trash match if no other does.
+    /// Returns the current version of each timeline to remove. The result is never empty. If this node has published in
+    /// some of the matching timelines, only those are returned. With `from_trash`, a timeline in the trash matches if
+    /// no other does.
     ///
     /// # Errors
     /// Fails if the reference is malformed or ambiguous, has a path or version, or matches nothing that this node may
@@ -88,7 +89,7 @@ impl Inspect {
             return Err(ReadError::RemoveOneVersion(reference.to_owned()));
         }
         let (active, mut trashed): (Vec<_>, Vec<_>) = found.into_iter().partition(|line| line.is_active());
-        // A pin outlasts the trash.
+        // A pinned name can still be removed after it has expired from the trash, because the pin keeps its content.
         let pins = if from_trash {
             load_pins(&self.store)
                 .map_err(|why| ReadError::Store { reference: reference.to_owned(), why: why.to_string() })?
@@ -103,7 +104,8 @@ impl Inspect {
         trashed.retain(|line| line.is_in_trash() || is_pinned(line));
         let local = self.network.local();
         let is_own = |line: &Timeline| base.peer().is_none() && line.newest_by(&local).is_some();
-        // A repeated command must not move on from this machine's own to another's of the same name.
+        // If this machine's own timeline is already in the trash, repeating the command must not remove another
+        // machine's timeline of the same name.
         let is_repeated = !active.iter().any(|line| is_own(line))
             && trashed.iter().any(|line| is_own(line) && !goes_on(&names, line));
         let mut lines = match is_repeated || active.is_empty() && !trashed.is_empty() {
@@ -169,7 +171,8 @@ impl Inspect {
         Ok(RestoreChoice::Versions(currents(&lines)))
     }
 
-    /// Returns a warning if `restored` has a namesake with other content, because the name alone then finds neither.
+    /// Returns a warning if another item with different content has the same name as `restored`, which makes the bare
+    /// name ambiguous.
     pub fn namesake_warning(&self, restored: &Publication) -> Option<String> {
         let name = restored.name.as_ref()?;
         let shared = self.catalogue.named(name);
@@ -191,7 +194,7 @@ impl Inspect {
         let base = ContentPathBase::Name { peer, text: name.to_owned() };
         let names = self.find(&base);
         let lines = self.changeable(reference, &base, timelines(&names, &base))?;
-        // A mark stands for the content that it put into the trash.
+        // A trash marker is a candidate too, because it represents the content that it moved to the trash.
         let kept =
             lines.iter().flat_map(|line| line.versions().iter().filter(|old| old.is_content() || line.is_in_trash()));
         let snapshots: Vec<_> = lines.iter().flat_map(|line| self.catalogue.snapshots(line)).collect();
@@ -210,8 +213,8 @@ impl Inspect {
         }
     }
 
-    /// Returns the versions of the timeline with this name or CID, newest first, including marks and removals. Its
-    /// snapshots follow.
+    /// Returns the versions of the timeline with this name or CID, newest first, including trash markers and removals.
+    /// The timeline's snapshots come after them.
     ///
     /// # Errors
     /// Fails if the reference is malformed, has a path or version, matches nothing, or matches several timelines.
@@ -256,7 +259,8 @@ impl Inspect {
         if path.is_empty() { Ok(base) } else { Err(ReadError::PathNotAllowed(reference.to_owned())) }
     }
 
-    /// Returns the name, or everything that has a version with the root.
+    /// Looks `base` up in the catalogue. A name yields that name; a root CID yields every name or unnamed entry that
+    /// has a version with that root.
     fn find(&self, base: &ContentPathBase) -> Vec<SharedName> {
         match base {
             ContentPathBase::Name { text, .. } => vec![self.catalogue.named(text)],
@@ -272,7 +276,7 @@ impl Inspect {
         }
     }
 
-    /// Returns those of `lines` that this node may change, and fails if there are none.
+    /// Returns the timelines in `lines` that this node may change. Fails if there are none.
     fn changeable<'a>(
         &self,
         reference: &str,
@@ -317,14 +321,15 @@ fn timelines<'a>(names: &'a [SharedName], base: &ContentPathBase) -> Vec<&'a Tim
     names.iter().flat_map(SharedName::timelines).filter(matches).collect()
 }
 
-/// Returns whether `line`, one of the timelines in `names`, is active or was added anew.
+/// Returns whether the timeline `line` in `names` is active, or was replaced by a new timeline after its removal.
 fn goes_on(names: &[SharedName], line: &Timeline) -> bool {
     names.iter().any(|name| name.timelines().contains(line) && name.successor_of(line.current()).is_some())
 }
 
-/// Puts the timeline that was removed last in front, in the same way on every machine.
+/// Sorts timelines with the most recently removed first. The order is the same on every machine.
 fn sort_by_removal(lines: &mut [&Timeline]) {
-    // Numbers need no clock. But a withdrawal takes a new number, and repeats only the time of its mark.
+    // Version numbers are preferred, because they do not depend on clocks. But a final removal gets a new number and
+    // keeps only the time of its trash marker, so times are compared if there is one.
     let is_renumbered = lines.iter().any(|line| line.current().removed);
     lines.sort_by_key(|line| {
         let mark = line.current();
@@ -332,7 +337,7 @@ fn sort_by_removal(lines: &mut [&Timeline]) {
     });
 }
 
-/// Keeps the `preferred` items, if there are any.
+/// Keeps only the `preferred` items. If no item is preferred, keeps all of them.
 fn prefer<T>(items: &mut Vec<&T>, preferred: impl Fn(&T) -> bool) {
     if items.iter().any(|item| preferred(item)) {
         items.retain(|item| preferred(item));

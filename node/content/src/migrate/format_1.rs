@@ -39,17 +39,18 @@ use crate::{
     inspect::{ReadError, measure_dag},
 };
 
-/// Each with its signed bytes, which this program cannot make.
+/// The format 1 publications, each with its original signed bytes, which this program can no longer produce.
 pub(super) const OLD_PUBLICATIONS: RecordTable<(Publication, Bytes)> = RecordTable::new(
     RecordKind::OldPublication,
     |(_, signed)| signed.clone(),
     |_, value| Some((decode(value)?, value.clone())),
 );
-/// Unix milliseconds.
+/// When the data directory was converted from format 1, in Unix milliseconds.
 const CONVERSION_TIME: RecordTable<u64> = RecordTable::number(RecordKind::Converted);
 pub(crate) const FORMATS: StoredFormats = &[&OLD_PUBLICATIONS, &CONVERSION_TIME];
 
-/// Time that other machines have to upgrade, equal to the time for which a peer is remembered.
+/// How long other machines have to upgrade before this node adopts their publications. Equal to the time for which a
+/// peer is remembered.
 pub const ADOPT_AFTER: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 /// Bounds of the exponential backoff between passes. The backoff resets when a peer connects.
 const MIN_BACKOFF: Duration = Duration::from_secs(1);
@@ -78,16 +79,16 @@ pub struct Republisher {
     pub scratch: PathBuf,
 }
 
-/// The counts of one pass, in versions.
+/// The numbers of versions that one republishing pass handled.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct PassReport {
-    /// Published by this pass.
+    /// Versions that this pass published.
     pub published: u64,
     /// Versions that could not be published.
     pub failed: u64,
     /// Reference and error of the first failure.
     pub failure: Option<String>,
-    /// Versions left to their own publishers for now.
+    /// Versions still waiting for their own publishers to republish them.
     pub awaited: u64,
 }
 
@@ -131,7 +132,8 @@ impl Republisher {
 
     async fn pass(&self, with_peers: bool) -> Result<PassReport, StoreError> {
         let converted = match CONVERSION_TIME.get(&self.store, CONVERTED) {
-            // The wait for the other machines must not end because its start is unknown.
+            // If the conversion time is unreadable, keep waiting for the other machines rather than treating the
+            // deadline as passed.
             Err(StoreError::Unreadable(_)) => u64::MAX,
             read => read?.unwrap_or(0),
         };
@@ -168,8 +170,8 @@ impl Republisher {
         Ok(report)
     }
 
-    /// Returns whether the name of `old` was reused while `old` was pending, which restarts its version numbers. The
-    /// sign of that is a retained version, no higher than `old`, that format 1 did not have.
+    /// Returns whether the name of `old` was reused while `old` was pending, which restarts its version numbers. Reuse
+    /// is detected by a retained version, numbered no higher than `old`, that did not exist in format 1.
     fn is_reused(&self, old: &Publication, retained: &[Publication]) -> Result<bool, StoreError> {
         for new in retained.iter().filter(|new| new.version <= old.version && new.root != old.root) {
             let original = OLD_PUBLICATIONS.get_readable(&self.store, &publication_key(new))?;

@@ -1,8 +1,9 @@
 //! Rewrites the catalogue and the pins of a stopped node for another network (protocol/SPEC.md, "Changing the
 //! network").
 //!
-//! [`stage`] writes the new records beside the old ones, and finally a marker. Until then the move can be abandoned.
-//! [`apply`] then replaces the old records, with the same result however often it is interrupted.
+//! [`stage`] writes the new records beside the old ones, and then a completion marker. Until the marker exists, the
+//! move can be abandoned. [`apply`] then replaces the old records. It is idempotent, so it can be repeated after an
+//! interruption.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -82,7 +83,8 @@ pub async fn stage(
     };
     let shared = staging.find_adopted(&filter)?;
     staging.stage_own(&filter, &shared).await?;
-    // Namesakes and unnamed content come last, so that they take no name that is in use.
+    // Folders that share a name with another, and unnamed content, are staged last, so that the names generated for
+    // them do not collide with names in use.
     for name in &shared {
         staging.stage_shared(name).await?;
     }
@@ -102,18 +104,20 @@ struct CatalogueStaging<'a> {
     from: &'a Membership,
     to: &'a Membership,
     labels: BTreeMap<PeerId, String>,
-    /// For each name, the other machines whose entries go along.
+    /// For each name, the other machines whose entries are migrated too.
     adopted: BTreeMap<String, Vec<PeerId>>,
-    /// By name, what only this archive still has. It goes along as history or trash, with keys for the new network.
+    /// The withdrawn versions that only this archive machine still has, by name. They are migrated as history or trash,
+    /// with their keys rewrapped for the new network.
     archived: BTreeMap<String, Vec<Publication>>,
-    /// A pin whose name is not staged keeps its last content.
+    /// The pins to migrate. A pin whose name is not staged keeps its last content.
     pins: Vec<PinTarget>,
     signer: RecordSigner<'a>,
     batch: RecordBatch<'a>,
 }
 
 impl CatalogueStaging<'_> {
-    /// Notes the named entries of other machines. Returns the names that users see among them.
+    /// Records in `adopted` the named entries of other machines that are to be migrated. Returns the user-visible names
+    /// among them.
     fn find_adopted(&mut self, filter: &EntryFilter) -> Result<BTreeSet<String>, StoreError> {
         let mut shared = BTreeSet::new();
         for versions in stored_entries(self.store, self.stored) {
@@ -142,7 +146,7 @@ impl CatalogueStaging<'_> {
         Ok(shared)
     }
 
-    /// Stages this node's entries as they are, but for those of the `shared` names.
+    /// Stages this node's own entries unchanged, except those that belong to the `shared` names.
     async fn stage_own(&mut self, filter: &EntryFilter, shared: &BTreeSet<String>) -> Result<(), MigrateError> {
         let series = BTreeSet::from_iter(shared.iter().flat_map(|name| series_names(name)));
         for versions in stored_entries(self.store, self.stored) {
@@ -161,7 +165,8 @@ impl CatalogueStaging<'_> {
     async fn stage_shared(&mut self, name: &str) -> Result<(), MigrateError> {
         match AdoptedFolder::split(&self.read_shared(name)?, self.local).first() {
             Some(folder) => self.stage_folder(folder, name, name).await,
-            // An own removal can still be undone.
+            // No folder is left under this name. Stage this node's own entry anyway, so that its removal can still be
+            // undone.
             None => self.push(stored_entry(self.store, self.stored, &EntryKey::named(&self.local, name))?).await,
         }
     }
@@ -233,7 +238,7 @@ impl CatalogueStaging<'_> {
         Ok(self.batch.flush().await?)
     }
 
-    /// Reads the versions of a name that go along, from all publishers.
+    /// Reads the versions of `name` that are to be migrated, from all publishers.
     fn read(&self, name: &str) -> Result<Vec<Publication>, StoreError> {
         let mut versions = self.archived.get(name).cloned().unwrap_or_default();
         for publisher in self.adopted.get(name).into_iter().flatten().chain([&self.local]) {
@@ -246,7 +251,7 @@ impl CatalogueStaging<'_> {
         Ok(SharedName::new(self.read(name)?, |peer| self.from.is_excluded(peer)))
     }
 
-    /// Returns `NAME-from-MACHINE`, with a number if that is staged already.
+    /// Returns `NAME-from-MACHINE`, with a number appended if that name is already staged.
     fn unused_name(&self, name: &str, publisher: &PeerId) -> Result<String, StoreError> {
         let machine = self.labels.get(publisher).cloned().unwrap_or_else(|| short_id(publisher));
         let mut unused = name_with_origin(name, &machine);
@@ -258,7 +263,7 @@ impl CatalogueStaging<'_> {
         Ok(unused)
     }
 
-    /// Points the pin of the folder of `old` at `new`, or ends it if that is a removal.
+    /// Updates the pin on the folder of version `old` to refer to `new`. Removes the pin if `new` is a removal.
     fn move_pin(&mut self, old: &Publication, new: &Publication) {
         let is_of_folder = |pin: &mut PinTarget| {
             pin.name().is_some() && pin.pinned().name == old.name && !pin.pinned().origins().is_disjoint(&old.origins())
@@ -295,7 +300,7 @@ pub async fn apply(store: &Store) -> Result<(), StoreError> {
     }
     store.remove_records(pins::PIN_PREFIX).await?;
     store.remove_records(RecordKind::Draining.prefix().as_bytes()).await?;
-    // The adopted versions have yet to be examined for deleted files.
+    // Reset the tracking of deleted files, because the adopted versions have not been examined for them yet.
     store.remove_records(RecordKind::Deleted.prefix().as_bytes()).await?;
     let mut batch = RecordBatch::new(store, b"");
     for record in store.each_record(STAGED) {
@@ -305,10 +310,7 @@ pub async fn apply(store: &Store) -> Result<(), StoreError> {
     batch.flush().await
 }
 
-/// Removes the marker and then the staged records. Writes nothing if nothing is staged.
-///
-/// # Errors
-/// Fails if the store fails.
+/// Removes the completion marker and then the staged records. Writes nothing if nothing is staged.
 #[boxed]
 pub async fn discard(store: &Store) -> Result<(), StoreError> {
     store.remove_records(COMPLETE).await?;

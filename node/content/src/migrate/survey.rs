@@ -44,17 +44,17 @@ pub struct MigratedContent {
     pub adopted: u64,
     /// Number of other machines' entries that are left behind.
     pub left: u64,
-    /// The first ten names among those. Omitted if empty.
+    /// The names of the first ten entries that are left behind. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub left_examples: Vec<String>,
     /// Number of versions with chunks missing on this machine.
     pub incomplete: u64,
     /// References to the first ten incomplete versions.
     pub incomplete_examples: Vec<String>,
-    /// The synced folders whose versions stay behind, because this machine does not store them. Omitted if empty.
+    /// The synced folders whose versions are not migrated, because this machine does not store them. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub left_folders: Vec<String>,
-    /// The storing machines that were away, and may have later versions. Omitted if empty.
+    /// The storing machines that were offline, and may have newer versions. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub absent: Vec<String>,
 }
@@ -65,7 +65,7 @@ pub(super) struct EntryFilter {
     /// Earlier identities of this machine, whose entries may exist on no peer.
     former: BTreeSet<PeerId>,
     keep: KeepContent,
-    /// The timelines of at most [`pins::MAX_PINS`] pins.
+    /// The timelines that are pinned on this machine. There are at most [`pins::MAX_PINS`] pins.
     pinned: HashSet<(EntrySubject, TimelineOrigin)>,
     left_folders: Vec<String>,
 }
@@ -99,8 +99,8 @@ impl EntryFilter {
         self.left_folders.iter().any(|name| belongs_to(entry, name))
     }
 
-    /// Returns whether to migrate the entry with this current version. Removals count, because they end the
-    /// versions of other machines too.
+    /// Returns whether to migrate the entry with this current version. Removals are migrated too, because they also
+    /// supersede the versions of other machines.
     pub(super) fn includes(&self, current: &Publication) -> bool {
         if self.is_left_folder(current) {
             return false;

@@ -1,6 +1,8 @@
-//! Finds the synced folders whose versions stay in the old network, because this machine stores none of them.
+//! Finds the synced folders whose versions are left behind in the old network, because this machine stores none of
+//! them.
 //!
-//! They would be unreadable in the new network. The folder has the files, and brings them itself.
+//! Those versions would be unreadable in the new network. The files are still in the folder on disk, which uploads them
+//! again.
 
 use std::collections::BTreeSet;
 
@@ -9,19 +11,21 @@ use p2p_node_cluster::names::catalogue::migrate::{StoredNetwork, belongs_to, sto
 use p2p_node_store::{Store, StoreError};
 use p2p_node_util::boxed;
 
-/// Key prefix of the names that the pending move leaves behind, followed by a number.
+/// Key prefix of the records that list the names left behind by the pending migration. Each key ends in a sequence
+/// number.
 const LEFT: &[u8] = b"move/left/";
 
-/// The name of a folder on this machine's disk.
+/// A stored name that is synced with a folder on this machine's disk.
 #[derive(Clone, Debug)]
 pub struct NameOnDisk {
-    /// As in the store.
+    /// The name under which the folder is stored.
     pub name: String,
-    /// Whether the folder may lack files of the name, because it is paused or leaves paths out.
+    /// Whether the folder on disk may lack some of the stored files, because it is paused or excludes paths.
     pub is_partial: bool,
 }
 
-/// Returns the names of those `folders` that have versions in `network`, while this store has the roots of none. Blocks.
+/// Returns the names of the `folders` that have versions in `network`, but none whose root is in the local store.
+/// Blocks.
 ///
 /// # Errors
 /// Fails if the store fails.
@@ -32,7 +36,8 @@ pub fn unstored_names(store: &Store, network: &str, folders: &[NameOnDisk]) -> R
         for version in versions?.iter().filter(|version| version.is_content()) {
             let Some(entry) = &version.name else { continue };
             let Some(folder) = folders.iter().find(|folder| belongs_to(entry, &folder.name)) else { continue };
-            // What was saved offline waits in the outbox, and is in the folder too.
+            // A version saved offline does not count as stored: it only waits in the outbox, and its files are in the
+            // folder too.
             let is_in_folder = version.terms().is_provisional && !folder.is_partial;
             for root in version.lineage.attributes.into_iter().chain([version.root]) {
                 if store.lookup(&root.hash)?.is_none() {
@@ -46,7 +51,7 @@ pub fn unstored_names(store: &Store, network: &str, folders: &[NameOnDisk]) -> R
     Ok(absent.difference(&held).cloned().collect())
 }
 
-/// Replaces the names that the pending move leaves behind.
+/// Saves the list of names that the pending migration leaves behind, replacing any earlier list.
 ///
 /// # Errors
 /// Fails if the store fails.

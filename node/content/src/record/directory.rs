@@ -1,4 +1,4 @@
-//! One directory of a folder's record: its entries as they were, and as a walk finds them.
+//! Encodes and decodes the entries of one directory in a folder record.
 
 use std::collections::HashMap;
 
@@ -27,7 +27,7 @@ impl PathId {
         Self(id)
     }
 
-    /// Returns an evenly distributed number, which identifies the entry within its directory.
+    /// Returns a uniformly distributed number that identifies the entry within its directory.
     pub(crate) fn number(self) -> u64 {
         (&self.0[..]).get_u64()
     }
@@ -37,12 +37,13 @@ impl PathId {
 #[derive(Default, Debug)]
 pub(crate) struct RecordedDirectory {
     pub(super) block: Bytes,
-    /// Where each entry starts in `block`, by its number.
+    /// The offset of each entry in `block`, keyed by `PathId::number`.
     offsets: HashMap<u64, usize>,
 }
 
 impl RecordedDirectory {
-    /// Returns `None` for an empty block, which stands for an unknown directory. `block` has passed its checksum.
+    /// Decodes a block whose checksum has been verified. Returns `None` for an empty block, which means that the
+    /// directory is not recorded.
     pub(super) fn decode(block: Bytes) -> Option<Self> {
         let (mut offsets, mut at, end) = (HashMap::new(), 0, block.len().checked_sub(1)?);
         while at < end {
@@ -72,8 +73,8 @@ impl RecordedDirectory {
     }
 }
 
-/// Encodes a [`RecordedDirectory`]: for each entry its id, length and fields, then a zero byte. Equal entries in the
-/// same order give equal bytes.
+/// Builds the encoding of a [`RecordedDirectory`]: each entry's id, length and fields, and a final zero byte. Equal
+/// entries in the same order give equal bytes.
 #[derive(Default, Debug)]
 pub(crate) struct RecordedBlock(Vec<u8>);
 
@@ -91,7 +92,7 @@ impl RecordedBlock {
         }
     }
 
-    /// Returns an empty block if entries were left out.
+    /// Returns the encoded block, or an empty block if the entries exceeded `MAX_DIRECTORY_BYTES`.
     pub(super) fn finish(mut self) -> Vec<u8> {
         self.0.push(0);
         if self.0.len() > MAX_DIRECTORY_BYTES { Vec::new() } else { self.0 }

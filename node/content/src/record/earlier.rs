@@ -1,5 +1,6 @@
-//! Takes over the directories that version 0.1 recorded, so that an upgrade reads no folder again. It had one layout
-//! for what was read, and another for what was written. Each block has passed its checksum.
+//! Converts the directory blocks that release 0.1 recorded, so that an upgrade does not have to re-read any folder.
+//! That release had one layout for files that were read, and another for files that were written. The caller has
+//! verified each block's checksum.
 
 use bytes::Buf as _;
 use p2p_node_platform::FileKind;
@@ -10,7 +11,7 @@ use super::{
     entry::{KINDS, decode_metadata},
 };
 
-/// Returns the block in today's layout.
+/// Converts a block of release 0.1 to the current layout.
 pub(super) fn convert(block: &[u8], purpose: RecordUse) -> Option<Vec<u8>> {
     let (mut rest, next): (_, fn(&mut &[u8]) -> _) = match purpose {
         RecordUse::Read => (block, read_entry),
@@ -24,7 +25,8 @@ pub(super) fn convert(block: &[u8], purpose: RecordUse) -> Option<Vec<u8>> {
     Some(converted.finish())
 }
 
-/// Only the number of the id was recorded, and not the kind. A walk needs no more.
+/// Decodes an entry in the old layout for files that were read. That layout has only the first 8 bytes of the id and no
+/// file kind, which is all that a walk needs.
 fn read_entry(rest: &mut &[u8]) -> Option<(PathId, RecordedEntry)> {
     let (id, length) = (PathId((u128::from(rest.get_u64()) << 64).to_be_bytes()), rest.get_u32());
     let [stamp, inode, size, tsize] = [(); 4].map(|()| rest.get_u64());

@@ -1,4 +1,5 @@
-//! One entry of a folder's record: enough to recognise a file and to name its chunks, but not its name.
+//! Defines an entry of a folder record, which holds enough to recognise an unchanged file and list its chunks. It does
+//! not hold the file's name.
 
 use bytes::{Buf as _, BufMut as _};
 use p2p_node_platform::{FileKind, FileStatus};
@@ -17,23 +18,24 @@ pub(super) const KINDS: [FileKind; 3] = [FileKind::File, FileKind::Directory, Fi
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct RecordedPiece {
     pub(crate) cid: Cid,
-    /// Of an entry that was read, the bytes that are stored. Of one that was written, the content bytes that the chunk
-    /// holds itself.
+    /// For an entry that was read, the stored length of the chunk. For an entry that was written, the number of content
+    /// bytes in the chunk itself.
     pub(crate) length: u32,
-    /// Hash of that content, where `cid` is not: the chunk is encrypted, or wraps its content.
+    /// Hash of the chunk's content. Set only if `cid` is not that hash, because the chunk is encrypted or wraps its
+    /// content in a DAG node.
     pub(super) digest: Option<[u8; 16]>,
 }
 
 impl RecordedPiece {
-    /// Maximum number of pieces of an entry. It leaves half of the directory to the others.
+    /// Maximum number of pieces per entry, which leaves half of the directory's block for the other entries.
     pub(crate) const MAX_PER_ENTRY: usize = MAX_DIRECTORY_BYTES / 2 / (CID_BYTES + 5);
 
-    /// Describes a chunk that was made of a file.
+    /// Describes a chunk that was produced by reading a file.
     pub(crate) fn stored(ChunkRef { cid, length }: ChunkRef) -> Self {
         Self { cid, length, digest: None }
     }
 
-    /// Describes a written chunk that has only links.
+    /// Describes a chunk of a written entry that has only links and no content.
     pub(crate) fn node(cid: Cid) -> Self {
         Self { cid, length: 0, digest: None }
     }
@@ -71,18 +73,20 @@ fn digest(cid: Cid, content: &[u8]) -> [u8; 16] {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct RecordedEntry {
     pub(crate) kind: FileKind,
-    /// Its root. The size of a directory is that of all files below it.
+    /// The link to the entry's root. For a directory, the size is the total of all files below it.
     pub(crate) link: DagLink,
-    /// `None` if an equal stamp would not show that the content is unchanged.
+    /// The file's stamp, or `None` if a matching stamp would not prove that the content is unchanged.
     pub(crate) stamp: Option<FileStamp>,
-    /// Whether writing its root again would have nothing to do or to report here.
+    /// Whether the entry was written completely, so that writing the same root again would have nothing to do or to
+    /// report.
     pub(crate) complete: bool,
-    /// Of what was written, the mode and time in the DAG. A file has its mode on disk instead.
+    /// For a written entry, the mode and mtime in the DAG. For a regular file, the mode is the actual mode on disk
+    /// instead.
     pub(crate) metadata: FileMetadata,
-    /// Equal for entries with equal attributes beyond `metadata`. Of an entry that was read, only the extended
-    /// attributes count, and 0 stands for none. `None` if they are not known.
+    /// A fingerprint of the attributes that `metadata` does not cover, or `None` if they are unknown. For an entry that
+    /// was read, it covers only the extended attributes, and 0 means that there are none.
     pub(crate) attributes: Option<u64>,
-    /// Its own chunks, in the order of the content. Those of a directory's entries are not included.
+    /// The entry's own chunks, in content order. For a directory, the chunks of its children are not included.
     pub(crate) pieces: Vec<RecordedPiece>,
 }
 
@@ -110,7 +114,8 @@ impl RecordedEntry {
         }
     }
 
-    /// Returns whether a written entry is all that the root `cid` with these `attributes` asks for.
+    /// Returns whether this written entry already matches the root `cid` with these `attributes`, so that nothing needs
+    /// to be written.
     pub(crate) fn stands_for(&self, cid: Cid, attributes: Option<u64>) -> bool {
         self.complete && self.link.cid == cid && (attributes.is_none() || attributes == self.attributes)
     }
@@ -141,7 +146,7 @@ impl RecordedEntry {
         }
     }
 
-    /// `bytes` have passed the checksum of their block.
+    /// Decodes an entry. `bytes` must come from a block whose checksum has been verified.
     pub(super) fn decode(mut bytes: &[u8]) -> Option<Self> {
         let [kind, complete, has_attributes] = [(); 3].map(|()| bytes.get_u8());
         let [size, tsize, stamp, inode, attributes, seconds] = [(); 6].map(|()| bytes.get_u64());

@@ -1,27 +1,30 @@
-//! The attributes by which a file is taken to be unchanged.
+//! Computes a file's *stamp*: a fingerprint of its size, mode, times and inode, which detects changes without reading
+//! the file.
 
 use std::time::Duration;
 
 use p2p_node_platform::FileStatus;
 
-/// Resolution of the coarsest file times: FAT's, plus a tick of the kernel's clock.
+/// The coarsest resolution of file times: FAT's two seconds, plus one tick of the kernel's clock.
 const TIME_RESOLUTION: Duration = Duration::from_millis(2010);
-/// How far a file server's clock may be ahead. A later time was set on purpose, and a write would change it.
+/// How far a file server's clock is assumed to be ahead at most. A file time further in the future was set
+/// deliberately, so any write would change it.
 const MAX_CLOCK_LEAD: Duration = Duration::from_secs(86_400);
 
-/// A file's attributes. The device is left out, because its number can change with a reboot.
+/// A fingerprint of a file's metadata, used to detect changes. The device number is omitted, because it can change with
+/// a reboot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct FileStamp {
-    /// Hash of the size, the mode, and the times of modification and change. Never 0.
+    /// Hash of the size, mode, mtime and ctime. Never 0.
     pub(crate) attributes: u64,
-    /// Kept apart, because some file systems assign new inodes at each mount.
+    /// The inode number. It is not part of the hash, because some file systems assign new inode numbers at each mount.
     pub(crate) inode: u64,
 }
 
 impl FileStamp {
     /// Returns the stamp of a regular file.
     pub(crate) fn of(status: &FileStatus) -> Self {
-        /// The type of a regular file, as Unix has it beside the mode.
+        /// The file type bits of a regular file in a Unix mode (`S_IFREG`).
         const REGULAR: u32 = 0o100_000;
         let FileStatus { size, mode, modified, changed, .. } = *status;
         let fields =
@@ -30,8 +33,8 @@ impl FileStamp {
         Self { attributes: u64::from_be_bytes([a, b, c, d, e, f, g, h]).max(1), inode: status.id.inode }
     }
 
-    /// Returns the stamp to record for a file that is read from the Unix time `now` on. Returns `None` if its times are
-    /// so recent that another write could leave them as they are.
+    /// Returns the stamp to record for a file whose read starts at the Unix time `now`. Returns `None` if the file's
+    /// times are so recent that another write might not change them.
     pub(crate) fn settled(status: &FileStatus, now: Duration) -> Option<Self> {
         let recent = now.saturating_sub(TIME_RESOLUTION)..now + MAX_CLOCK_LEAD;
         let is_recent = |(seconds, nanos): (i64, u32)| recent.contains(&Duration::new(seconds.max(0) as u64, nanos));

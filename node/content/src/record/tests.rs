@@ -1,4 +1,4 @@
-//! Tests of the file of a folder's record.
+//! Tests of the on-disk format of a folder record.
 
 use p2p_node_platform::FileKind;
 use p2p_protocol::{
@@ -15,7 +15,8 @@ fn entry(content: u8) -> RecordedEntry {
     RecordedEntry { stamp: Some(FileStamp { attributes: 1, inode: 2 }), ..entry }
 }
 
-/// Records a directory with one file for each of `contents`. Returns the record and what it had before.
+/// Records a directory with one file for each byte of `contents`. Returns the record and the entries that it had
+/// before.
 fn scan(place: &Path, contents: &[u8]) -> (FolderRecord, Vec<Option<RecordedEntry>>) {
     let mut record = FolderRecord::open(place, RecordUse::Read, b"tree", b"").expect("it opens");
     let visit = |(at, content): (u8, &u8)| {

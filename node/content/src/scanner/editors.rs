@@ -1,33 +1,33 @@
-//! The files in which editors keep the text of another file or note that it is open, and those of unfinished copies.
+//! Recognises editors' backup, swap and lock files and unfinished downloads, and finds the file that each belongs to.
 
-/// The start and the end that a program puts around a file's name.
+/// The prefixes and suffixes that programs add to a file's name to form the name of a backup, swap or lock file.
 const WRAPPINGS: [(&str, &str); 13] = [
     // Backups of vim, emacs, nano, Kate and gedit.
     ("", "~"),
-    // vim's history of changes, and swap files where names get no leading dot.
+    // vim's undo history, and its swap files on systems where they have no leading dot.
     (".", ".un~"),
     ("", ".swp"),
     ("", ".swo"),
     // emacs.
     ("#", "#"),
     (".#", ""),
-    // What nano leaves when it is killed.
+    // nano's emergency save when it is killed.
     ("", ".save"),
     (".", ".kate-swp"),
-    // LibreOffice's lock, and Word's and Excel's.
+    // The lock files of LibreOffice, and of Word and Excel.
     (".~lock.", "#"),
     ("~$", ""),
-    // The steps of a save in JetBrains' editors, and in Chromium's.
+    // Temporary files written during a save by JetBrains editors and by Chromium.
     ("", "___jb_tmp___"),
     ("", "___jb_old___"),
     ("", ".crswap"),
 ];
 
-/// Returns the names of the files of which `name` may be an editor's companion.
+/// Returns the names of the files that `name` may be a backup, swap, lock or temporary file of.
 pub(super) fn edited_files(name: &str) -> impl Iterator<Item = &str> {
     let name = without_number(name);
     let wrapped = WRAPPINGS.iter().filter_map(move |(start, end)| name.strip_prefix(start)?.strip_suffix(end));
-    // vim counts down from `.swp`, and adds no dot to a name that has one.
+    // vim names further swap files `.swo`, `.swn` and so on, and adds no leading dot to a name that already has one.
     let swapped = name.strip_suffix(|last| matches!(last, 'g'..='p' | 'x')).and_then(|rest| rest.strip_suffix(".sw"));
     let dotted = swapped.or_else(|| name.strip_suffix(".un~")).filter(|file| file.starts_with('.'));
     // emacs numbers its backups as `NAME.~7~`.
@@ -38,29 +38,32 @@ pub(super) fn edited_files(name: &str) -> impl Iterator<Item = &str> {
     wrapped.chain(others.into_iter().flatten()).filter(|file| !file.is_empty())
 }
 
-/// Reads rsync's `.NAME.Xa3Zq9`, and leaves the first dot. `.env.sample` is no such name.
+/// Parses rsync's temporary name `.NAME.Xa3Zq9` and returns `.NAME`, with the leading dot. A name such as `.env.sample`
+/// does not match.
 fn target_of_rsync(name: &str) -> Option<&str> {
     let (file, random) = name.rsplit_once('.')?;
     let fits = file.starts_with('.') && random.len() == 6 && random.bytes().all(|byte| byte.is_ascii_alphanumeric());
     let is_word = random.bytes().all(|byte| byte.is_ascii_lowercase());
-    // One random ending in 184 looks like a word too. After a file's own ending, that is the likelier reading.
+    // One random suffix in 184 is all lower case and looks like a word. If it follows the file's own extension, it is
+    // more likely to be random.
     let has_own_ending = file.matches('.').count() > 1 && random != "sample";
     (fits && (!is_word || has_own_ending)).then_some(file)
 }
 
-/// Reads the name under which a browser, rclone, WinSCP or qBittorrent writes a file.
+/// Returns the final name of a file that a browser, rclone, WinSCP or qBittorrent is writing under the temporary
+/// `name`.
 fn target_of_download(name: &str) -> Option<&str> {
     let (file, ending) = name.rsplit_once('.')?;
     match ending {
         "crdownload" | "filepart" | "!qB" => Some(file),
-        // `wheel.part` is a document.
+        // A name with no other extension, such as `wheel.part`, is a document rather than a download.
         "part" => file.contains('.').then_some(file),
         "partial" => file.rsplit_once('.').map(|(rest, hash)| if hash.len() == 8 { rest } else { file }),
         _ => None,
     }
 }
 
-/// Drops the number of nano's `NAME.save.2`.
+/// Strips the trailing number from nano's `NAME.save.2`.
 fn without_number(name: &str) -> &str {
     match name.rsplit_once('.') {
         Some((rest, number)) if rest.ends_with(".save") && is_number(number) => rest,
@@ -72,12 +75,13 @@ fn is_number(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
 }
 
-/// An editor's file whose name does not tell to which file beside it it belongs.
+/// An editor's file whose name does not identify the file in the same directory that it belongs to.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum UnnamedCompanion<'a> {
-    /// Word's lock has `~$` in place of the first one or two letters of a long name, and then this rest.
+    /// A Word lock file, whose name has `~$` in place of the first one or two letters of a long name. Holds the rest of
+    /// the name.
     Lock(&'a str),
-    /// A document on its way to or from its name.
+    /// A temporary file that holds a document while it is being saved.
     Temporary,
 }
 

@@ -1,4 +1,5 @@
-//! Decides what is left out of a folder: by given patterns, by those of its directories, by `--only`, or as litter.
+//! Decides which entries of a folder are excluded: by the folder's configured ("given") patterns, by the pattern files
+//! in its directories, by `--only`, or as operating system clutter.
 
 mod reading;
 mod stashed_files;
@@ -29,16 +30,18 @@ use super::{
 #[derive(Debug)]
 pub(super) struct OtherPatterns {
     list: PatternList,
-    /// Set if it holds only until this machine's user agrees.
+    /// Set if these patterns are *held*: they no longer exist in the folder, but apply until this machine's user
+    /// confirms dropping them.
     hold: Option<HoldCause>,
 }
 
-/// What one directory means for all below it. An entry is left out if it is with any version of the pattern file.
+/// The exclude rules that one directory applies to everything below it. An entry is excluded if any version of the
+/// directory's pattern file excludes it.
 #[derive(Default, Debug)]
 pub(super) struct DirectoryRules {
     pub(super) own: PatternList,
     pub(super) others: Vec<OtherPatterns>,
-    /// The version that was saved since the directory was listed.
+    /// The version of the pattern file that was saved after the directory was listed.
     pub(super) edited: Option<OtherPatterns>,
     pub(super) is_repository: bool,
 }
@@ -46,35 +49,38 @@ pub(super) struct DirectoryRules {
 #[derive(Default, Debug)]
 struct FilterRules {
     given: PatternList,
-    /// The given lines that have matched nothing so far.
+    /// The configured patterns that have not matched anything so far.
     unmatched: PatternList,
-    /// By depth and then by path, so that a deep entry costs a lookup only where there are rules.
+    /// The rules of each directory, keyed by depth and then by path, so that a deep entry needs lookups only at depths
+    /// that have rules.
     directories: BTreeMap<usize, HashMap<Vec<String>, DirectoryRules>>,
-    /// Unless there are none, only these are synced, and the directories and pattern files above them. In composed form.
+    /// The `--only` paths, in composed Unicode form. If there are any, only they and the directories and pattern files
+    /// above them are synced.
     only: Vec<Vec<String>>,
-    /// Such a folder leaves litter out unless a pattern takes it in, and syncs its pattern files unless one names them.
+    /// Whether the folder is a two-way folder. It then excludes operating system clutter unless a pattern includes it,
+    /// and syncs its pattern files unless a pattern names them explicitly.
     is_two_way: bool,
-    /// Such a folder leaves out the directories in which other programs collect deleted files.
+    /// Whether the folder is synced. It then excludes the directories in which other programs collect deleted files.
     is_synced: bool,
-    /// Only the filter of a folder's worker has one.
+    /// The folder's remembered patterns. Set only in the filter that the folder's worker uses.
     memory: Option<ActiveMemory>,
     read: ReadPatternFiles,
     stashes: StashSearch,
 }
 
-/// An entry of a directory that is not left out.
+/// An entry to check against the filter. Its parent directory must not be excluded.
 #[derive(Clone, Copy)]
 struct FilterQuery<'a> {
     directory: &'a [String],
     name: &'a str,
     is_directory: bool,
-    /// The held patterns count up to this cause.
+    /// Held patterns apply only if their `HoldCause` sorts at or before this one. With `None`, no held patterns apply.
     last_hold: Option<HoldCause>,
-    /// Whether [`DirectoryRules::edited`] counts.
+    /// Whether [`DirectoryRules::edited`] applies.
     obeys_edits: bool,
-    /// Whether [`DirectoryRules::others`] count.
+    /// Whether [`DirectoryRules::others`] apply.
     obeys_others: bool,
-    /// The depth of the repository that it is in, if that is read as one entry.
+    /// The depth of the git repository that contains the entry, if that repository is read as a single unit.
     repository: Option<usize>,
 }
 
@@ -116,7 +122,8 @@ impl FilterRules {
         let mut verdict = None;
         if self.has_patterns() {
             let is_excluded = |name: &str| self.verdict(FilterQuery { name, ..query }, None) == Some(true);
-            // An editor's swap file has the text of its file, which need not have been saved yet.
+            // An editor's swap file is excluded along with the file being edited, because it contains that file's text.
+            // The file itself need not exist yet.
             if !query.is_directory && edited_files(query.name).any(is_excluded) && !self.includes_ending(query) {
                 return true;
             }
@@ -128,13 +135,14 @@ impl FilterRules {
         })
     }
 
-    /// Returns whether a `!` takes a file in for the end of its name, as `!*.save` does and `!docs/*` does not.
+    /// Returns whether a `!` pattern includes a file because of its suffix, as `!*.save` does and `!docs/*` does not.
     fn includes_ending(&self, query: FilterQuery<'_>) -> bool {
         let is_included = |name: &str| self.verdict(FilterQuery { name, ..query }, None) == Some(false);
         is_included(query.name) && !is_included(&format!("{}_", query.name))
     }
 
-    /// Returns why an entry is left out, if that is only until the user agrees.
+    /// Returns the cause of the hold if an entry is excluded only by held patterns, which apply until the user confirms
+    /// dropping them.
     fn hold_on(&self, query: FilterQuery<'_>) -> Option<HoldCause> {
         use HoldCause::{Arrived, CheckedOut, Moved, Syncthing, Vanished};
         let excludes = |last_hold| self.excludes(FilterQuery { last_hold, ..query });
@@ -144,10 +152,13 @@ impl FilterRules {
         [Syncthing, Arrived, Vanished, CheckedOut, Moved].into_iter().find(|cause| excludes(Some(*cause)))
     }
 
-    /// Asks the given patterns, and then the files from the nearest on. With `min_depth`, only the files up to there.
+    /// Matches an entry against the configured patterns, and then against the pattern files from the nearest upwards.
+    /// Returns `Some(true)` if it is excluded and `Some(false)` if it is re-included. With `min_depth`, only the
+    /// pattern files at that depth or deeper are used.
     fn verdict(&self, query: FilterQuery<'_>, min_depth: Option<usize>) -> Option<bool> {
         let path = query.path();
-        // `build` must not take a branch of that name out of a repository, nor `*.idx` the index of a pack.
+        // Outer patterns must not damage a git repository: `build` must not exclude a branch of that name, nor `*.idx`
+        // a pack index.
         let is_vital =
             |inside: &[&str]| VITAL_ENTRIES.contains(&inside[0]) && !is_stray_in_repository(inside, query.is_directory);
         let repository = self
@@ -167,7 +178,8 @@ impl FilterRules {
         {
             return Some(verdict);
         }
-        // Otherwise `.*` would keep the patterns from the other machines, which would then send what they hide.
+        // A two-way folder excludes a pattern file only if a pattern names it. Otherwise `.*` would keep the patterns
+        // from reaching the other machines, which would then upload the excluded files.
         let must_be_named = self.is_two_way && query.name == PATTERN_FILE;
         for (depth, rules) in self.above(query.directory).take_while(|(depth, _)| Some(*depth) >= min_depth) {
             let ask =
@@ -178,9 +190,11 @@ impl FilterRules {
             for other in others.filter(|other| other.hold <= query.last_hold) {
                 verdict = match (verdict, ask(&other.list)) {
                     (Some(true), _) | (_, Some(true)) => Some(true),
-                    // These were never the directory's own file, so they lack its `!` for no reason.
+                    // These patterns never were the directory's own pattern file, so their lack of a `!` does not
+                    // cancel a `!` in that file.
                     (own, _) if matches!(other.hold, Some(HoldCause::Moved | HoldCause::Syncthing)) => own,
-                    // A `!` overrides the files above only if every version has it.
+                    // A `!` overrides the pattern files of parent directories only if every version of this file has
+                    // it.
                     (Some(false), Some(false)) => Some(false),
                     _ => None,
                 };
@@ -205,7 +219,8 @@ impl FilterRules {
     }
 }
 
-/// Returns whether a pattern has the repository `name` as a part of its path.
+/// Returns whether the pattern `line` has the repository `name`, or any name ending in `.git`, as a directory
+/// component.
 fn names_directory(line: &str, name: &str) -> bool {
     line.trim_end_matches('/').rsplit('/').skip(1).any(|part| part == name || part.ends_with(".git"))
 }
@@ -214,12 +229,12 @@ fn composed_names(path: &[impl AsRef<str>]) -> Vec<String> {
     path.iter().map(|name| composed(name.as_ref()).into_owned()).collect()
 }
 
-/// The filter of one folder, with the patterns that its scans have found. Clones share them.
+/// The exclude filter of one folder, including the patterns that scans have found. Clones share the same state.
 #[derive(Clone, Default, Debug)]
 pub struct FolderFilter(Arc<Mutex<FilterRules>>);
 
 impl FolderFilter {
-    /// Sets the patterns that are given for the folder at `top`. Blocks.
+    /// Sets the configured exclude patterns of the folder at `top`. Blocks.
     pub fn set_given(&self, patterns: &[String], top: &Path) {
         let given = PatternList::given(patterns, top);
         let rules = &mut *lock(&self.0);
@@ -228,20 +243,21 @@ impl FolderFilter {
         rules.stashes.top = top.to_owned();
     }
 
-    /// Makes it the filter of a synced folder.
+    /// Marks the folder as synced, which excludes the trash directories of other programs.
     pub fn set_synced(&self) {
         lock(&self.0).is_synced = true;
     }
 
-    /// Returns whether an entry is left out only by patterns that are not in a pattern file on the disk: those of its
-    /// stored versions and conflict copies, those that are held, and those of `.stignore`.
+    /// Returns whether an entry is excluded only by patterns that are not in a pattern file on disk. Such patterns come
+    /// from stored versions and conflict copies of a pattern file, from holds that await the user's confirmation, and
+    /// from `.stignore`.
     pub fn excludes_by_other_patterns(&self, directory: &[String], name: &str, is_directory: bool) -> bool {
         let rules = lock(&self.0);
         let query = FilterQuery::new(directory, name, is_directory);
         rules.excludes(query) && !rules.excludes(FilterQuery { obeys_others: false, ..query })
     }
 
-    /// Makes it the filter of a two-way folder, of which `only` these paths are synced, unless there are none.
+    /// Marks the folder as a two-way folder. If `only` is not empty, only those paths are synced.
     pub fn set_two_way(&self, only: &[Vec<String>]) {
         let rules = &mut *lock(&self.0);
         rules.is_two_way = true;
@@ -250,7 +266,8 @@ impl FolderFilter {
 
     pub(super) fn set_directory(&self, path: &[String], mut new: DirectoryRules) {
         let rules = &mut *lock(&self.0);
-        // Patterns that admit only some kinds of file, as `*`, `!*/` and `!*.jpg` do, must admit no history.
+        // A repository whose `HEAD` is excluded gets no special protection. Otherwise an allow-list such as `*`, `!*/`
+        // and `!*.jpg` would include the git history.
         new.is_repository = new.is_repository && !rules.excludes(FilterQuery::new(path, "HEAD", false));
         if new.is_repository || !new.own.is_empty() || !new.others.is_empty() {
             rules.directories.entry(path.len()).or_default().insert(path.to_vec(), new);
@@ -259,22 +276,22 @@ impl FolderFilter {
         }
     }
 
-    /// Returns the chosen paths, in composed form.
+    /// Returns the `--only` paths, in composed Unicode form.
     pub fn only(&self) -> Vec<Vec<String>> {
         lock(&self.0).only.clone()
     }
 
-    /// Returns `false` if no pattern can leave anything out.
+    /// Returns `false` if there are no patterns that could exclude anything.
     pub fn has_patterns(&self) -> bool {
         lock(&self.0).has_patterns()
     }
 
-    /// Returns the given patterns that have matched nothing.
+    /// Returns the configured patterns that have not matched anything.
     pub fn unmatched(&self) -> Vec<String> {
         lock(&self.0).unmatched.texts()
     }
 
-    /// Returns whether the name alone leaves an entry of an included directory out.
+    /// Returns whether an entry is excluded, judging by its name alone. `directory` must itself be included.
     pub fn excludes(&self, directory: &[String], name: &str, is_directory: bool) -> bool {
         let rules = &mut *lock(&self.0);
         let query = FilterQuery::new(directory, name, is_directory);
@@ -284,8 +301,8 @@ impl FolderFilter {
         !rules.has_chosen(query) || rules.excludes(query)
     }
 
-    /// As [`excludes`](Self::excludes), with the logs of an excluded database: SQLite would apply another machine's to
-    /// it. `status_of` looks at an entry beside this one.
+    /// Like [`excludes`](Self::excludes), but also excludes the logs of an excluded database, because SQLite would
+    /// apply another machine's log to the local database. `status_of` returns the status of a sibling entry.
     pub fn leaves_out(
         &self,
         directory: &[String],
@@ -293,7 +310,8 @@ impl FolderFilter {
         is_directory: bool,
         status_of: &dyn Fn(&str) -> Option<FileStatus>,
     ) -> bool {
-        // A log that is left behind still has rows. But the pattern `work` says nothing about a lone `work-journal`.
+        // A log whose database is gone still contains rows, so it stays excluded. This requires a name with an
+        // extension: the pattern `work` should not exclude a lone `work-journal`.
         let was_database = |database: &str| database.contains('.') && self.has_pattern_for(directory, database);
         let is_excluded_database = |database: &str| {
             self.excludes(directory, database, false)
@@ -303,12 +321,12 @@ impl FolderFilter {
             || !is_directory && database_of(name).is_some_and(is_excluded_database)
     }
 
-    /// Returns whether a pattern leaves out the file `name` of an included directory.
+    /// Returns whether a pattern excludes the file `name` in an included directory.
     pub(super) fn has_pattern_for(&self, directory: &[String], name: &str) -> bool {
         lock(&self.0).verdict(FilterQuery::new(directory, name, false), None) == Some(true)
     }
 
-    /// Returns whether patterns leave out a repository's `HEAD`, and so all of it.
+    /// Returns whether patterns exclude a git repository's `HEAD`, and therefore the whole repository.
     pub fn excludes_repository(&self, path: &[String]) -> bool {
         lock(&self.0).excludes(FilterQuery::new(path, "HEAD", false))
     }
@@ -328,8 +346,8 @@ impl FolderFilter {
         path.is_empty() || lock(&self.0).has_chosen(FilterQuery::at(path, is_directory))
     }
 
-    /// Returns whether a pattern from outside the directory `from` excludes something in it that would not be excluded
-    /// at `to`. `inside` is that entry's path below the directory.
+    /// Returns whether moving the directory `from` to `to` would expose an entry that a pattern from outside the
+    /// directory now excludes. `inside` is the entry's path relative to the directory.
     pub fn would_expose(&self, from: &[String], to: &[String], inside: &[String], is_directory: bool) -> bool {
         let rules = lock(&self.0);
         let old = [from, inside].concat();
@@ -339,12 +357,12 @@ impl FolderFilter {
             && !rules.excludes(FilterQuery::at(&[to, inside].concat(), is_directory))
     }
 
-    /// Returns whether patterns keep a scan from the entry at `path`, whatever its kind.
+    /// Returns whether patterns prevent a scan from reaching `path`, whether it is a file or a directory.
     pub fn hides(&self, path: &[String]) -> bool {
         let rules = lock(&self.0);
         let is_excluded = |end: usize, is_directory| {
             let query = FilterQuery::at(&path[..end], is_directory);
-            // A log is read with its database, whatever the patterns say of the log.
+            // A database log is read together with its database, even if a pattern matches the log.
             let database = FilterQuery { name: database_of(query.name).unwrap_or(query.name), ..query };
             is_two_way_directory(query.name) || rules.excludes(query) && (is_directory || rules.excludes(database))
         };
@@ -450,7 +468,8 @@ mod tests {
 
     #[test]
     fn another_version_of_a_pattern_file_only_ever_leaves_more_out() {
-        // The top's file; that of `d` on the disk, and as it was; an entry of `d`; whether it is excluded and withheld.
+        // Columns: the root's pattern file; the current and the previous pattern file of `d`; an entry of `d`; whether
+        // that entry is excluded, and whether it is withheld.
         for (top, now, before, name, expected) in [
             ("", "", "a", "a", (true, true)),
             ("", "a", "", "a", (true, false)),

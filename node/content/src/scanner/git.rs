@@ -1,8 +1,8 @@
-//! Reads the objects of a git repository, as far as its [`stashes`] need.
+//! Reads objects from a git repository, supporting only what is needed to inspect [`stashes`].
 //!
-//! gix-odb would map the user's files into memory, where a bad sector ends the process. An id is in hex. `None` stands
-//! for what is missing. What is unreadable or damaged is an error, because it may belong to a stash whose other objects
-//! can be sent. Every function blocks.
+//! gix-odb is not used because it memory-maps the user's files, so a bad sector would kill the process. Object ids are
+//! hexadecimal strings. A missing object or file is returned as `None`. An unreadable or corrupt one is an error,
+//! because it may belong to a stash whose other objects could still be sent. Every function blocks.
 
 mod packs;
 pub(super) mod stashes;
@@ -24,9 +24,9 @@ use super::{
     groups::{DAMAGED_OBJECT, is_git_hash},
 };
 
-/// A directory of a million files.
+/// Maximum size of a tree object, enough for a directory of a million files.
 const MAX_TREE_BYTES: u64 = 64 << 20;
-/// The most that is read of `HEAD`, a reflog or a commit.
+/// Maximum bytes read from `HEAD`, a reflog or a commit.
 const MAX_TEXT_BYTES: u64 = 1 << 20;
 
 pub(super) struct GitObject {
@@ -47,11 +47,12 @@ fn hex(id: &[u8]) -> String {
     id.iter().flat_map(|byte| [byte >> 4, byte & 15]).filter_map(|digit| char::from_digit(digit.into(), 16)).collect()
 }
 
-/// Tells what is missing from a failure to read `name`.
+/// Converts the result of reading `name` to `None` if it does not exist. Other errors get `name` added to their
+/// message.
 pub(super) fn if_present<T>(name: &str, read: io::Result<T>) -> io::Result<Option<T>> {
     read.map(Some).or_else(|why| match why.kind() {
         ErrorKind::NotFound | ErrorKind::NotADirectory | ErrorKind::InvalidFilename => Ok(None),
-        // It comes from a decoder, and not from the disk.
+        // Without an OS error code, the error comes from a decoder rather than the disk, so the object is corrupt.
         ErrorKind::InvalidData | ErrorKind::InvalidInput | ErrorKind::UnexpectedEof if why.raw_os_error().is_none() => {
             Err(io::Error::other(format!("{name}: {DAMAGED_OBJECT}")))
         }
@@ -64,7 +65,8 @@ pub(super) fn names_in(directory: &Dir) -> io::Result<Vec<String>> {
     Ok(names.into_iter().filter_map(|name| name.into_string().ok()).collect())
 }
 
-/// Lets no pipe be opened, which would block, and no cloud's placeholder, which would be downloaded.
+/// Fails with `NotFound` unless `name` is a local entry of the given `kind`. This avoids opening a pipe, which would
+/// block, or a cloud placeholder, which would be downloaded.
 fn check_kind(directory: &Dir, name: &str, kind: FileKind) -> io::Result<()> {
     if directory.has_placeholder(name.as_ref()) || directory.status_of(name)?.kind != kind {
         return Err(ErrorKind::NotFound.into());
@@ -121,13 +123,15 @@ impl GitObjects {
         if_present(&format!("{OBJECTS}/{name}"), open_below(&self.0, name))
     }
 
-    /// Fails because a stash lacks the object `id`, unless the repository may have borrowed that from another.
+    /// Handles a stash's missing object `id`. Fails unless the repository has alternates, from which it may borrow the
+    /// object.
     pub(super) fn check_borrowed(&self, id: &str) -> io::Result<()> {
         let missing = || io::Error::other(format!("a stash is missing the object {id}; run git fsck for details"));
         text_at(&self.0, "info/alternates")?.map(drop).ok_or_else(missing)
     }
 
-    /// Gives `read` the directory and the name that `id` has if it is loose.
+    /// Calls `read` with the directory and file name that `id` would have as a loose object. Returns `None` if it does
+    /// not exist.
     fn find_loose<T>(&self, id: &str, read: impl FnOnce(&Dir, &str) -> io::Result<T>) -> io::Result<Option<T>> {
         if !is_git_hash(id) {
             return Ok(None);
@@ -139,7 +143,8 @@ impl GitObjects {
         )
     }
 
-    /// Returns what `read` finds in the packs that have a file with this `ending`. One is open at a time.
+    /// Calls `read` on each pack that has a file with the extension `ending`, and collects the results. Only one pack
+    /// is open at a time.
     fn find_packed<T>(&self, ending: &str, read: impl Fn(GitPack) -> io::Result<T>) -> io::Result<Vec<T>> {
         let Some(packs) = self.directory("pack")? else { return Ok(Vec::new()) };
         let names = names_in(&packs)?;
@@ -160,7 +165,8 @@ impl GitObjects {
         Ok(ids)
     }
 
-    /// It looks twice, because `git gc` may move the object meanwhile.
+    /// Returns whether the repository has the object `id`. Searches twice, because `git gc` may move the object during
+    /// a search.
     pub(super) fn has(&self, id: &str) -> io::Result<bool> {
         let look = || -> io::Result<bool> {
             let is_loose = self.find_loose(id, |directory, name| directory.status_of(name))?.is_some();
@@ -169,7 +175,8 @@ impl GitObjects {
         Ok(look()? || look()?)
     }
 
-    /// The content is cut short or empty if it, or one that it is a delta of, is above `max_bytes`.
+    /// Reads the object `id`. The content is truncated or empty if the object, or a delta base of it, exceeds
+    /// `max_bytes`.
     pub(super) fn read(&self, id: &str, max_bytes: u64) -> io::Result<Option<GitObject>> {
         match self.find_loose(id, |directory, name| read_loose(directory, name, max_bytes))? {
             None => Ok(self.find_packed(".idx", |pack| pack.read(id, max_bytes))?.pop()),
@@ -177,7 +184,7 @@ impl GitObjects {
         }
     }
 
-    /// Lists a tree. Each entry is a mode, a blank, a name, a zero byte and an id.
+    /// Lists a tree object. Each entry is encoded as a mode, a space, a name, a zero byte and an id.
     pub(super) fn list(&self, tree: &str) -> io::Result<Option<Vec<GitTreeEntry>>> {
         let Some(object) = self.read(tree, MAX_TREE_BYTES)? else { return Ok(None) };
         let mut rest = &object.content[..];

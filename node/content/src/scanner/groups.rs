@@ -1,4 +1,4 @@
-//! The files that are of use only together: an SQLite database with its logs, and a git repository.
+//! Recognises groups of files that are only usable together: an SQLite database with its logs, and a git repository.
 
 use std::{
     io,
@@ -10,16 +10,16 @@ use p2p_protocol::two_way::DatabaseLog;
 
 use super::{editors::edited_files, litter::is_litter};
 
-/// The ending of the index of a database's log, which SQLite rebuilds.
+/// The file name suffix of an SQLite database's WAL index, which SQLite can rebuild.
 pub const DATABASE_INDEX: &str = "-shm";
 pub(crate) const OBJECTS: &str = "objects";
-/// The entries by which git knows a repository.
+/// The entries by which git recognises a directory as a repository.
 pub const REPOSITORY_ENTRIES: [&str; 3] = ["HEAD", "refs", OBJECTS];
-/// Beside `HEAD`, the entries in which any gap damages it.
+/// The entries of a git repository, besides `HEAD`, that must be complete or the repository is corrupt.
 pub(super) const VITAL_ENTRIES: [&str; 10] =
     ["config", "index", "logs", "modules", OBJECTS, "packed-refs", "refs", "reftable", "shallow", "worktrees"];
 
-/// What git and its usual extensions also put there, by the start of the name.
+/// Name prefixes of the other entries that git and its common extensions create in a repository.
 const OTHER_OWN_ENTRIES: [&str; 22] = [
     "annex",
     "branches",
@@ -45,9 +45,10 @@ const OTHER_OWN_ENTRIES: [&str; 22] = [
     "tortoisegit.",
 ];
 
-/// Parts of the names of `ORIG_HEAD`, `COMMIT_EDITMSG` and their like.
+/// Words that occur in the names of git's state files, such as `ORIG_HEAD` and `COMMIT_EDITMSG`.
 const STATE_WORDS: [&str; 5] = ["BISECT", "DESCRIPTION", "HEAD", "MERGE", "MSG"];
-/// The first words of git's files in `hooks` and `info`: githooks(5) and gitrepository-layout(5).
+/// The first word of the name of each file that git uses in `hooks` and `info`. See githooks(5) and
+/// gitrepository-layout(5).
 const HOOK_AND_INFO_WORDS: [&str; 17] = [
     "applypatch",
     "attributes",
@@ -68,7 +69,8 @@ const HOOK_AND_INFO_WORDS: [&str; 17] = [
     "update",
 ];
 
-/// Returns whether the entry at this path inside a repository is none of git's, so that a user has put it there.
+/// Returns whether the entry at `path` inside a git repository is not one of git's own, which means that a user put it
+/// there.
 pub(super) fn is_stray_in_repository(path: &[&str], is_directory: bool) -> bool {
     let is_own = |name: &str| {
         let is_upper_case = name.bytes().all(|byte| byte.is_ascii_uppercase() || byte == b'_');
@@ -85,7 +87,7 @@ pub(super) fn is_stray_in_repository(path: &[&str], is_directory: bool) -> bool 
         ["hooks" | "info", .., name] => {
             !is_hook_or_info(name) && !name.ends_with(".sample") && !edited_files(name).any(is_hook_or_info)
         }
-        // A submodule's name may have any number of parts.
+        // A submodule's name may have any number of path components, so every suffix of the path is checked.
         ["modules" | "worktrees", _, inside @ ..] => {
             !is_directory && (0..inside.len()).all(|start| is_stray_in_repository(&inside[start..], false))
         }
@@ -94,12 +96,12 @@ pub(super) fn is_stray_in_repository(path: &[&str], is_directory: bool) -> bool 
     }
 }
 
-/// Returns the endings of the names that can belong to a database.
+/// Returns the name suffixes of a database's companion files: its logs and its WAL index.
 pub fn companion_endings() -> impl Iterator<Item = &'static str> {
     DatabaseLog::ALL.into_iter().map(DatabaseLog::ending).chain([DATABASE_INDEX])
 }
 
-/// Returns the names that belong to the database `name`.
+/// Returns the names of the companion files (logs and WAL index) of the database `name`.
 pub fn companions(name: &str) -> impl Iterator<Item = String> {
     companion_endings().map(move |ending| format!("{name}{ending}"))
 }
@@ -109,12 +111,13 @@ pub fn database_of(name: &str) -> Option<&str> {
     companion_endings().find_map(|ending| name.strip_suffix(ending))
 }
 
-/// Returns whether an entry can be an SQLite database. An encrypted one has no header, and a new one no page yet.
+/// Returns whether an entry may be an SQLite database, judging by its size alone. An encrypted database has no
+/// recognisable header, and a new one is empty.
 pub fn may_be_database(status: &FileStatus) -> bool {
     status.kind == FileKind::File && is_database_size(status.size)
 }
 
-/// Returns whether a file of so many `bytes` can consist of SQLite's pages.
+/// Returns whether a file of `bytes` bytes can consist of whole SQLite pages.
 pub fn is_database_size(bytes: u64) -> bool {
     const MIN_PAGE_BYTES: u64 = 512;
     bytes.is_multiple_of(MIN_PAGE_BYTES)
@@ -144,8 +147,8 @@ pub fn logs_beside(path: &Path) -> Vec<PathBuf> {
     companions(name).filter(|log| is_database_log(&directory, log)).map(|log| path.with_file_name(log)).collect()
 }
 
-/// Returns whether git removes a file at this path inside a repository when its command ends. A lock that came back
-/// from a backup would stop every later command.
+/// Returns whether the file at `path` inside a repository is a temporary file that git removes when its command ends.
+/// Such files are not saved, because a lock file restored from a backup would block every later git command.
 pub fn is_temporary_in_repository(path: &[&str]) -> bool {
     let Some((name, above)) = path.split_last() else { return false };
     name.ends_with(".lock") && !above.contains(&"hooks") || above.contains(&OBJECTS) && is_unfinished(name)
@@ -153,19 +156,19 @@ pub fn is_temporary_in_repository(path: &[&str]) -> bool {
 
 pub(super) const DAMAGED_OBJECT: &str = "it is damaged; run git fsck for details";
 
-/// Returns whether `text` is a git object's id, or that without the two digits which name its directory.
+/// Returns whether `text` is a git object id, with or without the first two digits that name its directory.
 pub(super) fn is_git_hash(text: &str) -> bool {
     text.len() >= 38 && text.bytes().all(|digit| digit.is_ascii_hexdigit())
 }
 
-/// Fails for an empty object or branch at this `path` inside a repository. A power cut leaves them, since by default
-/// git syncs neither to the disk (`core.fsync`).
+/// Fails if the file at `path` inside a repository is an empty object or branch reference. A power cut can leave these
+/// behind, because by default git syncs neither to disk (`core.fsync`).
 pub fn check_git_file(path: &[&str], status: &FileStatus) -> io::Result<()> {
     if status.size > 0 || status.kind != FileKind::File {
         return Ok(());
     }
     let needs_content = match path {
-        // git takes no such name for a branch. Finder's `Icon\r` is empty.
+        // These names cannot be git branches, so they may be empty, as Finder's `Icon\r` is.
         [.., name] if name.starts_with('.') || name.contains(char::is_control) || is_litter(name) => false,
         [.., OBJECTS, "pack", name] => matches!(name.rsplit_once('.'), Some((_, "pack" | "idx"))),
         [.., OBJECTS, _, name] => is_git_hash(name),

@@ -1,8 +1,10 @@
-//! Remembers what a synced folder has left out, so that patterns end only on purpose. Pure.
+//! Remembers a synced folder's exclude patterns, so that excluded files are never uploaded because a pattern
+//! disappeared by accident. Performs no I/O.
 //!
 //! A directory is remembered if it has a pattern file, or if patterns from above name a path through it. When the file
-//! vanishes, or the directory turns up under another path, the old patterns are held as a further version of its
-//! pattern file. A hold ends when the user confirms, or when a whole scan shows that it hides nothing.
+//! disappears, or the directory is found under another path, the old patterns are *held*: they keep applying as an
+//! additional version of the directory's pattern file. A hold ends when the user confirms, or when a full scan shows
+//! that it excludes nothing.
 
 mod stashes;
 
@@ -13,44 +15,49 @@ use serde::{Deserialize, Serialize};
 use self::stashes::RememberedStash;
 pub(super) use self::stashes::StashedEntry;
 
-/// Directories that are remembered although no scan finds them. One may come back with its disk, or out of the trash.
+/// Maximum number of directories that stay remembered although scans no longer find them. A directory may return when
+/// its disk is reconnected or it is restored from the trash.
 const MAX_MISSING: usize = 1024;
-/// Stands for a `.stignore` that cannot be used, since what it was meant to hide is unknown.
+/// The pattern used in place of an unreadable `.stignore`. It excludes everything, because it is unknown what the file
+/// was meant to exclude.
 pub(super) const UNREADABLE_SYNCTHING: &str = "*";
 
-/// Why patterns hold that the folder no longer has. An entry that several holds hide counts for the first cause.
+/// Why patterns that the folder no longer has are *held*, which means that they apply until the user confirms. An entry
+/// that several holds exclude is attributed to the first cause in this order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum HoldCause {
-    /// They are those of `.stignore`, which the folder had when it began.
+    /// The patterns come from the `.stignore` file that the folder had when it was first synced.
     Syncthing,
-    /// Another machine has replaced their file.
+    /// Another machine has replaced the pattern file.
     Arrived,
-    /// Their file has vanished from the disk, or is being written anew.
+    /// The pattern file has disappeared from the disk, or is being rewritten.
     Vanished,
-    /// Their file was replaced in a git work tree, or by one with an old time.
+    /// The pattern file was replaced inside a git work tree, or by a file with an old mtime.
     CheckedOut,
-    /// A directory on their path has another name.
+    /// A directory on the path that the patterns name was renamed or moved.
     Moved,
-    /// git has copied what they leave out into a repository.
+    /// `git stash` has copied excluded files into a repository.
     Stashed,
 }
 
 impl HoldCause {
-    /// Returns whether one answer is for both. `.stignore` and stashes have questions of their own.
+    /// Returns whether one confirmation from the user covers both causes. `.stignore` and stashes each have their own
+    /// prompt.
     pub fn is_asked_with(self, other: Self) -> bool {
         [Self::Syncthing, Self::Stashed].into_iter().all(|own| (self == own) == (other == own))
     }
 }
 
-/// The entries that only held patterns leave out.
+/// The paths that are excluded only by held patterns, each with the cause of the hold.
 pub type WithheldPaths = BTreeMap<Vec<String>, HoldCause>;
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct HeldPatterns {
     pub(super) text: String,
     pub(super) cause: HoldCause,
-    /// Whether the last whole scan found something that it may hide. An answer ends no other.
+    /// Whether the user is being asked about this hold, because the last full scan found an entry that it may exclude.
+    /// A confirmation releases only holds with this flag.
     is_asked: bool,
 }
 
@@ -58,10 +65,10 @@ pub(super) struct HeldPatterns {
 #[serde(default)]
 struct RememberedDirectory {
     path: Vec<String>,
-    /// The text of its pattern file.
+    /// The text of the directory's pattern file.
     #[serde(skip_serializing_if = "Option::is_none")]
     own: Option<String>,
-    /// A number that changes when that file is replaced.
+    /// An id of the pattern file that changes when the file is replaced.
     #[serde(skip_serializing_if = "Option::is_none")]
     file: Option<u64>,
     /// See [`ListedDirectory::inherited`].
@@ -69,7 +76,8 @@ struct RememberedDirectory {
     inherited: Vec<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     held: Vec<HeldPatterns>,
-    /// Set if the last whole scan has not found it. It grows with each scan that misses another directory.
+    /// Set if the last full scan did not find the directory. Directories that went missing in later scans have higher
+    /// numbers.
     #[serde(skip_serializing_if = "Option::is_none")]
     missed: Option<u64>,
 }
@@ -82,29 +90,29 @@ impl RememberedDirectory {
     }
 }
 
-/// What a folder must know of its patterns after a restart (`SPEC.md`, "Remembered patterns").
+/// The state of a folder's exclude patterns that is persisted across restarts (`SPEC.md`, "Remembered patterns").
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PatternMemory {
-    /// By a number that a directory keeps when it is moved.
+    /// The remembered directories, keyed by an id that a directory keeps when it is moved.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     directories: BTreeMap<u64, RememberedDirectory>,
-    /// Set while the folder obeys `.stignore`: its last text, with those of the files that it includes.
+    /// The last text of `.stignore`, with its included files expanded. Set while the folder obeys `.stignore`.
     #[serde(skip_serializing_if = "Option::is_none")]
     syncthing: Option<String>,
-    /// The oldest first.
+    /// The git stashes that have been examined, oldest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     stashes: Vec<RememberedStash>,
 }
 
 impl PatternMemory {
-    /// Makes it that of a new folder, which obeys a `.stignore` if its first scan finds one.
+    /// Initialises the memory of a new folder, which obeys a `.stignore` if its first scan finds one.
     pub fn begin_folder(&mut self) {
         self.syncthing.get_or_insert_default();
     }
 
-    /// Holds the patterns in `text` in a directory, and returns the number under which that is remembered. If its
-    /// `identity` is not known, a scan finds it by its `path`.
+    /// Keeps applying the patterns in `text` to a directory until the user confirms. Returns the id under which the
+    /// directory is remembered. If its `identity` is unknown, a scan finds it by its `path`.
     pub fn hold(&mut self, identity: Option<u64>, path: &[String], text: String, cause: HoldCause) -> u64 {
         let unused = || identity.or_else(|| (0..).find(|unused| !self.directories.contains_key(unused)));
         let number = self.find(identity, path).or_else(unused).unwrap_or_default();
@@ -119,7 +127,7 @@ impl PatternMemory {
         identity.filter(|identity| self.directories.contains_key(identity)).or_else(by_path)
     }
 
-    /// Adds what `other` holds, for a folder that matches several records.
+    /// Merges `other` into this memory. Used for a folder that matches several saved records.
     #[must_use]
     pub fn joined(mut self, other: Self) -> Self {
         for (identity, directory) in other.directories {
@@ -142,34 +150,36 @@ impl PatternMemory {
     }
 }
 
-/// What a scan has found of a directory's patterns.
+/// The patterns that a scan found for one directory.
 #[derive(Default)]
 pub(super) struct ListedDirectory<'a> {
     pub(super) identity: u64,
     pub(super) path: &'a [String],
     pub(super) own: Option<String>,
     pub(super) file: Option<u64>,
-    /// For each list above that names paths through it, a pattern file that would do the same inside it.
+    /// For each pattern list above this directory that names paths through it, the text of an equivalent pattern file
+    /// inside this directory.
     pub(super) inherited: Vec<String>,
-    /// The text of `.stignore`, if this is the top of a folder that obeys one.
+    /// The text of `.stignore`, if this is the root of a folder that obeys that file.
     pub(super) syncthing: Option<String>,
 }
 
-/// A [`PatternMemory`] while its folder is being synced.
+/// A [`PatternMemory`] together with the runtime state of a folder that is being synced.
 #[derive(Default, Debug)]
 pub(super) struct ActiveMemory {
     memory: PatternMemory,
-    /// The directories that are not missing. A copy or a new mount gives them other identities.
+    /// The ids of the directories that are not missing, by path. The path is needed because copying or remounting a
+    /// folder changes the ids.
     by_path: HashMap<Vec<String>, u64>,
-    /// Those that were listed since the last whole scan began.
+    /// The ids of the directories that were listed since the last full scan began.
     listed: HashSet<u64>,
-    /// The held stashes that were found since then.
+    /// The ids of the held stashes that were found since the last full scan began.
     found_stashes: HashSet<String>,
     pub(super) withheld: WithheldPaths,
     has_changed: bool,
-    /// Whether an earlier scan has found patterns, so that a pattern file that it lacks is new.
+    /// Whether the folder has been scanned before, so that a pattern file missing from the memory must be new.
     has_scanned: bool,
-    /// Whether only a whole scan can tell what the holds hide.
+    /// Whether a full scan is needed to find out what the held patterns exclude.
     pub(super) is_unsettled: bool,
 }
 
@@ -204,8 +214,10 @@ impl ActiveMemory {
         self.memory.syncthing.as_deref()
     }
 
-    /// Notes a directory, and returns the patterns that are held in it. `change_cause` says why a new text of its pattern
-    /// file is no edit, if it is none. It is told whether that may be another file.
+    /// Records a scanned directory, and returns the patterns that are held for it.
+    ///
+    /// If the text of its pattern file has changed, `change_cause` returns the reason to hold the old text, or `None`
+    /// for a deliberate edit. Its argument says whether the file may have been replaced rather than edited in place.
     pub(super) fn note(
         &mut self,
         listed: ListedDirectory<'_>,
@@ -214,7 +226,8 @@ impl ActiveMemory {
         let ListedDirectory { identity, path, own, file, inherited, syncthing } = listed;
         let directories = &self.memory.directories;
         let known = directories.get(&identity);
-        // One that had this path stays as it is, because the scan may still come to its new place.
+        // A different directory that used to have this path keeps its own record, because the scan may still find it at
+        // its new location.
         let old = known.or_else(|| directories.get(self.by_path.get(path)?)).cloned().unwrap_or_default();
         let mut new = RememberedDirectory { path: path.to_vec(), own, file, inherited, held: old.held, missed: None };
         match old.own {
@@ -225,7 +238,8 @@ impl ActiveMemory {
                 }
             }
             None if self.has_scanned && new.own.as_ref().is_some_and(|text| text.contains('!')) => {
-                // A version without patterns keeps a new `!` from overriding the files above.
+                // Holding an empty version of the file keeps a new `!` from overriding the pattern files of parent
+                // directories.
                 if let Some(cause) = change_cause(true) {
                     new.hold("\n".to_owned(), cause);
                 }
@@ -244,7 +258,8 @@ impl ActiveMemory {
         if path.is_empty()
             && let Some(before) = self.memory.syncthing.clone()
         {
-            // Only the user's answer ends it. A new text may be that of another machine, and so only adds to the old.
+            // Only the user's confirmation drops `.stignore` patterns. A changed text may come from another machine, so
+            // it applies in addition to the old text.
             let now = syncthing.or_else(|| Some(before.clone()).filter(|text| !text.is_empty()));
             if now.as_ref() != Some(&before) {
                 if before != UNREADABLE_SYNCTHING {
@@ -288,8 +303,8 @@ impl ActiveMemory {
         self.withheld.clear();
     }
 
-    /// Ends the holds that hide nothing, and returns whether there were any. The scan has not entered the `unlisted`
-    /// paths, which may have more to hide.
+    /// Drops the held patterns that exclude nothing, and returns whether there were any. Holds above the `unlisted`
+    /// paths are kept, because the scan could not enter those paths to see what they exclude.
     pub(super) fn end_whole_scan(&mut self, unlisted: &[Vec<String>]) -> bool {
         let before = self.memory.clone();
         let turn = before.directories.values().filter_map(|of| of.missed).max().map_or(0, |last| last + 1);
@@ -321,7 +336,7 @@ impl ActiveMemory {
         has_ended
     }
 
-    /// Ends the holds that the user was asked about for this `cause`.
+    /// Drops the held patterns that the user was asked to confirm for `cause`.
     pub(super) fn release(&mut self, cause: HoldCause) {
         for directory in self.memory.directories.values_mut() {
             directory.held.retain(|hold| !hold.is_asked || !hold.cause.is_asked_with(cause));
@@ -340,7 +355,7 @@ impl ActiveMemory {
 mod tests {
     use super::*;
 
-    /// Lists a directory with these patterns from above, and returns those that are held in it.
+    /// Records a directory with the `inherited` patterns, and returns the patterns that are held for it.
     fn list(memory: &mut ActiveMemory, identity: u64, name: &str, inherited: &[&str]) -> Vec<String> {
         let path = [name.to_owned()];
         let inherited = inherited.iter().map(|&text| text.to_owned()).collect();

@@ -1,8 +1,9 @@
-//! Exclude patterns with the rules of `.gitignore` (gitignore(5)).
+//! Parses and matches exclude patterns, following the rules of `.gitignore` (gitignore(5)).
 //!
 //! The last matching pattern wins, `!` re-includes, and a pattern file applies to its directory and everything below.
-//! Given patterns override files, and deeper files override shallower ones. Names and patterns are compared in composed
-//! Unicode form. Where people mean more than git reads, a line has further [readings](PatternLine).
+//! Patterns given as options override pattern files, and deeper files override shallower ones. Names and patterns are
+//! compared in composed Unicode form. Where users commonly intend more than git's syntax expresses, a line has
+//! additional [readings](PatternLine), and matches if any of them does.
 
 pub(super) mod slips;
 pub(super) mod syncthing;
@@ -25,23 +26,27 @@ use self::whole_paths::{below_place, guesses_from_elsewhere};
 
 /// Name of a directory's pattern file.
 pub const PATTERN_FILE: &str = ".p2pignore";
-/// Name of the directory in which a two-way folder has its record. No walk enters it.
+/// Name of the private directory in which a two-way folder keeps its record. Walks never enter it.
 pub const TWO_WAY_DIRECTORY: &str = ".p2p-sync";
 /// Maximum size of a pattern file.
 pub const MAX_PATTERN_BYTES: u64 = 1 << 20;
-/// Alternatives that the braces of one line may stand for. With more they are plain characters.
+/// Maximum number of alternatives that the braces in one line may expand to. Beyond that, the braces are matched
+/// literally.
 const MAX_ALTERNATIVES: usize = 256;
-/// Synology's folders, whose names git would take for comments.
+/// Names of Synology's system folders. They are treated as patterns, although git would read them as comments.
 const NO_COMMENTS: [&str; 2] = ["#recycle", "#snapshot"];
 
-/// Returns whether some disk takes `name` for [`TWO_WAY_DIRECTORY`].
+/// Returns whether `name` is a staged name, or would be the same as [`TWO_WAY_DIRECTORY`] on a file system that ignores
+/// case or trailing dots and spaces.
 pub fn is_two_way_directory(name: &str) -> bool {
     name.trim_end_matches(['.', ' ']).eq_ignore_ascii_case(TWO_WAY_DIRECTORY) || is_staged_name(name)
 }
 
-/// Returns whether a two-way folder has put an entry of its private directory under this name, beside the user's files.
+/// Returns whether `name` is a temporary name under which a two-way folder stages one of its private entries beside the
+/// user's files.
 pub fn is_staged_name(name: &str) -> bool {
-    /// The number of a slot is a Unix time in microseconds, so no name that a person chooses looks like one.
+    /// Digits of the slot number in a staged name. The number is a Unix time in microseconds, so names chosen by users
+    /// do not match by accident.
     const SLOT_DIGITS: usize = 16;
     let slot = name.strip_prefix(TWO_WAY_DIRECTORY).and_then(|rest| rest.strip_prefix('-')?.get(..SLOT_DIGITS));
     slot.is_some_and(|slot| slot.bytes().all(|byte| byte.is_ascii_digit()))
@@ -51,10 +56,11 @@ pub fn is_staged_name(name: &str) -> bool {
 struct PatternLine {
     text: String,
     is_negated: bool,
-    /// The pattern as git reads it, and one for each alternative of `{a,b}`. On Windows, each also as a path.
+    /// The interpretations of the line: the pattern as git reads it, and one for each alternative of `{a,b}`. On
+    /// Windows, each is also read with backslashes as separators.
     readings: Vec<Pattern>,
     case: Case,
-    /// Whether paths are compared in lower case, which unlike `case` goes beyond A to Z.
+    /// Whether paths are converted to lower case before matching. Unlike `case`, this also covers non-ASCII letters.
     is_lower_case: bool,
 }
 
@@ -73,11 +79,11 @@ impl PatternLine {
         }
     }
 
-    /// Reads a line of the pattern file in the directory `place`. Beyond git's rules, it may have Syncthing's prefixes,
-    /// start with the path of that directory, end in a comment, or have brackets that are part of a name.
+    /// Parses a line of the pattern file in the directory `place`. In addition to git's syntax, the line may have
+    /// Syncthing's prefixes, start with the path of that directory, end in a comment, or contain literal brackets.
     fn of_file(text: &str, place: &Path) -> Self {
         let mut line = Self::new(text, text);
-        // A guess must not take private files back in.
+        // Negated lines get no extra interpretations, because a wrong guess could re-include private files.
         if line.is_negated {
             return line;
         }
@@ -107,7 +113,7 @@ impl PatternLine {
         self.readings.iter().any(|reading| is_match(reading, &path, is_directory, self.case))
     }
 
-    /// Returns a split for each slash between the names of its paths.
+    /// Splits the line's patterns at each slash between path components, and returns all the splits.
     fn splits(&self) -> Vec<PatternSplit> {
         let start = match self.case {
             _ if self.is_negated => "!",
@@ -119,7 +125,7 @@ impl PatternLine {
             let text = reading.text.to_string();
             let end = if reading.mode.contains(Mode::MUST_BE_DIR) { "/" } else { "" };
             for (above, rest) in text.match_indices('/').map(|(at, _)| text.split_at(at)) {
-                // What follows `**` matches at any depth, whatever the directories are called.
+                // No split is needed after `**`, because the rest matches at any depth regardless of directory names.
                 if !above.ends_with("**")
                     && let Some(directory) = Pattern::from_bytes(format!("/{above}").as_bytes())
                 {
@@ -137,12 +143,12 @@ fn is_match(pattern: &Pattern, path: &str, is_directory: bool, case: Case) -> bo
     pattern.matches_repo_relative_path(path.into(), name_at, Some(is_directory), case, mode)
 }
 
-/// A pattern such as `private/tax`, cut at a slash.
+/// A pattern such as `private/tax`, split at a slash into a directory and the rest.
 #[derive(Clone, Debug)]
 struct PatternSplit {
     directory: Pattern,
     case: Case,
-    /// The line that does the same in the pattern file of such a directory: `/tax`.
+    /// The equivalent line for a pattern file inside a matching directory, such as `/tax`.
     rest: String,
 }
 
@@ -158,7 +164,8 @@ impl PatternList {
         Self { splits: lines.iter().flat_map(PatternLine::splits).collect(), lines }
     }
 
-    /// Returns a pattern file for the directory at `path` that excludes what this list does by naming that path.
+    /// Rewrites the patterns that name paths through the directory `path` as the text of a pattern file inside that
+    /// directory. Returns `None` if none of them excludes anything.
     pub(super) fn inside(&self, path: &[String]) -> Option<String> {
         if self.splits.is_empty() {
             return None;
@@ -169,25 +176,26 @@ impl PatternList {
         lines.iter().any(|line| !line.starts_with('!')).then(|| lines.join("\n"))
     }
 
-    /// Reads the text of the pattern file in the directory `place`.
+    /// Parses `text` as the pattern file of the directory `place`.
     pub fn of_file(text: &str, place: &Path) -> Self {
         Self::new(Self::lines(text).map(|line| PatternLine::of_file(line, place)).collect())
     }
 
-    /// Returns the lines of a pattern file that are patterns. Any line end counts.
+    /// Returns the lines of a pattern file that are neither empty nor comments. Both CR and LF end a line.
     pub fn lines(text: &str) -> impl Iterator<Item = &str> {
         let is_comment =
             |line: &str| line.starts_with('#') && !NO_COMMENTS.contains(&line.trim_end_matches([' ', '/']));
         text.split(['\r', '\n']).filter(move |line| !line.is_empty() && !is_comment(line))
     }
 
-    /// Reads the patterns that are given for the folder at `top`. None is a comment, and each may start with the
-    /// folder's own path. Blocks.
+    /// Parses the configured patterns of the folder at `top`. A leading `#` does not start a comment, and a pattern may
+    /// start with the folder's own path. Blocks.
     pub fn given(patterns: &[String], top: &Path) -> Self {
         Self::new(patterns.iter().map(|text| PatternLine::new(text, &Self::without_top(text, top))).collect())
     }
 
-    /// Returns a given pattern in a form that holds wherever the folder at `top` is moved. Blocks.
+    /// Rewrites a configured pattern relative to the folder at `top`, so that it stays valid if the folder is moved.
+    /// Blocks.
     pub fn without_top(given: &str, top: &Path) -> String {
         let (sign, pattern) = given.split_at(usize::from(given.starts_with('!')));
         match path_inside(&with_slashes(pattern), top) {
@@ -196,23 +204,24 @@ impl PatternList {
         }
     }
 
-    /// Returns why one of the `given` patterns cannot be what its author meant.
+    /// Validates the `given` patterns. Returns an error message for the first one that is invalid.
     pub fn check(given: &[String]) -> Result<(), String> {
         given.iter().try_for_each(|pattern| check(pattern))
     }
 
-    /// Returns whether it has no pattern.
+    /// Returns whether the list has no patterns.
     pub fn is_empty(&self) -> bool {
         self.lines.is_empty()
     }
 
-    /// Returns whether a line spells out the name of the pattern file.
+    /// Returns whether any line contains the literal name of the pattern file.
     pub(super) fn names_pattern_file(&self) -> bool {
         self.lines.iter().any(|line| line.text.contains(PATTERN_FILE))
     }
 
-    /// Returns whether those lines for which `counts` holds exclude an entry or take it back in. `path` is relative to
-    /// the list's directory.
+    /// Matches `path`, which is relative to the list's directory, against the lines for which `counts` returns true.
+    /// Returns `Some(true)` if the entry is excluded, `Some(false)` if it is re-included, and `None` if no line
+    /// matches.
     pub(super) fn verdict(&self, path: &[&str], is_directory: bool, counts: &dyn Fn(&str) -> bool) -> Option<bool> {
         if self.lines.is_empty() {
             return None;
@@ -251,7 +260,7 @@ impl PatternList {
     }
 }
 
-/// People on Windows type `build\out`, where git would read an escape.
+/// Converts Windows path separators to slashes. Windows users type `build\out`, which git would read as an escape.
 fn with_slashes(pattern: &str) -> String {
     pattern.replace(std::path::MAIN_SEPARATOR, "/")
 }
@@ -260,14 +269,15 @@ fn joined(path: &[impl AsRef<str>]) -> String {
     path.iter().map(|name| composed(name.as_ref())).collect::<Vec<_>>().join("/")
 }
 
-/// Drops the spaces at the end of a line, unless a backslash protects them.
+/// Strips trailing spaces from a line, unless they are escaped with a backslash.
 fn trim_blanks(line: &str) -> &str {
     let trimmed = line.trim_end_matches(' ');
     let is_escaped = trimmed.bytes().rev().take_while(|byte| *byte == b'\\').count() % 2 == 1;
     &line[..line.len().min(trimmed.len() + usize::from(is_escaped))]
 }
 
-/// Returns what a shell would make of braces with commas, if there are any. Returns `None` for too many.
+/// Expands `{a,b}` braces as a shell would. Returns an empty list if there are none, and `None` if there are more than
+/// `MAX_ALTERNATIVES` results.
 fn alternatives(pattern: &str) -> Option<Vec<String>> {
     /// Splits at the first innermost braces with a comma.
     fn split(pattern: &str) -> Option<(&str, &str, &str)> {
@@ -301,8 +311,9 @@ fn alternatives(pattern: &str) -> Option<Vec<String>> {
     Some(done)
 }
 
-/// Returns the rest of a pattern that starts with `./`, or with the path of the folder `top` or an end of that path. An
-/// entry that the folder has under the pattern's first name comes first.
+/// Strips a leading `./`, the path of the folder `top`, or a suffix of that path from a pattern, and returns the rest.
+/// If the folder has an entry named like the pattern's first component, the pattern is taken to mean that entry
+/// instead.
 fn path_inside<'a>(pattern: &'a str, top: &Path) -> Option<&'a str> {
     let mut relative = pattern;
     while let Some(rest) = relative.strip_prefix("./").or_else(|| relative.strip_prefix("../")) {
@@ -327,7 +338,7 @@ fn path_inside<'a>(pattern: &'a str, top: &Path) -> Option<&'a str> {
     own.map(|(_, rest)| rest).or_else(|| pattern.strip_prefix("./"))
 }
 
-/// Returns why a given pattern cannot be what its author meant.
+/// Returns an error message if a configured pattern contains a reversed character range.
 fn check(pattern: &str) -> Result<(), String> {
     let in_brackets = pattern.split('[').skip(1).filter_map(|rest| Some(rest.split_once(']')?.0.as_bytes()));
     let is_reversed = |range: &[u8]| range[1] == b'-' && range[0] > range[2] && range.iter().all(|b| b.is_ascii());

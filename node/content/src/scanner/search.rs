@@ -1,4 +1,4 @@
-//! Looks through the names in a part of a folder, for a question that cannot wait for the scan.
+//! Searches the paths in part of a folder, for checks that cannot wait for the next scan.
 
 use std::{
     io::{self, ErrorKind},
@@ -9,29 +9,30 @@ use p2p_node_platform::{Dir, FileKind};
 
 use super::is_two_way_directory;
 
-/// How a search goes on after an entry.
+/// How a search continues after visiting an entry.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum SearchStep {
-    /// Into it, if it is a directory.
+    /// Descend into the entry if it is a directory.
     Enter,
-    /// With the next entry.
+    /// Continue with the next entry, without descending.
     Pass,
-    /// Not at all.
+    /// Stop the search.
     Found,
 }
 
-/// How a search has ended.
+/// How a search ended.
 #[derive(Debug)]
 pub enum SearchOutcome {
-    /// With [`SearchStep::Found`].
+    /// The visitor returned [`SearchStep::Found`].
     Found,
-    /// After all that a scan can send.
+    /// The search visited everything that a scan could upload, without a match.
     Exhausted,
-    /// Without a directory that the next try may list.
+    /// A directory could not be listed because of an error that may be temporary.
     Incomplete(io::Error),
 }
 
-/// Shows `visit` each path below `start` in the folder at `top`, and whether it is a directory. Blocks.
+/// Calls `visit` with each path below `start` in the folder at `top`, and with whether that path is a directory.
+/// Blocks.
 pub fn search(top: &Path, start: &[String], mut visit: impl FnMut(&[String], bool) -> SearchStep) -> SearchOutcome {
     let mut outcome = SearchOutcome::Exhausted;
     let mut open = vec![start.to_vec()];

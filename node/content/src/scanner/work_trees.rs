@@ -1,5 +1,5 @@
-//! Finds what is left out of a git work tree although git does not ignore it. `git add .` copies such a file into
-//! the repository, which is synced whole.
+//! Finds files in a git work tree that the folder excludes but git does not ignore. `git add .` would copy such a file
+//! into the repository, which is synced as a whole.
 
 use std::{collections::HashMap, fs::File, io::Read as _, path::Path};
 
@@ -7,16 +7,16 @@ use super::{DirectoryListing, MAX_PATTERN_BYTES, PatternList};
 
 const GIT_PATTERNS: &str = ".gitignore";
 
-/// What one directory means to git.
+/// git's ignore rules for one directory.
 #[derive(Debug)]
 pub(super) struct GitRules {
     ignored: PatternList,
-    /// Whether it is the top of a work tree.
+    /// Whether the directory is the root of a work tree.
     is_top: bool,
 }
 
 impl GitRules {
-    /// Reads those of the directory at `place`, if it has any. Blocks.
+    /// Reads the git rules of the directory at `place`, if it has any. Blocks.
     pub(super) fn read(place: &Path, listing: &DirectoryListing) -> Option<Self> {
         let is_top = listing.has(".git");
         if !is_top && !listing.has(GIT_PATTERNS) {
@@ -26,7 +26,7 @@ impl GitRules {
         for file in
             [".git/info/exclude", GIT_PATTERNS].map(|file| place.join(file)).iter().filter(|file| file.is_file())
         {
-            // What cannot be read costs a needless warning.
+            // Read errors are ignored, because they only cause an unnecessary warning.
             let _ = File::open(file).and_then(|file| file.take(MAX_PATTERN_BYTES).read_to_end(&mut text));
             text.push(b'\n');
         }
@@ -46,7 +46,8 @@ impl WorkTrees {
         };
     }
 
-    /// Returns the top of the work tree in which git would take an entry in, if there is one.
+    /// Returns the root of the work tree in which `git add` would pick up the entry. Returns `None` if git ignores the
+    /// entry or it is outside any work tree.
     pub(super) fn taking<'a>(&self, directory: &'a [String], name: &str, is_directory: bool) -> Option<&'a [String]> {
         let path = Vec::from_iter(directory.iter().map(String::as_str).chain([name]));
         if self.0.is_empty() || path.contains(&".git") {

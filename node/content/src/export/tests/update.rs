@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// Calls a function before each fetch, which fails if that returns false.
+/// A chunk source that calls a hook before each fetch. The fetch fails if the hook returns `false`.
 #[derive(Clone)]
 struct HookedSource(MemorySource, Arc<dyn Fn(Cid) -> bool + Send + Sync>);
 
@@ -12,7 +12,7 @@ impl ChunkSource for HookedSource {
     }
 }
 
-/// Gets `root` as a version of one name to `out/it`.
+/// Exports `root` to `out/it`, treating every call as a version of the same name.
 async fn get_version(
     fixture: &ExportFixture,
     root: Cid,

@@ -30,17 +30,17 @@ use crate::{
 
 /// Maximum directory depth. Real trees are shallower, because a path has at most 4096 bytes.
 const MAX_DEPTH: usize = 8192;
-/// Space is checked again before a larger file: a directory can understate its size, and other programs use the disk
-/// too.
+/// Free space is checked again before writing a file larger than this, because a directory can understate its size and
+/// other programs use the disk too.
 const LARGE_FILE_BYTES: u64 = 16 << 20;
 
-/// What has become of an entry.
+/// The result of writing one directory entry.
 pub(super) enum EntryOutcome {
-    /// It is in the partial under this id, and `bytes` were written for it.
+    /// The entry was written to the partial and is recorded under `id`. `bytes` is the number of bytes written.
     Written { id: PathId, entry: RecordedEntry, bytes: u64 },
-    /// It was there already, in the partial or else in the destination.
+    /// The entry already existed: in the partial if `in_partial` is set, otherwise in the destination.
     Kept { entry: RecordedEntry, in_partial: bool },
-    /// It is a directory whose entries are yet to be written.
+    /// The entry is a directory whose children are yet to be written.
     Entered(Box<WriteFrame>),
 }
 
@@ -55,9 +55,10 @@ pub(super) struct EntryWriter<'a, S> {
     names: NameRules,
     /// Whether the partial was empty at the start.
     fresh: bool,
-    /// Whether the partial has the entry. It must then be finished, because all of the partial is moved in.
+    /// Whether an earlier attempt left this entry in the partial. If so, it must be finished, because everything in the
+    /// partial is moved to the destination.
     pub(super) begun: bool,
-    /// [`RecordedEntry::attributes`].
+    /// The fingerprint of the entry's attributes, to be stored in [`RecordedEntry::attributes`].
     attributes: Option<u64>,
 }
 
@@ -228,7 +229,8 @@ impl<S: ChunkSource> EntryWriter<'_, S> {
     }
 }
 
-/// Returns whether the partial has the entry `name`, and the entry if it is the whole raw leaf `cid`. Blocks.
+/// Checks what an earlier attempt left at `name` in the partial. Returns whether the entry exists, and its record entry
+/// if it is a file whose whole content is the raw leaf `cid`. Blocks.
 fn earlier_attempt(
     source: &impl ChunkSource,
     dir: &OutputDir,
@@ -241,7 +243,7 @@ fn earlier_attempt(
     Ok((begun, file.and_then(|file| file.as_leaf(source, cid))))
 }
 
-/// The steps on disk for one entry of the partial. Every method blocks.
+/// The file system operations that write one entry of the partial. Every method blocks.
 struct FileOutput {
     cid: Cid,
     wanted: WantedState,
@@ -251,7 +253,8 @@ struct FileOutput {
 }
 
 impl FileOutput {
-    /// Creates the file. In a resumed partial, an existing file is reused if only this user or its owner controls it.
+    /// Creates the file. In a resumed partial, an existing file is reused if only the current user or the file's
+    /// intended owner can modify it.
     fn open(&self, dir: &OutputDir, name: &str) -> io::Result<File> {
         let (directory, mode) = (dir.open()?, self.modes.initial_file_mode(&self.wanted.metadata));
         if self.fresh {
@@ -302,7 +305,8 @@ impl FileOutput {
             let _ = unlock(&made);
         }
         let mut dir = OutputDir::new(Arc::new(made), parent.id.child(name.as_bytes()), self.cid, self.wanted);
-        // Other blocks may be left from a directory that had this path long ago.
+        // The directory's block is used only if the survey found the directory. Otherwise it may be a stale block of an
+        // older directory at this path.
         if parent.found.get(dir.id).is_some_and(|entry| entry.is_directory()) {
             dir.found = record.found(dir.id).unwrap_or_default();
         }

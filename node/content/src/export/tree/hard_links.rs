@@ -1,4 +1,4 @@
-//! Writes a file with several names once, and links the other names to it.
+//! Restores hard links: writes a file once under its first name, and links its other names to it.
 
 use std::{collections::HashMap, io, sync::Arc};
 
@@ -20,14 +20,17 @@ use crate::{
     record::RecordedEntry,
 };
 
-/// Files that are remembered, at about 400 bytes each. The names of further ones become separate files.
+/// Maximum number of hard-linked files that are tracked, at about 400 bytes each. Beyond this limit, each name is
+/// written as a separate file.
 const MAX_FILES: usize = 500_000;
 
-/// The first names of files, by the roots of their content and of their attributes.
+/// The first name under which each hard-linked file was written, keyed by the root CIDs of its content and its
+/// attributes.
 #[derive(Default, Debug)]
 pub(in crate::export) struct FirstNames(std::sync::Mutex<HashMap<(Cid, Cid), SharedFirstName>>);
 
-/// Locked while the first name is written, so that the others wait for it.
+/// The first name of a hard-linked file. It stays locked while the file is written, so that the file's other names wait
+/// for it.
 type SharedFirstName = Arc<Mutex<Option<FirstName>>>;
 
 #[derive(Clone, Debug)]
@@ -37,7 +40,8 @@ struct FirstName {
     entry: RecordedEntry,
 }
 
-/// Links the entry of `writer` to an earlier name of its file. Runs `separately` if there is none, or that fails.
+/// Creates the entry of `writer` as a hard link to an earlier name of the same file. Runs `separately` to write the
+/// file instead if there is no earlier name or linking fails.
 pub(super) async fn write<S: ChunkSource>(
     writer: &EntryWriter<'_, S>,
     attributes: Cid,
@@ -74,7 +78,7 @@ pub(super) async fn write<S: ChunkSource>(
     separately.await
 }
 
-/// Makes `name` a name of the `first`. Returns `false` if the destination has that link already. Blocks.
+/// Creates `name` as a hard link to `first`. Returns `false` if the destination already has that link. Blocks.
 fn link(first: &FirstName, dir: &OutputDir, name: &str, begun: bool, keeps_private: bool) -> io::Result<bool> {
     let (above, first_name) = first.path.rsplit_once('/').unwrap_or(("", &first.path));
     let top = dir.top();

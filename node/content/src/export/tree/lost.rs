@@ -1,7 +1,8 @@
-//! Law 18: one lost file stops no other.
+//! Skips the entries of a tree whose chunks are unavailable, so that one lost file does not prevent the others from
+//! being restored.
 //!
-//! A lost entry is named and left out whole. What the destination has in its place stays, because that may be the last
-//! copy. The directories above it are recorded as incomplete, so that the next `get` tries it again.
+//! A lost entry is reported and skipped entirely. Whatever the destination has at its path is kept, because that may be
+//! the last copy. Its ancestor directories are recorded as incomplete, so that the next `get` retries the entry.
 
 use std::{ffi::OsStr, io};
 
@@ -16,12 +17,13 @@ use crate::{
     record::PathId,
 };
 
-/// Leaves out the entry whose writing has failed, or returns the error if the `get` must stop.
+/// Skips an entry that could not be written, or returns the error if the `get` must stop.
 pub(super) async fn skip_entry<S: ChunkSource>(writer: &EntryWriter<'_, S>, why: ExportError) -> Result<()> {
     let dir = &writer.dir;
     let path = dir.path(&writer.name);
     check_skippable(writer.job, &path, why)?;
-    // All of the partial is moved in, and a file with a hole would pass for a whole one.
+    // Discard what was written: everything in the partial is moved to the destination, where a file with gaps would
+    // look complete.
     writer.on_disk(|dir, name| discard(&*dir.open()?, name.as_ref(), 0)).await?;
     if !keep_earlier(dir, writer.id) {
         dir.contents().kept += 1;
@@ -42,7 +44,8 @@ pub(super) fn skip_shard<S: ChunkSource>(job: &ExportJob<S>, dir: &OutputDir, wh
     Ok(())
 }
 
-/// Treats each name that the shards at hand do not list as a lost entry. Blocks.
+/// Treats every name that the available shards of `dir` do not list as a lost entry: it is removed from the partial and
+/// kept in the destination. Blocks.
 pub(super) fn spare_unknown_entries(dir: &OutputDir, rules: NameRules) -> io::Result<()> {
     let is_listed = |name: &OsStr| name.to_str().is_some_and(|name| dir.contents().names.contains(&rules.key(name)));
     let partial = dir.open()?;
@@ -60,7 +63,8 @@ pub(super) fn spare_unknown_entries(dir: &OutputDir, rules: NameRules) -> io::Re
     Ok(())
 }
 
-/// Fails unless `why` is a missing chunk and the user has asked to go on. The error then names `path`.
+/// Succeeds only if `why` is a missing chunk and `keep_going` is set. Without `keep_going`, the error for a missing
+/// chunk names `path`.
 fn check_skippable<S>(job: &ExportJob<S>, path: &str, why: ExportError) -> Result<()> {
     let ExportError::Incomplete { why: ReadError::Missing { reference, cid, asked }, partial } = why else {
         return Err(why);
@@ -78,7 +82,8 @@ fn record_lost<S: ChunkSource>(job: &ExportJob<S>, dir: &OutputDir, path: String
     job.record_skipped(path, reason);
 }
 
-/// Records what an earlier `get` wrote at `id` again, or the update would delete it. Returns whether there is any.
+/// Carries the entry that an earlier `get` wrote at `id` over into the new record, so that the update does not delete
+/// it. Returns whether there was such an entry.
 fn keep_earlier(dir: &OutputDir, id: PathId) -> bool {
     let Some(earlier) = dir.found.get(id) else { return false };
     dir.contents().add(id, &earlier, false);
@@ -94,7 +99,7 @@ fn discard(directory: &Dir, name: &OsStr, depth: usize) -> io::Result<()> {
     if status.kind != FileKind::Directory {
         return directory.remove_file(name);
     }
-    // The depth bounds the stack. Beyond it, the removal below fails.
+    // The depth limit bounds stack use. Beyond it the directory is not emptied, so `remove_directory` fails.
     if depth < MAX_COMPARED_DEPTH {
         let below = directory.open_directory(name)?;
         let _was_read_only = unlock(&below);

@@ -1,4 +1,5 @@
-//! Tests of when a file is read again. Most use invented attributes, to stand for any clock and file system.
+//! Tests of when a file is read again. Most use synthetic file attributes, so that they can model any clock and file
+//! system.
 
 use std::{collections::BTreeSet, fs};
 
@@ -38,11 +39,12 @@ impl InventedTree {
         tree
     }
 
-    /// Scans `seconds` after the files were written. Returns the files that were read, and the number that were sent.
+    /// Runs a scan `seconds` after the files were written. Returns the indices of the files that were read, and the
+    /// number of files that were sent.
     fn scan(&self, seconds: u64) -> (Vec<usize>, usize) {
         let options = ScanOptions { directory: self.records.path().to_owned(), reread_period: self.reread_period };
         let mut scan = TreeScan::open(&options, Path::new("/tree"), &self.options).expect("it opens");
-        // No time elapses since an instant in the future.
+        // `elapsed` is zero for an instant in the future, which freezes the scan's clock.
         scan.began = (Instant::now() + Duration::from_secs(DAY), Duration::from_secs(WRITTEN + seconds));
         let (mut batch, mut read) = (IngestBatch::default(), Vec::new());
         for (at, (stat, content)) in self.files.iter().enumerate() {

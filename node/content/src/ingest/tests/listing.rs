@@ -1,4 +1,5 @@
-//! Tests of an add's listing: inline, or a manifest of exactly the DAG's chunks that is stored with them.
+//! Tests of an add's chunk list, which is either inline or a manifest that lists exactly the DAG's chunks and is stored
+//! with them.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -195,7 +196,8 @@ async fn add_fails_without_space_for_the_manifest() {
     let chunks = expected.len();
     let (progress, _) = watch::channel(JobProgress::default());
     let blocking = BlockingPool::new(TaskGroup::detached());
-    // The sink fits only the DAG, then everything except the manifest's root.
+    // In the first round the sink has capacity for the DAG only, in the second for everything except the manifest's
+    // root.
     for capacity in [chunks, chunks + chunks.div_ceil(128)] {
         let sink = BoundedSink { kept: Mutex::default(), capacity };
         let reader = tree.reader(SMALL);

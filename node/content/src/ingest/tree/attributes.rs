@@ -1,4 +1,5 @@
-//! Builds the attribute tree beside the content's. Only entries that differ from their directory get a place in it.
+//! Builds the attribute tree (owners, hard links and extended attributes) alongside the content tree. It contains only
+//! the entries whose attributes differ from what they would inherit from their directory.
 
 use std::io;
 
@@ -9,7 +10,8 @@ use super::{IngestBatch, TreeReader};
 
 const SET_ID_BITS: u32 = 0o6000;
 
-/// Returns the name under which the folder's record has an entry's attributes. No file name has a slash.
+/// Returns the name under which the folder record stores an entry's attributes. It cannot collide with a file name,
+/// which never contains a slash.
 pub(super) fn recorded_name(name: &str) -> String {
     format!("{name}/attributes")
 }
@@ -30,7 +32,8 @@ impl TreeReader {
         }
         let is_linked = status.links > 1 && status.kind != FileKind::Directory && !self.frames.is_empty();
         let has_own_owner = self.frames.last().is_none_or(|above| above.owner != status.owner);
-        // The names of one file must have equal leaves, and a program that is moved must not run as another user.
+        // The owner is stored explicitly for hard links, whose attribute leaves must be identical, and for set-id
+        // programs, which must not run as another user after being moved.
         let names_owner = is_linked || status.kind == FileKind::File && status.mode & SET_ID_BITS != 0;
         Ok(EntryAttributes {
             owner: (HAS_MODES && (has_own_owner || names_owner)).then_some(status.owner),
@@ -39,8 +42,8 @@ impl TreeReader {
         })
     }
 
-    /// Makes the part of the attribute tree for the entry `name`. `entries` is set for a directory, and has the parts
-    /// of what is in it. The root of the tree is always a directory.
+    /// Builds the attribute subtree of the entry `name`. For a directory, `entries` holds the subtrees of its children.
+    /// The root of the attribute tree is always a directory node.
     pub(super) fn emit_attributes(
         &mut self,
         name: &str,
@@ -68,7 +71,7 @@ impl TreeReader {
             let entries =
                 entries.into_iter().map(|(name, ChildLink { cid, tsize })| (name, DagLink { cid, size: 0, tsize }));
             for (name, link) in entries.chain(leaf.map(|leaf| (OWN_ATTRIBUTES.to_owned(), leaf))) {
-                // Only a name of the greatest length, which is longer than any disk's, does not fit.
+                // This fails only for a name of the maximum length, which is longer than any file system allows.
                 let _too_long = builder.add_entry(name, link);
             }
             builder.finish(&mut |chunk| batch.push_node(chunk)).map_err(drop)

@@ -1,7 +1,7 @@
-//! The steps of a walk that enter and leave directories, among them git repositories.
+//! Implements the steps of a tree walk that enter and leave directories, including git repositories.
 //!
-//! At most [`Dir::MAX_OPEN_ANCESTORS`] and a few files are open: deeper directories are closed and reopened as `..`
-//! of their child.
+//! At most [`Dir::MAX_OPEN_ANCESTORS`] directories and a few files are open at once. Deeper directories are closed, and
+//! reopened through the `..` entry of their child.
 
 use std::{collections::HashSet, io, thread::sleep, time::Duration, vec};
 
@@ -23,7 +23,8 @@ use crate::{
 
 /// Maximum directory depth, because each level holds its entries in memory. A deeper tree indicates a mount loop.
 const MAX_DEPTH: usize = 16 * 1024;
-/// Readings of a repository that git keeps packing, and the pause between them. A later one reads only new files.
+/// Maximum number of attempts to read a repository that git keeps repacking, and the pause between them. A retry reads
+/// only the new files.
 const MAX_REPOSITORY_ATTEMPTS: usize = 16;
 const REPOSITORY_PAUSE: Duration = Duration::from_millis(30);
 
@@ -36,15 +37,15 @@ pub(super) struct ReadFrame {
     identity: FileId,
     pub(super) owner: (u32, u32),
     entries: vec::IntoIter<ListedName>,
-    /// The names beside which a database's journal, log or index is listed.
+    /// The names in this directory that have an SQLite journal, log or index file beside them.
     pub(super) logged: HashSet<String>,
     /// Listed names that were read together with their database.
     pub(super) taken: HashSet<String>,
     pub(super) builder: DirectoryBuilder,
     own_attributes: EntryAttributes,
-    /// The entries of its directory in the attribute tree.
+    /// The children of this directory's node in the attribute tree.
     pub(super) attributes: Vec<(String, ChildLink)>,
-    /// If it is a repository, how that was packed when it was entered.
+    /// For a git repository, the fingerprint of its pack files when it was entered.
     packing: Option<blake3::Hash>,
 }
 
@@ -59,14 +60,14 @@ impl ReadFrame {
 #[derive(Debug)]
 pub(super) struct RepositoryRead {
     entry: WalkEntry,
-    /// The length of its path.
+    /// The number of components in the repository's path.
     pub(super) depth: usize,
     attempt: usize,
-    /// Whether the walk may have missed a part of it.
+    /// Whether the walk may have missed part of the repository, so that it must be read again.
     pub(super) is_spoiled: bool,
-    /// In a synced folder, the first part that could not be read, and why.
+    /// In a synced folder, the first path in the repository that could not be read, with the reason.
     pub(super) failure: Option<String>,
-    /// What the walk had counted before it.
+    /// The walk's statistics and failures before it entered the repository. They are restored if the attempt fails.
     before: (WalkStats, ReadFailures),
 }
 
@@ -77,7 +78,8 @@ impl TreeReader {
             self.unreadable.push(UnreadableEntry::new(name).or_read(entry));
             return Ok(());
         }
-        // A mount point is left out even if it cannot be opened.
+        // An error from opening is not returned yet, because an excluded mount point is skipped even if it cannot be
+        // opened.
         let directory = match self.directory()? {
             Some(parent) => parent.open_directory(&entry.listed.raw),
             None => Dir::open(entry.listed.raw.as_ref()),
@@ -116,7 +118,8 @@ impl TreeReader {
                 }
             }
             packing = Some(repository::packing(&directory));
-            // The first listing may be from before a packing that has ended since.
+            // List the directory again: the first listing may predate a repack that finished before the fingerprint was
+            // taken.
             listing = DirectoryListing::read(&directory)?;
         }
         let path: Vec<_> = self.path(name).into_iter().map(str::to_owned).collect();
@@ -197,11 +200,12 @@ impl TreeReader {
         }
     }
 
-    /// Returns whether what was read of a repository stands. Otherwise it is read again, or has failed.
+    /// Returns whether the data read from a repository is consistent. If not, schedules another attempt or records a
+    /// failure.
     fn leave_repository(&mut self, frame: &ReadFrame, batch: &mut IngestBatch) -> bool {
         let is_repacked = frame.directory.as_ref().map(repository::packing) != frame.packing;
         let withholds = |above: &Dir| self.filter.withholds_repository(above, &self.inside, &frame.name);
-        // The next attempt reports an error that lasts.
+        // An error causes a retry, which will report the error if it persists.
         let may_have_stash = self.directory().and_then(|above| above.map_or(Ok(false), withholds)).unwrap_or(true);
         self.repository.iter_mut().for_each(|outermost| outermost.is_spoiled |= is_repacked || may_have_stash);
         let Some(read) = self.repository.take_if(|outermost| outermost.depth == self.frames.len()) else { return true };

@@ -1,4 +1,4 @@
-//! The steps of a walk for files, databases and symbolic links.
+//! Implements the steps of a tree walk that read files, databases and symbolic links.
 
 use std::{
     ffi::OsStr,
@@ -67,23 +67,24 @@ impl TreeReader {
         matches!(self.directory(), Ok(Some(directory)) if (self.has_placeholder)(directory, raw))
     }
 
-    /// Takes an entry from the previous version, because reading it would download it.
+    /// Takes an online-only cloud file from the previous version, because reading it would download it.
     pub(super) fn skip_placeholder(&mut self, name: &str) -> io::Result<()> {
         if self.repository.is_some() {
             return Err(failure(ONLINE_ONLY));
         }
-        // The logs on the disk would damage the database of the previous version.
+        // For a database, the logs are taken from the previous version too, because the logs on disk would corrupt the
+        // older database.
         let is_database = self.status_of(name.as_ref()).is_ok_and(|found| may_be_database(&found))
             && self.take_companions(name).iter().all(|other| other.kind == FileKind::File);
         self.stats.placeholders += 1;
-        // A synced folder whose files are all in the cloud has not been emptied.
+        // Placeholders count as files, so that a synced folder whose files are all online-only does not look emptied.
         self.stats.files += u64::from(self.guide.is_some());
         self.unreadable.push(UnreadableEntry { is_database, ..UnreadableEntry::new(name) });
         Ok(())
     }
 
-    /// Asks the guide about a file, or about the `members` of a database, the first of which is that itself. Unless they
-    /// are to be read, it arranges for the `previous` ones.
+    /// Asks the guide whether to read `members`: a single file, or a database followed by its logs. If not, queues
+    /// `previous` to be taken from the previous version, and returns `false`.
     fn is_admitted(
         &mut self,
         entry: &WalkEntry,
@@ -94,7 +95,8 @@ impl TreeReader {
         let (Some(guide), Some((name, own))) = (self.adviser(), members.first()) else { return true };
         let last_reading = |(name, status): &(&str, FileStatus)| self.scan.as_ref()?.last_reading(name, status);
         let readings: Vec<_> = members.iter().map(last_reading).collect();
-        // It is read only because it is its turn, or its stamp is distrusted. No later walk would come back for it.
+        // With unchanged stamps, the file is only being read because a periodic re-read is due or its stamp is
+        // distrusted. It must not be postponed, because no later walk would retry it.
         if readings.iter().all(|reading| reading.is_some_and(|(_, has_same_stamp)| has_same_stamp)) {
             return true;
         }
@@ -115,7 +117,7 @@ impl TreeReader {
         false
     }
 
-    /// Returns what the folder's record has of a file that need not be read.
+    /// Returns the recorded entry of a file if the file is unchanged and need not be read.
     fn unchanged(
         &self,
         name: &str,
@@ -132,7 +134,8 @@ impl TreeReader {
         (id, mut recorded, status): (PathId, RecordedEntry, FileStatus),
         batch: &mut IngestBatch,
     ) -> io::Result<()> {
-        // Setting an extended attribute changes the stamp, so a file that had none is not even opened.
+        // Setting an extended attribute changes the stamp, so an unchanged file that had none does not need to be
+        // opened.
         let may_have_extended = self.has_attributes() && recorded.attributes != Some(0);
         let file = may_have_extended.then(|| self.open_file(raw)).transpose()?;
         let attributes = self.attributes_of(&status, file.as_ref())?;
@@ -153,7 +156,7 @@ impl TreeReader {
         }
     }
 
-    /// Begins to read the file with this `status` from `content`, which may be a copy.
+    /// Starts reading a file from `content`, which may be a temporary copy. `status` is that of the original file.
     fn start_reading(
         &mut self,
         name: &str,
@@ -180,7 +183,8 @@ impl TreeReader {
         match step {
             FileReadStep::More => self.file = Some((open, attributes)),
             FileReadStep::Done(link) => self.finish_file(open.name, link, ContentKind::File, attributes, batch),
-            // Only a database is not read again, and it comes before the files that belong to it.
+            // Only a database that is read in place returns `Changed`. Its companion files have not been read yet, so
+            // the snapshot can start over.
             FileReadStep::Changed => {
                 self.stats.files -= 1;
                 let entry = WalkEntry { is_new: true, ..WalkEntry::of_kind(open.name.as_ref(), FileKind::File) };
@@ -206,10 +210,11 @@ impl TreeReader {
         self.finish_entry(name, link, kind, attributes);
     }
 
-    /// Keeps the walk from reading the files beside the database `name` on their own, and returns their statuses.
+    /// Marks the companion files of the database `name` so that the walk does not read them separately. Returns their
+    /// statuses.
     fn take_companions(&mut self, name: &str) -> Vec<FileStatus> {
         let others: Vec<_> = companions(name).filter_map(|name| self.status_of(name.as_ref()).ok()).collect();
-        // An entry of another kind under one of these names is read as usual.
+        // If one of these names is not a regular file, the entries are read as usual.
         if others.iter().all(|other| other.kind == FileKind::File)
             && let Some(frame) = self.frames.last_mut()
         {
@@ -218,7 +223,8 @@ impl TreeReader {
         others
     }
 
-    /// Takes a database with the files that belong to it, all from the disk or all from the previous version.
+    /// Starts reading a database and its companion files. Either all of them come from the disk, or all from the
+    /// previous version.
     fn begin_database(&mut self, entry: &WalkEntry, name: &str, in_place: bool) {
         self.database.clear();
         let own = self.status_of(&entry.listed.raw).ok();
@@ -244,7 +250,8 @@ impl TreeReader {
                 files.retain(|file| {
                     file.name == name || self.frames.last().is_some_and(|of| of.taken.contains(&file.name))
                 });
-                // A database would be damaged without its logs, but `travel-journal` is no part of `travel`.
+                // A real database keeps its logs even if they are excluded, because it would be corrupt without them.
+                // An unrelated file such as `travel-journal` beside `travel` can still be excluded.
                 let is_database = own.is_some_and(|own| own.size > 0 && may_be_database(&own));
                 let count = files.len();
                 files.retain(|file| !self.filter.excludes(&self.inside, &file.name, false) || is_database);
@@ -260,7 +267,7 @@ impl TreeReader {
         let DatabaseFile { name, status, content, is_original } = file;
         let begun = match content {
             Some(content) => content.status().and_then(|copy| {
-                // A journal may be gone by now.
+                // The original journal may have been deleted since it was copied, so a failure to open it is ignored.
                 let attributes = self.attributes_of(&status, self.open_file(name.as_ref()).ok().as_ref())?;
                 self.start_reading(&name, &status, attributes, (content, if is_original { status } else { copy }));
                 self.file.iter_mut().for_each(|(file, _)| file.rereads = !is_original);

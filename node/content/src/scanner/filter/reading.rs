@@ -1,5 +1,5 @@
-//! Gives a filter the patterns that a scan finds, those that its [memory](crate::scanner::memory) holds, and those that
-//! are edited while the scan's files are being sent.
+//! Loads exclude patterns into a folder's filter: those that a scan finds on disk, those held in the folder's
+//! [memory](crate::scanner::memory), and those that are edited while the scanned files are being uploaded.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -21,27 +21,29 @@ use crate::scanner::{
     work_trees::{GitRules, WorkTrees},
 };
 
-/// Warnings for one folder.
+/// Maximum number of warnings of each kind for one folder.
 const MAX_WARNINGS: usize = 20;
 
-/// A directory's pattern file: its text, why it cannot be used, or `None` if there is none.
+/// The result of reading a directory's pattern file: its text or an error, or `None` if the file does not exist.
 type PatternText = Option<Result<String, String>>;
 
-/// What was read of the pattern files since the last whole scan began.
+/// The pattern files that were read since the last full scan began.
 #[derive(Default, Debug)]
 pub(super) struct ReadPatternFiles {
-    /// The top is always among them, because that is where people make their first.
+    /// The text of each pattern file, by directory. The folder's root is always present, because that is where users
+    /// create their first pattern file.
     texts: HashMap<Vec<String>, PatternText>,
     warnings: BTreeMap<Vec<String>, Vec<String>>,
-    /// The lists of `.stignore` by their texts. Making one may take a look at the whole folder.
+    /// Parsed `.stignore` files, keyed by their text. They are cached because parsing one may require a search of the
+    /// whole folder.
     syncthing: HashMap<String, PatternList>,
     work_trees: WorkTrees,
-    /// For each work tree, an entry that is left out, and that git does not ignore.
+    /// For each git work tree, one entry that the folder excludes but git does not ignore.
     open_to_git: BTreeMap<Vec<String>, String>,
 }
 
-/// Returns a number that a directory keeps when it is moved. Without a time of birth, a new directory may get that of
-/// a deleted one, which at worst raises a needless question.
+/// Returns an id that a directory keeps when it is moved. If the file system has no creation times, a new directory may
+/// get the id of a deleted one, which at worst causes an unnecessary confirmation prompt.
 fn identity_of(directory: &Dir) -> io::Result<u64> {
     if let Some(id) = directory.unique_id() {
         return Ok(id);
@@ -51,8 +53,8 @@ fn identity_of(directory: &Dir) -> io::Result<u64> {
     Ok(hash.as_bytes().first_chunk().copied().map_or(0, u64::from_le_bytes))
 }
 
-/// Returns whether the `text` that was read of a directory's pattern file may be only its beginning. A writer that has
-/// finished since shows in a second reading.
+/// Returns whether the `text` read from a directory's pattern file may be incomplete. That is the case if a program has
+/// the file open for writing, or if a second read gives a different text.
 fn is_half_written(directory: &Dir, place: &Path, text: Option<&str>) -> bool {
     let has_writer = |file: File| {
         let is_listed = || file.status().is_ok_and(|found| OpenFiles::default().has_writer(PATTERN_FILE, found.id));
@@ -63,7 +65,8 @@ fn is_half_written(directory: &Dir, place: &Path, text: Option<&str>) -> bool {
 }
 
 impl FilterRules {
-    /// Returns what the lists above the directory at `path` say of paths through it.
+    /// Returns the patterns from above the directory at `path` that name paths through it, rewritten as pattern files
+    /// for that directory.
     fn inherited(&self, path: &[String]) -> Vec<String> {
         let Some((_, parent)) = path.split_last() else { return Vec::new() };
         let mut texts = Vec::from_iter(self.given.inside(path));
@@ -76,7 +79,7 @@ impl FilterRules {
         texts
     }
 
-    /// Notes an entry that a pattern leaves out, if git could copy it into a repository that is synced.
+    /// Records an excluded entry if git does not ignore it, and so could copy it into a repository that is synced.
     fn note_if_open_to_git(&mut self, query: FilterQuery<'_>) {
         if let Some(top) = self.read.work_trees.taking(query.directory, query.name, query.is_directory)
             && !self.read.open_to_git.contains_key(top)
@@ -149,7 +152,8 @@ impl FolderFilter {
         Ok(())
     }
 
-    /// Returns whether the text is another than the last that was noted.
+    /// Records the text of the pattern file in the directory `path`. Returns whether it differs from the text recorded
+    /// before.
     fn note_text(&self, path: &[String], text: &PatternText) -> bool {
         let texts = &mut lock(&self.0).read.texts;
         let before = match text {
@@ -169,7 +173,7 @@ impl FolderFilter {
             let rules = lock(&self.0);
             let Some(memory) = &rules.memory else { return Ok(Vec::new()) };
             listed.inherited = rules.inherited(listed.path);
-            // A folder without patterns pays nothing for each of its directories.
+            // Fast path, so that a folder without patterns does no extra work per directory.
             let is_plain = listed.own.is_none() && listed.inherited.is_empty() && !listed.path.is_empty();
             if is_plain && !memory.has_directories() {
                 return Ok(Vec::new());
@@ -178,7 +182,8 @@ impl FolderFilter {
         listed.identity = identity_of(directory)?;
         let text = listed.own.clone();
         if text.is_some() {
-            // A file that is replaced just now must not lend its number to the old text.
+            // Check the text again: if the file has just been replaced, the new file's id must not be paired with the
+            // old text.
             let file = pattern_file_identity(place);
             listed.file = if PatternList::read_text(directory).ok() == text { file } else { None };
         }
@@ -202,13 +207,14 @@ impl FolderFilter {
         lock(&self.0).memory.as_mut().map(work).unwrap_or_default()
     }
 
-    /// Makes it the filter of a synced folder, whose patterns end only on purpose.
+    /// Marks the folder as synced and sets its remembered patterns, so that a pattern stops applying only when the user
+    /// intends it.
     pub fn set_memory(&self, memory: PatternMemory) {
         self.set_synced();
         lock(&self.0).memory = Some(ActiveMemory::new(memory));
     }
 
-    /// Returns what a scan would remember of the folder at `top` with these `given` patterns. Blocks.
+    /// Scans the folder at `top` with the `given` patterns, and returns the resulting pattern memory. Blocks.
     pub fn learn(top: &Path, given: &[String]) -> PatternMemory {
         let filter = Self::default();
         filter.set_given(given, top);
@@ -226,11 +232,11 @@ impl FolderFilter {
         filter.take_changed_memory().unwrap_or_default()
     }
 
-    /// Holds a version of a pattern file that another machine has replaced, from the next scan of its directory on.
-    /// `directory` is `None` if the one at `path` cannot be opened. Blocks.
+    /// Keeps applying the old `text` of a pattern file that another machine has replaced, starting with the next scan
+    /// of its directory. `directory` is `None` if the directory at `path` cannot be opened. Blocks.
     pub fn hold_replaced(&self, directory: Option<&Dir>, path: &[String], text: &str) {
         let identity = directory.and_then(|directory| identity_of(directory).ok());
-        // An empty text holds too, against a new `!`.
+        // The added newline makes even an empty file count as held, which stops a new `!` pattern from taking effect.
         self.with_memory(|memory| memory.hold(identity, path, format!("{text}\n"), HoldCause::Arrived));
     }
 
@@ -239,25 +245,26 @@ impl FolderFilter {
         self.with_memory(ActiveMemory::take_changed)
     }
 
-    /// Forgets what only the directories had that no longer exist.
+    /// Starts a full scan by clearing the cached per-directory state, so that deleted directories are forgotten.
     pub fn begin_whole_scan(&self) {
         lock(&self.0).read = ReadPatternFiles::default();
         lock(&self.0).stashes.begin_whole_scan();
         self.with_memory(ActiveMemory::begin_whole_scan);
     }
 
-    /// Ends the held patterns that hide nothing, and returns whether there were any. They leave the filter with the
-    /// next scan. `unlisted` are the paths that this one could not enter.
+    /// Drops the held patterns that no longer exclude anything, and returns whether there were any. The filter stops
+    /// applying them at the next scan. `unlisted` are the paths that this scan could not enter.
     pub fn end_whole_scan(&self, unlisted: &[Vec<String>]) -> bool {
         self.with_memory(|memory| memory.end_whole_scan(unlisted))
     }
 
-    /// Returns whether patterns have changed while some are held. Only a whole scan can tell what those hide now.
+    /// Returns whether a full scan is needed to find out what the held patterns exclude, because patterns have changed
+    /// while some are held.
     pub fn needs_whole_scan(&self) -> bool {
         self.with_memory(|memory| memory.is_unsettled)
     }
 
-    /// Notes an entry that a scan leaves out, in case only held patterns do so.
+    /// Records an entry that a scan excluded. If only held patterns exclude it, it is added to the withheld paths.
     pub fn note_excluded(&self, directory: &[String], name: &str, is_directory: bool) {
         let rules = &mut *lock(&self.0);
         rules.note_if_open_to_git(FilterQuery::new(directory, name, is_directory));
@@ -269,12 +276,13 @@ impl FolderFilter {
         }
     }
 
-    /// Returns what only held patterns have left out since the last whole scan began.
+    /// Returns the paths that were excluded only by held patterns since the last full scan began.
     pub fn withheld(&self) -> WithheldPaths {
         self.with_memory(|memory| memory.withheld.clone())
     }
 
-    /// Ends the held patterns that the user was asked about. They leave the filter with the next whole scan.
+    /// Drops the held patterns that the user was asked to confirm for `cause`. The filter stops applying them at the
+    /// next full scan.
     pub fn release(&self, cause: HoldCause) {
         self.with_memory(|memory| memory.release(cause));
     }
@@ -284,7 +292,7 @@ impl FolderFilter {
         self.with_memory(|memory| memory.syncthing().is_some_and(|text| !text.is_empty()))
     }
 
-    /// Returns a sentence for each pattern that may not do what its author meant.
+    /// Returns a warning for each pattern that may not do what its author intended.
     pub fn warnings(&self) -> Vec<String> {
         let rules = lock(&self.0);
         let mut all = rules.read.warnings.values().flatten();
@@ -309,12 +317,13 @@ impl FolderFilter {
         lock(&self.0).read.texts.keys().cloned().collect()
     }
 
-    /// Reads the pattern file of the directory at `path` again, and obeys a new text at once, beside the old. Blocks.
+    /// Re-reads the pattern file of the directory at `path`. If it has changed, its new patterns apply immediately, in
+    /// addition to the old ones. Blocks.
     pub fn take_edit(&self, top: &Path, path: &[String]) -> PatternEdit {
         let place = top.join(path.join("/"));
         let Ok(directory) = Dir::open(&place) else { return PatternEdit::None };
         let read = directory.status_of(PATTERN_FILE).is_ok().then(|| PatternList::read_text(&directory));
-        // An editor's save takes the file away for a moment.
+        // The file may be missing for a moment while an editor saves it.
         let has_vanished = matches!(read, Some(Err(_))) && directory.status_of(PATTERN_FILE).is_err();
         if has_vanished || !self.note_text(path, &read) {
             return PatternEdit::None;
@@ -324,7 +333,7 @@ impl FolderFilter {
         {
             let levels = &mut lock(&self.0).directories;
             let rules = levels.entry(path.len()).or_default().entry(path.to_vec()).or_default();
-            // The edit before this one has had its turn.
+            // An earlier edit was already checked for its effects, so it joins the other versions.
             let earlier = rules.edited.replace(OtherPatterns { list, hold: None });
             rules.others.extend(earlier);
         }
@@ -346,13 +355,13 @@ impl FolderFilter {
     }
 }
 
-/// What has happened to a pattern file since it was read.
+/// How a pattern file has changed since a scan read it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PatternEdit {
-    /// It has the same text.
+    /// The text is unchanged.
     None,
-    /// It leaves out nothing that is on the disk and was taken in before.
+    /// The edit does not exclude any existing entry that was included before.
     Harmless,
-    /// It leaves out an entry that may be on its way to other machines.
+    /// The edit excludes an entry that may already be on its way to other machines.
     HidesMore,
 }

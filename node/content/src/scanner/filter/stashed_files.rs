@@ -1,4 +1,4 @@
-//! Finds the entries of a stash that patterns leave out. Every function blocks.
+//! Finds the files in a git stash that the folder's patterns exclude. Every function blocks.
 
 use std::{
     collections::{BTreeMap, HashMap, hash_map::Entry},
@@ -19,22 +19,24 @@ use crate::scanner::{
     search,
 };
 
-/// Levels of directories that are examined. A damaged tree may contain itself.
+/// Maximum directory depth that is examined, because a corrupt git tree may contain itself.
 pub(super) const MAX_DEPTH: usize = 256;
-/// Entries that are remembered of one stash, in which a directory counts once.
+/// Maximum number of excluded entries recorded per stash. An excluded directory counts as one entry.
 const MAX_ENTRIES: usize = 100;
 
 pub(super) struct StashedFiles<'a> {
     filter: &'a FolderFilter,
     objects: &'a GitObjects,
-    /// The folder's place.
+    /// The folder's path on disk.
     top: &'a Path,
-    /// The pattern files by their directories. The scan may not have come to them, or only the stash has them.
+    /// The pattern files, by directory. They are read separately, because the scan may not have reached them yet, or
+    /// they may exist only in the stash.
     lists: HashMap<Vec<String>, PatternList>,
     found: Vec<StashedEntry>,
 }
 
-/// Reads the pattern file of the directory at `place`. Either may be missing.
+/// Reads the pattern file of the directory at `place`. Returns an empty list if the directory or the file does not
+/// exist.
 fn read_patterns(place: &Path) -> io::Result<PatternList> {
     let read = |directory: Dir| {
         directory.status_of(PATTERN_FILE)?;
@@ -49,7 +51,8 @@ impl<'a> StashedFiles<'a> {
         Self { filter, objects, top, lists: HashMap::new(), found: Vec::new() }
     }
 
-    /// Returns what is left out of a `stash` of this `work_tree`, but for content that the user has allowed.
+    /// Returns the excluded entries in a `stash` of `work_tree`, except for content that the user has already agreed to
+    /// send.
     pub(super) fn left_out(mut self, stash: &GitStash, work_tree: &[String]) -> io::Result<Vec<StashedEntry>> {
         if stash.first_id().is_none() {
             self.take_all_of(work_tree)?;
@@ -79,7 +82,8 @@ impl<'a> StashedFiles<'a> {
         if let SearchOutcome::Incomplete(why) = outcome { Err(why) } else { failure }
     }
 
-    /// Looks at the entries in which the `tree` of a `directory` differs from the committed one.
+    /// Collects the excluded entries among those in which the stashed `tree` of `directory` differs from the
+    /// `committed` tree.
     fn compare(&mut self, tree: &str, committed: Option<&str>, directory: &[String]) -> io::Result<()> {
         let committed = committed.map_or(Ok(None), |id| self.objects.list(id))?.unwrap_or_default();
         let committed: BTreeMap<_, _> = committed.iter().map(|entry| (&entry.name, entry)).collect();

@@ -1,4 +1,4 @@
-//! Withholds a repository into which `git stash` has copied a file that is left out. Every function blocks.
+//! Withholds a git repository from sync if `git stash` has copied an excluded file into it. Every function blocks.
 
 #[cfg(all(test, target_os = "linux"))]
 mod tests;
@@ -27,15 +27,15 @@ use crate::scanner::{
     },
 };
 
-/// What spares later scans of this run their work.
+/// In-memory state of the search for stashes, which saves later scans from repeating work.
 #[derive(Default, Debug)]
 pub(super) struct StashSearch {
-    /// The folder's place.
+    /// The folder's path on disk.
     pub(super) top: PathBuf,
     finder: Arc<Mutex<StashFinder>>,
-    /// The stashes in which nothing was left out, since the last whole scan began.
+    /// The stashes found to contain no excluded files since the last full scan began.
     harmless: HashSet<String>,
-    /// The paths of the repositories that were withheld at the last look.
+    /// The paths of the repositories that were withheld when they were last checked.
     withheld: BTreeSet<Vec<String>>,
 }
 
@@ -53,7 +53,7 @@ fn open_repository(above: &Dir, name: &str) -> io::Result<Option<Dir>> {
         Ok(directory)
     });
     match opened {
-        // The scan names such a directory when it fails to enter it.
+        // The error can be ignored here, because the scan reports the directory when it fails to enter it.
         Err(why) if why.kind() == io::ErrorKind::PermissionDenied && !is_repository_name(name) => Ok(None),
         opened => if_present(name, opened),
     }
@@ -61,7 +61,8 @@ fn open_repository(above: &Dir, name: &str) -> io::Result<Option<Dir>> {
 
 type RepositoryVisitor<'a> = dyn FnMut(&Dir, &GitObjects, &[String]) -> io::Result<()> + 'a;
 
-/// Visits a repository and those of its submodules, each with its work tree. A submodule is named after that path.
+/// Visits a repository and those of its submodules, each with the path of its work tree. A submodule's name is taken to
+/// be its path in the parent's work tree.
 fn visit_repositories(directory: &Dir, work_tree: &[String], visit: &mut RepositoryVisitor<'_>) -> io::Result<()> {
     let Some(objects) = GitObjects::of(directory)? else { return visit_modules(directory, work_tree, visit) };
     visit(directory, &objects, work_tree)?;
@@ -79,16 +80,17 @@ fn visit_modules(modules: &Dir, work_tree: &[String], visit: &mut RepositoryVisi
     Ok(())
 }
 
-/// Returns the `main` work tree and the linked ones in the folder at `top`. One that has `branch` comes first.
+/// Returns the `main` work tree and the linked work trees inside the folder at `top`. A linked work tree that has
+/// `branch` checked out comes first.
 fn work_trees(repository: &Dir, main: &[String], top: &Path, branch: &str) -> io::Result<Vec<Vec<String>>> {
     let mut all = vec![main.to_vec()];
     let Some(linked) = subdirectory(repository, "worktrees")? else { return Ok(all) };
     let top = platform::canonicalize(top)?;
     for name in names_in(&linked)? {
         let Some(link) = text_at(repository, &format!("worktrees/{name}/gitdir"))? else { continue };
-        // A relative path starts at that file.
+        // A relative path in the `gitdir` file is relative to that file's directory.
         let link = top.join(main.join("/")).join(".git/worktrees").join(&name).join(link);
-        // It may have gone, or be another machine's path.
+        // Canonicalising can fail, because the work tree may have been deleted or the path may be from another machine.
         let link = platform::canonicalize(&link).unwrap_or(link);
         let Some(inside) = link.parent().and_then(|place| place.strip_prefix(&top).ok()) else { continue };
         let path: Vec<_> = inside.iter().map(|name| name.to_string_lossy().into_owned()).collect();
@@ -105,19 +107,23 @@ fn work_trees(repository: &Dir, main: &[String], top: &Path, branch: &str) -> io
 }
 
 impl FolderFilter {
-    /// Returns whether the directory `name` in `above`, which is at `path`, is a repository that waits for its user's
-    /// answer. A reader asks again once it has listed the objects. After an error it must not be sent either.
+    /// Returns whether the directory `name` is a git repository that must not be sent until the user confirms, because
+    /// a stash in it contains excluded files. `above` is the parent directory, at `path`.
+    ///
+    /// Callers must check again after listing the repository's objects. If this fails, the repository must not be sent
+    /// either.
     pub fn withholds_repository(&self, above: &Dir, path: &[String], name: &str) -> io::Result<bool> {
         let has_given = !lock(&self.0).given.is_empty();
         let has_patterns = has_given || self.with_memory(|memory| memory.has_patterns_or_stashes());
-        // A folder without patterns pays nothing for each of its directories.
+        // Fast path, so that a folder without patterns does no extra work per directory.
         if lock(&self.0).memory.is_none() || !has_patterns && !is_repository_name(name) {
             return Ok(false);
         }
         let Some(outermost) = open_repository(above, name)? else { return Ok(false) };
         let mut is_withheld = false;
         let visited = visit_repositories(&outermost, path, &mut |repository, objects, work_tree| {
-            // A stash may have taken the only pattern file along.
+            // Check stashes even if the folder has no patterns, because the only pattern file may itself have been
+            // stashed.
             if has_patterns || text_at(repository, STASH_LOG)?.is_some() {
                 self.judge_new_stashes(repository, objects, work_tree)?;
             }
@@ -139,14 +145,14 @@ impl FolderFilter {
         Ok(is_withheld)
     }
 
-    /// Returns the paths of the repositories that wait for an answer.
+    /// Returns the paths of the repositories that are withheld until the user confirms.
     pub fn withheld_repositories(&self) -> Vec<String> {
         lock(&self.0).stashes.withheld.iter().map(|path| path.join("/")).collect()
     }
 
-    /// Allows the stashes of a repository that has come out of the store.
+    /// Marks the stashes of a repository that was downloaded from the store as allowed to be sent.
     pub fn allow_stashes_in(&self, outermost: &Dir) {
-        // A stash that is missed here only costs a question.
+        // Errors are ignored, because missing a stash here only causes an unnecessary confirmation prompt.
         let _missed = visit_repositories(outermost, &[], &mut |repository, objects, _| {
             for stash in self.stashes_of(repository, objects)? {
                 self.with_memory(|memory| memory.note_stash(stash.id, Vec::new()));

@@ -1,6 +1,6 @@
-//! Reads single objects out of a pack with an index of version 2 (gitformat-pack(5)).
+//! Reads individual objects from a git pack file with a version 2 index (gitformat-pack(5)).
 //!
-//! A missing object is `NotFound`, and damage is `InvalidData` or the error of a decoder.
+//! A missing object is reported as `NotFound`, and corruption as `InvalidData` or a decoder's error.
 
 use std::{
     cmp::Ordering,
@@ -12,9 +12,10 @@ use p2p_node_platform::{Dir, PositionedIo as _};
 
 use super::{GitObject, hex, inflate, is_git_hash, open_plain};
 
-/// In the index, after the header and 256 running totals, of which the last is the number of objects.
+/// Offset of the first object id in the index. It follows the header and the 256-entry fan-out table, whose last entry
+/// is the number of objects.
 const FIRST_ID: u64 = 8 + 256 * 4;
-/// git makes no longer chain of deltas.
+/// The longest delta chain that git creates.
 const MAX_DELTAS: usize = 4095;
 const COMMIT: u8 = 1;
 const DELTA_BY_OFFSET: u8 = 6;
@@ -38,7 +39,7 @@ fn next_byte(input: &mut impl Read) -> io::Result<u8> {
     input.read_exact(&mut byte).map(|()| byte[0])
 }
 
-/// Passes over a size, which the content tells too, and returns its first byte.
+/// Skips a variable-length size field, which is redundant with the content, and returns its first byte.
 fn skip_size(input: &mut impl Read) -> io::Result<u8> {
     let first = next_byte(input)?;
     let mut last = first;
@@ -48,7 +49,7 @@ fn skip_size(input: &mut impl Read) -> io::Result<u8> {
     Ok(first)
 }
 
-/// Reads how far before a delta its base lies.
+/// Reads the distance in bytes from a delta back to its base object.
 fn read_distance(input: &mut impl Read) -> io::Result<u64> {
     let mut distance = 0;
     loop {
@@ -61,14 +62,14 @@ fn read_distance(input: &mut impl Read) -> io::Result<u64> {
     }
 }
 
-/// Reads a little-endian number, of which only the bytes are stored whose bits are set in `present`.
+/// Reads a little-endian number in which only the bytes whose bits are set in `present` are stored.
 fn read_sparse(input: &mut impl Read, present: u8) -> io::Result<usize> {
     let mut places = (0..4).filter(|place| present & (1 << place) != 0);
     places.try_fold(0, |number, place| Ok(number | usize::from(next_byte(input)?) << (8 * place)))
 }
 
 fn apply_delta(base: &[u8], mut delta: &[u8], max_bytes: u64) -> Option<Vec<u8>> {
-    /// What a copy without a length takes.
+    /// The number of bytes copied by a copy instruction that specifies no length.
     const DEFAULT_LENGTH: usize = 0x1_0000;
     skip_size(&mut delta).ok()?;
     skip_size(&mut delta).ok()?;
@@ -88,7 +89,8 @@ fn apply_delta(base: &[u8], mut delta: &[u8], max_bytes: u64) -> Option<Vec<u8>>
 }
 
 impl GitPack {
-    /// `stem` is the name of its files without their endings. It ends in a hash, which is as long as an id.
+    /// Opens the pack whose files are named `stem` plus an extension. `stem` ends in a hash, which has the same length
+    /// as an object id.
     pub(super) fn open(packs: &Dir, stem: &str) -> io::Result<Self> {
         let hash = stem.rsplit('-').next().filter(|hash| is_git_hash(hash)).ok_or(ErrorKind::NotFound)?;
         let id_bytes = hash.len() / 2;
@@ -121,7 +123,8 @@ impl GitPack {
         Err(ErrorKind::NotFound.into())
     }
 
-    /// The ids are followed by checksums, by offsets of four bytes, and by those that need eight.
+    /// Returns the offset of the object `id` in the pack. In the index, the ids are followed by checksums, then 4-byte
+    /// offsets, then 8-byte offsets.
     pub(super) fn offset_of(&self, id: &str) -> io::Result<u64> {
         let offsets = FIRST_ID + self.count * (self.id_bytes as u64 + 4);
         let short = u64::from(u32::from_be_bytes(bytes_at(&self.index, offsets + self.number_of(id)? * 4)?));
@@ -129,7 +132,7 @@ impl GitPack {
         bytes_at(&self.index, offsets + self.count * 4 + long * 8).map(u64::from_be_bytes)
     }
 
-    /// Returns where the base of the delta at `offset` lies.
+    /// Returns the pack offset of the base object of the delta at `offset`.
     fn read_base(&self, input: &mut impl Read, kind: u8, offset: u64) -> io::Result<u64> {
         if kind == DELTA_BY_OFFSET {
             return Ok(offset.checked_sub(read_distance(input)?).ok_or(ErrorKind::InvalidData)?);
@@ -142,7 +145,7 @@ impl GitPack {
     pub(super) fn read(&self, id: &str, max_bytes: u64) -> io::Result<GitObject> {
         let mut offset = self.offset_of(id)?;
         let mut input = BufReader::new(&self.data);
-        // Where the content of each begins.
+        // The pack offset of the compressed data of each delta in the chain.
         let mut deltas = Vec::new();
         let kind = loop {
             input.seek(SeekFrom::Start(offset))?;

@@ -1,7 +1,7 @@
-//! Finds the stashes of a repository, also those that were popped or interrupted: their objects stay for weeks.
+//! Finds the stashes in a git repository, including popped and interrupted ones, whose objects remain for weeks.
 //!
 //! git first commits the index, then the untracked files, and then the work tree. That last commit has `HEAD` and the
-//! other two as its parents (git-stash(1)). Their messages are not translated.
+//! other two as its parents (git-stash(1)). The commits are recognised by their messages, which git does not translate.
 
 use std::{
     collections::{BTreeMap, HashSet},
@@ -12,9 +12,10 @@ use p2p_node_platform::Dir;
 
 use super::{GitObject, GitObjects, MAX_TEXT_BYTES, text_at};
 
-/// The headers of a commit and the start of its message, even if it is a delta of a signed one.
+/// Bytes read per commit. This covers the headers and the start of the message, even if the commit is a delta of a
+/// signed commit.
 const MAX_COMMIT_BYTES: u64 = 16 << 10;
-/// About 20 MiB.
+/// Maximum number of object ids cached as not being stashes. They take about 20 MiB.
 const MAX_EXAMINED: usize = 1 << 20;
 pub(in crate::scanner) const STASH_LOG: &str = "logs/refs/stash";
 
@@ -37,7 +38,7 @@ impl GitCommit {
         Some(Self { tree: values("tree ").next()?, parents: values("parent ").collect(), message: message.to_owned() })
     }
 
-    /// Returns the branch, if this is the first or the last commit of a stash.
+    /// Returns the name of the stashed branch, if this is the first or the last commit of a stash.
     fn stashed_branch(&self) -> Option<&str> {
         let starts: &[&str] = if self.parents.len() > 1 { &["WIP on ", "On "] } else { &["index on "] };
         let (branch, _) = starts.iter().find_map(|start| self.message.strip_prefix(start))?.split_once(": ")?;
@@ -46,7 +47,7 @@ impl GitCommit {
 }
 
 pub(in crate::scanner) struct GitStash {
-    /// That of its last commit, or of its first while that is missing.
+    /// The id of the stash's last commit, or of its first commit if the stash is unfinished.
     pub(in crate::scanner) id: String,
     commit: GitCommit,
 }
@@ -56,12 +57,13 @@ impl GitStash {
         self.commit.stashed_branch().unwrap_or_default()
     }
 
-    /// Returns the id that it had until it was finished. `None` if it is not, and so may have any file.
+    /// Returns the id of the stash's first commit, which identified the stash until it was finished. Returns `None` for
+    /// an unfinished stash, which may contain any file.
     pub(in crate::scanner) fn first_id(&self) -> Option<&String> {
         self.commit.parents.get(1)
     }
 
-    /// Returns the tree of `HEAD`.
+    /// Returns the tree of the commit that was `HEAD` when the stash was made.
     pub(in crate::scanner) fn base(&self, objects: &GitObjects) -> io::Result<Option<String>> {
         self.commit.parents.first().map_or(Ok(None), |id| GitCommit::tree_of(objects, id))
     }
@@ -79,7 +81,7 @@ impl GitStash {
     }
 }
 
-/// Remembers the starts of the ids that belong to no stash, so that each such object is read once.
+/// Finds stashes. Caches the id prefixes of objects that are not stash commits, so that each of them is read only once.
 #[derive(Default, Debug)]
 pub(in crate::scanner) struct StashFinder(HashSet<u64>);
 
@@ -95,7 +97,8 @@ impl StashFinder {
             let start = id.get(..16).and_then(|digits| u64::from_str_radix(digits, 16).ok());
             let Some(start) = start.filter(|start| !self.0.contains(start)) else { continue };
             let Some(object) = objects.read(&id, MAX_COMMIT_BYTES)? else {
-                // `git gc` may just have erased one that is not listed.
+                // A missing object is an error only if the stash log lists it. `git gc` may have just deleted any
+                // other.
                 if log.contains(&id) {
                     objects.check_borrowed(&id)?;
                 }

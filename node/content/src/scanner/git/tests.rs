@@ -1,4 +1,4 @@
-//! Compares the reader with git itself.
+//! Tests that compare the object reader with git itself.
 
 use std::process::Command;
 

@@ -1,27 +1,29 @@
-//! Remembers the git stashes that have an entry which was left out. Each holds any repository that has it. Pure.
+//! Remembers the git stashes that contain excluded files. Any repository that contains such a stash is withheld from
+//! sync until the user confirms. Performs no I/O.
 
 use serde::{Deserialize, Serialize};
 
 use super::{ActiveMemory, HoldCause};
 
-/// Beyond that the oldest give way, but none that the folder asks about.
+/// Maximum number of remembered stashes. Beyond it the oldest is evicted, except for those that await the user's
+/// confirmation.
 const MAX_STASHES: usize = 1024;
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(in crate::scanner) struct StashedEntry {
-    /// In the folder, when the stash was found.
+    /// The entry's path in the folder at the time when the stash was found.
     pub(in crate::scanner) path: Vec<String>,
-    /// That of its object. An unfinished stash does not tell it.
+    /// The id of the entry's git object, or `None` if the stash is unfinished.
     pub(in crate::scanner) id: Option<String>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct RememberedStash {
-    /// That of its commit.
+    /// The id of the stash's commit.
     id: String,
     left_out: Vec<StashedEntry>,
     is_allowed: bool,
-    /// Whether the last whole scan has withheld a repository for it.
+    /// Whether the last full scan withheld a repository because of this stash.
     is_asked: bool,
 }
 
@@ -30,13 +32,13 @@ impl ActiveMemory {
         self.memory.stashes.iter().any(|stash| stash.id == id)
     }
 
-    /// Returns whether the user has agreed to send the object `id`, in another stash.
+    /// Returns whether the user has already agreed to send the object `id` as part of another stash.
     pub(in crate::scanner) fn allows_stashed(&self, id: &str) -> bool {
         let allowed = self.memory.stashes.iter().filter(|stash| stash.is_allowed);
         allowed.flat_map(|stash| &stash.left_out).any(|entry| entry.id.as_deref() == Some(id))
     }
 
-    /// Remembers a stash, which is allowed if nothing is `left_out`.
+    /// Remembers a stash and its excluded entries, `left_out`. A stash without excluded entries is allowed to be sent.
     pub(in crate::scanner) fn note_stash(&mut self, id: String, left_out: Vec<StashedEntry>) {
         if self.knows_stash(&id) {
             return;
@@ -60,7 +62,8 @@ impl ActiveMemory {
         self.memory.stashes.iter().filter(|stash| !stash.is_allowed).map(|stash| stash.id.clone()).collect()
     }
 
-    /// Notes that a repository has a held stash.
+    /// Records that a scanned repository contains the held stash `id`, and lists the stash's excluded entries as
+    /// withheld.
     pub(in crate::scanner) fn withhold_stash(&mut self, id: &str) {
         let Some(stash) = self.memory.stashes.iter().find(|stash| stash.id == id) else { return };
         for entry in &stash.left_out {

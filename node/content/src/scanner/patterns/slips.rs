@@ -1,4 +1,5 @@
-//! Finds the lines of a pattern file that probably do not do what their author meant. They match what they matched.
+//! Warns about lines of a pattern file that probably do not do what their author intended. The warnings do not affect
+//! what the lines match.
 
 use std::path::Path;
 
@@ -8,19 +9,20 @@ use super::{
     MAX_ALTERNATIVES, PatternLine, PatternList, alternatives, below_place, check, guesses_from_elsewhere, trim_blanks,
 };
 
-/// Characters of a line that a warning shows.
+/// Maximum number of characters of a line that a warning quotes.
 const MAX_SHOWN: usize = 120;
-/// Warnings for one file. Further ones would only bury the first.
+/// Maximum number of warnings per file. More would only bury the first ones.
 const MAX_SLIPS: usize = 20;
 
-/// Returns a sentence for each doubtful line of the pattern file in `place`, which starts with its number. Blocks.
+/// Returns a warning for each suspicious line of the pattern file in the directory `place`. Each warning starts with
+/// the line number. Blocks.
 pub(in crate::scanner) fn find_slips(text: &str, place: &Path) -> Vec<String> {
     let mut slips = Vec::new();
     let text = text.replace("\r\n", "\n");
     let lines: Vec<_> = text.split(['\r', '\n']).collect();
     for (index, line) in lines.iter().enumerate() {
         let Some(advice) = advice_on(line, place).or_else(|| futile_negation(line, &lines[..index])) else { continue };
-        // Then the odd line is an odd name.
+        // Do not warn if a file with exactly this unusual name exists.
         if platform::link_status(&place.join(line.trim_start_matches(['!', '/']))).is_ok() && !line.contains("..") {
             continue;
         }
@@ -57,7 +59,7 @@ fn advice_on(line: &str, place: &Path) -> Option<String> {
     if trim_blanks(pattern).ends_with(|last| last != ' ' && is_invisible(last)) {
         return write("the trailing tab or invisible character counts as part of the name", trimmed);
     }
-    // Only an excluding line is read without its ` # comment`.
+    // A trailing ` # comment` is stripped only from excluding lines, not from `!` lines.
     let pattern = trim_blanks(pattern.split_once(" # ").filter(|_| sign.is_empty()).map_or(pattern, |(own, _)| own));
     if let Some(meant) = before_comment(pattern) {
         return write("the comment counts as part of the name, and needs a line of its own", meant);
@@ -88,7 +90,8 @@ fn advice_on(line: &str, place: &Path) -> Option<String> {
     check(pattern).err().map(|_| "a range in it ends before it starts; write it as in `[a-z]`".to_owned())
 }
 
-/// Returns the pattern before a comment. `track #1` has none.
+/// Returns the part of `pattern` before a trailing comment, if it has one. `#` followed by a digit, as in `track #1`,
+/// is not a comment.
 fn before_comment(pattern: &str) -> Option<&str> {
     let starts_comment = |rest: &str| {
         let is_hash =
@@ -99,7 +102,7 @@ fn before_comment(pattern: &str) -> Option<&str> {
     Some(pattern[..at].trim_end())
 }
 
-/// Recognises the habits of other programs.
+/// Returns advice if the pattern uses another program's syntax, such as rsync rules or regular expressions.
 fn foreign_syntax(sign: &str, pattern: &str) -> Option<String> {
     if let Some(rest) = pattern.strip_prefix("- ") {
         return Some(format!("that is rsync syntax; write `{rest}`"));
@@ -126,7 +129,7 @@ fn foreign_syntax(sign: &str, pattern: &str) -> Option<String> {
     None
 }
 
-/// Returns whether a pattern starts with a place on the disk that is not read as the file's own.
+/// Returns whether a pattern starts with a file system path that is not recognised as the pattern file's own directory.
 fn is_outside(sign: &str, pattern: &str, place: &Path) -> bool {
     let pattern = pattern.replace('\\', "/");
     if below_place(&pattern, place).is_some() {
@@ -135,14 +138,15 @@ fn is_outside(sign: &str, pattern: &str, place: &Path) -> bool {
     pattern.starts_with("../") || guesses_from_elsewhere(&pattern, place).is_some()
 }
 
-/// Returns whether a backslash is no escape: it is at the end, or before a character that needs none.
+/// Returns whether the pattern uses a backslash as a path separator: at its end, or before a character that needs no
+/// escaping.
 fn has_separating_backslash(pattern: &str) -> bool {
     let mut characters = pattern.chars();
     let mut before = None;
     while let Some(character) = characters.next() {
         if character == '\\' {
             let is_separator = match characters.next() {
-                // `build\*.o` means all such files, and hardly a name with a star.
+                // `build\*.o` almost certainly means all `.o` files in `build`, rather than a name with a literal star.
                 Some('*') => before.is_some_and(char::is_alphanumeric),
                 Some(next) => next.is_alphanumeric() || matches!(next, '.' | '_'),
                 None => true,
@@ -156,7 +160,8 @@ fn has_separating_backslash(pattern: &str) -> bool {
     false
 }
 
-/// Recognises a `!` for a path inside a directory that the `earlier` lines leave out as a whole.
+/// Returns advice if `line` is a `!` pattern that has no effect, because the `earlier` lines exclude its whole parent
+/// directory.
 fn futile_negation(line: &str, earlier: &[&str]) -> Option<String> {
     let path = line.strip_prefix('!')?.trim_matches(['/', ' ']);
     let (directory, _) = path.split_once('/').filter(|(first, _)| !first.contains(['*', '?', '[', '{', '\\']))?;

@@ -1,7 +1,7 @@
-//! Reads Syncthing's `.stignore` as a [`PatternList`].
+//! Parses Syncthing's `.stignore` into a [`PatternList`].
 //!
-//! There the first matching line wins, so the lines are reversed. Each also matches all that is below its paths, and
-//! only a leading `/` ties it to the top.
+//! In Syncthing the first matching line wins, so the lines are reversed. Each line also matches everything below the
+//! paths that it matches, and only a leading `/` anchors it to the folder's root.
 
 use std::{
     collections::{BTreeSet, HashSet},
@@ -15,14 +15,15 @@ use p2p_node_util::io_reason::reason;
 use super::{MAX_PATTERN_BYTES, PatternLine, PatternList};
 use crate::scanner::search::{SearchStep, search};
 
-/// Name of Syncthing's pattern file, which counts only at the top of a folder.
+/// Name of Syncthing's pattern file, which applies only in the root of a folder.
 pub const SYNCTHING_FILE: &str = ".stignore";
-/// Syncthing never sends these, which may have the content of files that it ignores.
+/// Patterns for Syncthing's own files, which it never syncs. They may contain the content of ignored files.
 const OWN_FILES: &str = "/.stversions\n.syncthing.*.tmp\n~syncthing~*.tmp";
-/// Syncthing ignores case on these systems, whatever a line says.
+/// Whether Syncthing ignores case on this operating system, even for lines without `(?i)`.
 const FOLDS_CASE: bool = cfg!(any(windows, target_os = "macos"));
 
-/// Returns the patterns of the `.stignore` at `top`, with each `#include` replaced by those of its file. Blocks.
+/// Returns the patterns of the `.stignore` in `top`, with each `#include` replaced by the patterns of the included
+/// file. Blocks.
 pub(in crate::scanner) fn read_text(top: &Path) -> Result<String, String> {
     let mut text = String::new();
     append(top, Path::new(SYNCTHING_FILE), &mut HashSet::new(), &mut text)?;
@@ -32,7 +33,7 @@ pub(in crate::scanner) fn read_text(top: &Path) -> Result<String, String> {
 fn append(top: &Path, file: &Path, included: &mut HashSet<PathBuf>, text: &mut String) -> Result<(), String> {
     let failed = |why: String| format!("{}: {why}", file.display());
     let path = top.join(file).canonicalize().map_err(|why| failed(reason(&why)))?;
-    // A pipe would never answer.
+    // Reading a pipe would block forever.
     if !fs::metadata(&path).is_ok_and(|status| status.is_file()) {
         return Err(failed("it is not a file".to_owned()));
     }
@@ -83,17 +84,18 @@ impl PatternLine {
     }
 }
 
-/// Rewrites a `**` inside a name, which git takes for one `*`.
+/// Rewrites a `**` inside a path component so that it matches across slashes. git would treat it as a single `*`.
 fn across_slashes(part: &str) -> String {
     if part == "**" { part.to_owned() } else { part.replace("**", "{*,*/**/*}") }
 }
 
 impl PatternList {
-    /// Reads the result of [`read_text`] for the folder at `top`. Blocks.
+    /// Parses the result of [`read_text`] for the folder at `top`. Blocks.
     pub(in crate::scanner) fn of_syncthing(text: &str, top: &Path) -> Self {
         let own_files = if text.is_empty() { "" } else { OWN_FILES };
         let mut list = Self::new(own_files.lines().chain(text.lines()).rev().map(PatternLine::of_syncthing).collect());
-        // A `!` also takes a file out of an ignored directory, which a scan enters only if it is not left out itself.
+        // In Syncthing, `!` can re-include a file inside an ignored directory. A scan does not enter excluded
+        // directories, so those directories must be re-included too.
         if list.lines.iter().skip_while(|line| line.is_negated).any(|line| line.is_negated) {
             let holders = list.holders_of_included(top);
             list.lines.extend(holders.iter().map(|path| PatternLine::new("", &format!("!/{}/", escaped(path)))));
@@ -101,7 +103,7 @@ impl PatternList {
         list
     }
 
-    /// Returns the excluded directories that have an entry which is taken back in.
+    /// Returns the excluded directories that contain a re-included entry.
     fn holders_of_included(&self, top: &Path) -> BTreeSet<String> {
         let verdict = |path: &[String], is_directory| {
             self.verdict(&Vec::from_iter(path.iter().map(String::as_str)), is_directory, &|_| true)

@@ -1,4 +1,4 @@
-//! A repository that cannot be read for a moment is not taken for harmless.
+//! Tests that a temporarily unreadable git repository is not treated as free of excluded files.
 
 use std::{
     fs::{self, Permissions},
@@ -18,7 +18,7 @@ fn sh(top: &Path, script: &str) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// Returns what asks a new filter about the repository.
+/// Returns a function that asks a new filter whether it withholds the repository.
 fn new_check(top: &Path, pattern: &str) -> impl Fn() -> io::Result<bool> {
     let filter = FolderFilter::default();
     filter.set_given(&[pattern.to_owned()], top);
@@ -26,7 +26,8 @@ fn new_check(top: &Path, pattern: &str) -> impl Fn() -> io::Result<bool> {
     move || filter.withholds_repository(&Dir::open(top).unwrap(), &[], ".git")
 }
 
-/// Runs the current test in a process that modes apply to, unless this is one. Returns whether it has.
+/// Re-runs the current test in a process that cannot bypass file permissions, unless this process already cannot.
+/// Returns whether it re-ran the test.
 fn rerun_without_privileges() -> bool {
     const MARK: &str = "P2P_TEST_UNPRIVILEGED";
     const DROPPED: &str = "-dac_override,-dac_read_search";
