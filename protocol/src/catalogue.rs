@@ -1,9 +1,11 @@
-//! The catalogue: signed publications, and the retained versions of each entry.
+//! The catalogue: a replicated map of signed publications, which describe the versions of every stored file and folder.
 //!
-//! A [`Publication`] is a publisher's statement about a root. [`SignedPublication`] is its wire and disk form, and
-//! proves that its signature was verified for this network. [`EntryVersions`] decides which versions of an entry are
-//! retained. [`CatalogueMap`] holds all entries and converges on every node regardless of arrival order.
-//! [`SharedName`] reads the entries of all publishers of a name as one. The formats are in `SPEC.md`, "Publications".
+//! A [`Publication`] is a publisher's statement that one version of an *entry* has a given DAG root. An entry is
+//! identified by its publisher and its name, or its root if it has no name. [`SignedPublication`] is the wire and disk
+//! form of a publication, and proves that the signature was verified for this network. [`EntryVersions`] decides which
+//! versions of an entry are retained. [`CatalogueMap`] holds all entries and converges on every node regardless of
+//! arrival order. [`SharedName`] combines the entries that different publishers have under the same name. The formats
+//! are in `SPEC.md`, "Publications".
 
 mod body;
 mod error;
@@ -99,13 +101,14 @@ pub struct Publication {
     pub kind: ContentKind,
     /// Content size in bytes.
     pub size: u64,
-    /// Number of wanted copies, 1 to 16. Other values of this redundancy byte are reserved.
+    /// Number of requested copies, 1 to 16. Other values of this byte are reserved for other kinds of redundancy.
     pub replicas: u8,
-    /// Distinct chunks of the root's DAG, 1 to [`MAX_CHUNKS`].
+    /// Number of distinct chunks in the root's DAG, 1 to [`MAX_CHUNKS`].
     pub chunks: u64,
     /// The chunk list: inline for a few chunks, otherwise a manifest.
     pub listing: ChunkListing,
-    /// From 1, one more than the highest seen for the same key, or in a private network for the same name.
+    /// The version number, starting at 1. A new version is numbered one above the highest version seen for the same
+    /// entry or, in a private network, for the same name from any publisher.
     pub version: u64,
     /// The lowest version to keep, from 1 to `version`. Equals `version` for a removal.
     pub floor: u64,
@@ -116,17 +119,18 @@ pub struct Publication {
     pub removed: bool,
     /// The content key wrapped for the network's members, if the content is encrypted and shared with them.
     pub wrapped_key: Option<WrappedKey>,
-    /// What this version continues of other publishers.
+    /// How this version relates to other publishers' versions of the same name.
     pub lineage: Lineage,
 }
 
 impl Publication {
-    /// Returns whether the manifest is a prefix tree, which makes older releases skip the publication.
+    /// Returns whether the manifest is a prefix tree. Older releases cannot read that format and skip the publication.
     pub fn has_prefix_tree(&self) -> bool {
         matches!(self.listing, ChunkListing::PrefixTree(_))
     }
 
-    /// Returns what the entries of all publishers of this content have in common.
+    /// Returns this publication's subject: its name, or its root if it has no name. Different publishers can have
+    /// entries with the same subject.
     pub fn subject(&self) -> EntrySubject {
         self.name.clone().map_or(EntrySubject::Root(self.root), EntrySubject::Name)
     }
@@ -139,8 +143,8 @@ impl Publication {
         }
     }
 
-    /// Returns whether two publications of one entry are equal apart from version, floor, time, wrapped key and
-    /// what they continue.
+    /// Returns whether two publications of one entry are equal apart from their version number, floor, time, wrapped
+    /// key and the versions that they replace.
     pub fn has_same_content(&self, other: &Self) -> bool {
         let content = |of: &Self| (of.root, of.kind, of.size, of.replicas, of.chunks, of.removed, of.is_content());
         content(self) == content(other)
@@ -176,7 +180,7 @@ impl Publication {
     }
 }
 
-/// An entry without its publisher.
+/// What an entry describes, regardless of its publisher: a name, or the root of unnamed content.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum EntrySubject {
     /// A name.
@@ -186,7 +190,7 @@ pub enum EntrySubject {
 }
 
 impl EntrySubject {
-    /// Returns the key of one publisher's entry.
+    /// Returns the key of the entry that `publisher` has for this subject.
     pub fn key(&self, publisher: &PeerId) -> EntryKey {
         match self {
             Self::Name(name) => EntryKey::named(publisher, name),
@@ -208,7 +212,7 @@ pub struct EntryKey(pub [u8; 32]);
 /// merge two of its own entries.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug)]
 pub struct VersionKey {
-    /// See [`EntryKey::prefix`].
+    /// The first 16 bytes of the entry's key; see [`EntryKey::prefix`].
     pub entry: [u8; 16],
     /// The version number.
     pub version: u64,
@@ -224,8 +228,8 @@ impl EntryKey {
         prefix
     }
 
-    /// Returns the key as a pseudo chunk address. Every node stores the entry, but the replica set of this address is
-    /// responsible for confirming it.
+    /// Returns the key in the form of a chunk address, so that it has a replica set. Every node stores the entry, but
+    /// the peers in that replica set are responsible for acknowledging it.
     pub fn address(&self) -> Multihash {
         Multihash { code: HashCode::Blake3, digest: self.0 }
     }

@@ -1,7 +1,7 @@
-//! Schedules catch-up sessions: one per new connection, two after a publication that did not arrive by gossip, and a
-//! periodic session with a random peer.
+//! Schedules catalogue sync (anti-entropy) sessions: one per new connection, two after a publication that did not
+//! arrive by gossip, and a periodic session with a random peer.
 //!
-//! One session makes both catalogues equal, so only one side has to open it. The smaller peer id opens first.
+//! One session makes both catalogues equal, so only one side has to open it. The peer with the smaller id opens first.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -20,7 +20,8 @@ const CONNECT_JITTER: Duration = Duration::from_millis(250);
 const TIE_BREAK_DELAY: Duration = Duration::from_millis(1500);
 /// Initial backoff after a failure. It doubles each time.
 const MIN_BACKOFF: Duration = Duration::from_secs(1);
-/// Maximum consecutive retries, after which only the periodic session reaches the peer.
+/// Maximum number of consecutive retries. After that, the peer is contacted only if it is chosen for the periodic
+/// session.
 const MAX_RETRIES: u32 = 5;
 /// Interval between sessions with a random peer, with 10% jitter.
 const PERIODIC_INTERVAL: Duration = Duration::from_secs(60);
@@ -30,14 +31,14 @@ const SPREAD_DELAY: Duration = Duration::from_secs(2);
 /// periods.
 const FANOUT: usize = 2;
 
-/// An event for the catch-up scheduler.
+/// An event for the catalogue sync scheduler.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum CatalogueSyncInput {
     /// All connected peers that support the protocol, each with an epoch that changes on reconnection.
     Peers(Vec<(PeerId, u64)>),
     /// This node has a new publication that gossip may not have spread.
     NewPublication,
-    /// A caller requested a catch-up with this peer.
+    /// A caller requested a catalogue sync with this peer.
     Request(PeerId),
     /// The peer completed a session with this node, so the catalogues are equal.
     Served(PeerId),
@@ -48,12 +49,12 @@ pub enum CatalogueSyncInput {
         /// Whether to retry, as after a transient failure.
         retry: bool,
     },
-    /// A session ended with a peer that is too old to reach an equal catalogue. On this connection, further sessions
-    /// run only on request.
+    /// A session ended with a peer whose release is too old for the two catalogues to become equal. On this connection,
+    /// further sessions run only on request.
     EndedOutdated(PeerId),
 }
 
-/// An action requested by the catch-up scheduler.
+/// An action requested by the catalogue sync scheduler.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CatalogueSyncOutput {
     /// Run a session with this peer.
@@ -69,11 +70,12 @@ struct CatalogueSyncPeer {
     failures: u32,
     /// Whether a session has ended on this connection, successfully or not.
     compared: bool,
-    /// Whether random choices skip the peer.
+    /// Whether the peer runs an outdated release, in which case it is skipped when peers are chosen at random.
     outdated: bool,
 }
 
-/// The catch-up state machine. Its size is proportional to the connected peers.
+/// State machine that schedules catalogue sync sessions. Its memory use is proportional to the number of connected
+/// peers.
 #[derive(Debug)]
 pub struct CatalogueSyncScheduler {
     local: PeerId,
@@ -127,14 +129,14 @@ impl CatalogueSyncScheduler {
         state.outdated = false;
         state.compared = true;
         state.failures = if retry { state.failures + 1 } else { 0 };
-        // A new connection may have made it due already.
+        // If the peer has reconnected, a session may already be scheduled, and no retry is needed.
         if (1..=MAX_RETRIES).contains(&state.failures) && state.due.is_none() {
             let wait = MIN_BACKOFF * (1 << (state.failures - 1));
             state.due = Some(now + wait + self.rng.duration_below(wait));
         }
     }
 
-    /// Makes up to `count` random peers due now.
+    /// Schedules an immediate session with up to `count` random peers.
     fn schedule_random(&mut self, now: Instant, count: usize) {
         let mut peers: Vec<_> = self.peers.values_mut().filter(|state| !state.outdated).collect();
         for _ in 0..count.min(peers.len()) {

@@ -1,7 +1,11 @@
-//! Tracks greeted peers and ranks the storing peers by distance to a key.
+//! Tracks the known storing peers and ranks them by XOR distance, to find the peers closest to a chunk's key.
 //!
-//! [`LocateTable`] holds the known peers; [`handshake_scheduler::HandshakeScheduler`] schedules greetings. Both are pure: the driver reports
-//! connections, greetings and the time.
+//! A peer becomes known through the transfer protocol's handshake, in which it announces whether it stores chunks, is
+//! full, or is *draining* (handing its chunks over before it leaves). The closest peers are then computed locally. A
+//! Kademlia lookup is needed only for a key in a region of the keyspace that no recent lookup has covered.
+//!
+//! [`LocateTable`] holds the known peers, and [`handshake_scheduler::HandshakeScheduler`] schedules the handshakes.
+//! Neither does I/O or reads a clock: the caller reports connections, handshakes, lookup results and the current time.
 
 pub mod handshake_scheduler;
 #[cfg(test)]
@@ -26,23 +30,29 @@ use crate::{
 
 /// How long a disconnected storing peer still counts as part of the network.
 pub const SEEN_WINDOW: Duration = Duration::from_secs(3600);
-/// Time after a failed lookup during which only known peers are ranked.
+/// How long to wait after a failed lookup before starting another. Meanwhile, the closest peers are chosen from the
+/// peers that are already known.
 const LOOKUP_BACKOFF: Duration = Duration::from_secs(5);
-/// Maximum number of remembered peers, far more than are ever connected. The longest disconnected are evicted first.
+/// Maximum number of remembered peers, far more than are ever connected at once. The peers that have been disconnected
+/// the longest are evicted first.
 const MAX_KNOWN_PEERS: usize = 8192;
-/// Minimum number of peers in a region: the candidates for a chunk with the usual three copies. Chunks with more copies
-/// also rely on neighbouring lookups, because a lookup returns 20 peers and cannot guarantee 16 + 4.
+/// Minimum number of peers that a keyspace region must contain for a lookup result to be reused across the region.
+///
+/// This is the number of candidates for a chunk with the default three copies. A lookup returns only 20 peers, so it
+/// cannot guarantee the 16 + 4 candidates for the maximum number of copies. Chunks with more than three copies
+/// therefore also rely on the peers found by lookups in neighbouring regions.
 const REGION_PEERS: usize = 3 + EXTRA_CANDIDATES;
 /// Number of peers in a full lookup result (Kademlia's k).
 const LOOKUP_RESULT_SIZE: usize = 20;
 
-/// State of a greeted peer.
+/// What this node knows about a peer with which it has completed a handshake.
 #[derive(Clone, Debug)]
 struct GreetedPeer {
     key: Key,
     status: PeerFlags,
     label: Label,
-    /// Connection on which the peer was greeted, or `None` if that was before a restart.
+    /// Identifies the connection on which the last handshake took place, or is `None` if that handshake was before this
+    /// node restarted.
     epoch: Option<u64>,
     connected: bool,
     /// Last time the peer was seen connected.
@@ -55,24 +65,25 @@ impl GreetedPeer {
     }
 }
 
-/// Table of known peers, bounded to 8,192 peers plus the cached [`RegionCache`].
+/// The known peers (at most 8,192), ranked by XOR distance, and a [`RegionCache`] of the keyspace regions that need no
+/// new lookup.
 #[derive(Debug)]
 pub struct LocateTable {
     local: Option<KeyedPeer>,
     known: BTreeMap<PeerId, GreetedPeer>,
-    /// Connected storing peers that are not draining, including this node if it qualifies.
+    /// The connected storing peers that are not draining. Includes this node if it stores chunks and is not draining.
     ranking: Arc<Ranking>,
     /// Like `ranking`, but including draining peers.
     sources: Arc<Ranking>,
     draining: bool,
     regions: RegionCache,
     lookup_failed: Option<Instant>,
-    /// The peers that a rotation has locked out. None of them counts as storing.
+    /// The peers that were locked out by a rotation of the network key. None of them counts as a storing peer.
     excluded: BTreeSet<PeerId>,
 }
 
 impl LocateTable {
-    /// Creates a table without peers. This node is a candidate if `storing` is set.
+    /// Creates a table without peers. If `storing` is set, this node is itself a candidate for storing chunks.
     pub fn new(local: PeerId, storing: bool) -> Self {
         let local = storing.then(|| KeyedPeer::from(local));
         let ranking = Arc::new(Ranking::new(local));
@@ -90,8 +101,10 @@ impl LocateTable {
         }
     }
 
-    /// Records a greeting received on connection `epoch`. Returns whether a storing peer appeared, changed its status
-    /// or reconnected; after a reconnect it may have lost its chunks.
+    /// Records a handshake with `peer` on the connection identified by `epoch`.
+    ///
+    /// Returns whether a storing peer appeared, changed its status or reconnected. A reconnection counts because the
+    /// peer may have lost its chunks in the meantime.
     pub fn on_handshake(
         &mut self,
         now: Instant,
@@ -124,7 +137,8 @@ impl LocateTable {
     pub fn update_connected(&mut self, now: Instant, connected: impl Fn(&PeerId) -> bool) -> bool {
         let mut changed_keys = Vec::new();
         self.known.retain(|peer, known| {
-            // A greeting from before the restart is stale, so the peer must greet again.
+            // A handshake from before this node's restart is stale, so the peer counts as connected only after a new
+            // handshake.
             let connected = known.epoch.is_some() && connected(peer);
             if known.connected != connected {
                 changed_keys.push(known.key);
@@ -135,7 +149,7 @@ impl LocateTable {
             known.connected = connected;
             known.is_recent(now)
         });
-        // Most calls change nothing, because every pong also updates the network's peer table.
+        // Most calls change nothing: every ping response updates the network layer's peer table, which triggers a call.
         if changed_keys.is_empty() {
             return false;
         }
@@ -145,11 +159,12 @@ impl LocateTable {
         self.update_rankings()
     }
 
-    /// Restores storing peers from before a restart, each with the time since it was last seen. They count in
-    /// [`recent_count`](Self::recent_count) until that reaches an hour; older peers are ignored.
+    /// Restores the storing peers known before a restart, each with the time since it was last seen. A peer counts in
+    /// [`recent_count`](Self::recent_count) until it has not been seen for an hour. Peers last seen over an hour ago
+    /// are ignored.
     pub fn restore(&mut self, now: Instant, storing: impl IntoIterator<Item = (PeerId, Duration)>) {
         for (peer, ago) in storing.into_iter().filter(|(_, ago)| *ago < SEEN_WINDOW).take(MAX_KNOWN_PEERS) {
-            // The monotonic clock may not reach back that far after a reboot.
+            // After a reboot, the monotonic clock may be unable to represent a time that is `ago` in the past.
             let last_seen = now.checked_sub(ago).unwrap_or(now);
             let status = PeerFlags {
                 storing: !self.excluded.contains(&peer),
@@ -164,7 +179,8 @@ impl LocateTable {
         }
     }
 
-    /// Stops counting the `excluded` peers as storing, and so waiting for them. Returns whether any had counted.
+    /// Sets the locked-out peers. They no longer count as storing peers, so nothing waits for them. Returns whether any
+    /// of them counted as storing before.
     pub fn exclude(&mut self, excluded: BTreeSet<PeerId>) -> bool {
         let mut changed = false;
         for (_, known) in self.known.iter_mut().filter(|(peer, _)| excluded.contains(peer)) {
@@ -174,23 +190,27 @@ impl LocateTable {
         self.update_rankings() || changed
     }
 
-    /// Drops the absent peers that `has_left`, so that no write expects a copy from them. Returns whether any stored.
+    /// Removes the disconnected peers for which `has_left` returns `true`, so that no write expects them to store a
+    /// copy. Returns whether any removed peer was a storing peer.
     pub fn forget(&mut self, has_left: impl Fn(&PeerId) -> bool) -> bool {
         let gone = self.known.extract_if(.., |peer, known| !known.connected && has_left(peer));
         gone.filter(|(_, known)| known.status.storing).count() > 0
     }
 
-    /// Returns the [`placement::candidates`] for a chunk. `own` are this node's flags.
+    /// Returns the peers that may store the chunk at `key`, closest first (see [`placement::candidates`]). `own` holds
+    /// this node's flags.
     pub fn candidates(&self, key: &Key, copies: usize, own: PeerFlags) -> Vec<PeerId> {
         placement::candidates(&self.ranking, key, copies, |peer| self.known.get(peer).map_or(own, |known| known.status))
     }
 
-    /// Returns the [`placement::sources`] of a chunk. This node has looked in its own store, and so counts as full.
+    /// Returns the peers to ask for the chunk at `key`, in the order to try them (see [`placement::sources`]). This
+    /// node is treated as a full peer, because it has already checked its own store.
     pub fn read_order(&self, key: &Key, limit: usize) -> Vec<PeerId> {
         placement::sources(&self.sources, key, limit, |peer| self.known.get(peer).is_none_or(|known| known.status.full))
     }
 
-    /// Sets whether this node is draining. Returns whether the value changed.
+    /// Sets whether this node is draining, that is, handing its chunks over before it leaves. Returns whether the value
+    /// changed.
     pub fn set_draining(&mut self, draining: bool) -> bool {
         let changed = self.draining != draining;
         self.draining = draining;
@@ -198,7 +218,7 @@ impl LocateTable {
         changed
     }
 
-    /// Treats the selected peers as draining until their next greeting. Returns whether any status changed.
+    /// Treats the `selected` peers as draining until their next handshake. Returns whether any peer's status changed.
     pub fn mark_draining(&mut self, selected: impl Fn(&PeerId) -> bool) -> bool {
         let mut changed = false;
         for (_, known) in self.known.iter_mut().filter(|(peer, _)| selected(peer)) {
@@ -233,7 +253,8 @@ impl LocateTable {
         self.known.iter().filter(|(_, known)| known.status.storing && !known.status.draining)
     }
 
-    /// Returns the peers that can accept a chunk: greeted, connected, storing and not draining. May include this node.
+    /// Returns the peers that can accept a chunk: the connected storing peers that have completed a handshake and are
+    /// not draining. May include this node.
     pub fn ranking(&self) -> Arc<Ranking> {
         self.ranking.clone()
     }
@@ -243,7 +264,7 @@ impl LocateTable {
         self.sources.clone()
     }
 
-    /// Returns the label of `peer`, if it sent any.
+    /// Returns the label (machine name) that `peer` sent in its handshake, if any.
     pub fn label(&self, peer: &PeerId) -> Option<Label> {
         self.known.get(peer).map(|known| &known.label).filter(|label| !label.is_empty()).cloned()
     }
@@ -253,7 +274,7 @@ impl LocateTable {
         self.known.iter().filter(|(_, known)| known.label.as_str() == label).map(|(peer, _)| *peer).collect()
     }
 
-    /// Returns whether `peer` is greeted and connected.
+    /// Returns whether `peer` is connected and has completed a handshake.
     pub fn is_connected(&self, peer: &PeerId) -> bool {
         self.known.get(peer).is_some_and(|known| known.connected)
     }
@@ -267,7 +288,8 @@ impl LocateTable {
         self.local.is_some() && !self.draining
     }
 
-    /// Counts the storing, non-draining peers seen within [`SEEN_WINDOW`], including this node if it qualifies.
+    /// Counts the storing, non-draining peers seen within [`SEEN_WINDOW`]. Includes this node if it stores chunks and
+    /// is not draining.
     pub fn recent_count(&self, now: Instant) -> usize {
         self.storing().filter(|(_, known)| known.is_recent(now)).count() + usize::from(self.includes_local())
     }
@@ -284,14 +306,14 @@ impl LocateTable {
         storing.map(|(peer, known)| (*peer, known.connected, known.status))
     }
 
-    /// Returns the peers whose last greeting says that they store nothing, or are draining.
+    /// Returns the peers that announced in their last handshake that they store no chunks or are draining.
     pub fn not_storing(&self) -> BTreeSet<PeerId> {
         let others = self.known.iter().filter(|(_, known)| !known.status.storing || known.status.draining);
         others.map(|(peer, _)| *peer).collect()
     }
 
-    /// Returns the storing peers greeted since start-up and seen within [`SEEN_WINDOW`], with the time since each was
-    /// seen.
+    /// Returns the storing peers that have completed a handshake since start-up and were seen within [`SEEN_WINDOW`],
+    /// each with the time since it was last seen.
     pub fn recently_greeted(&self, now: Instant) -> BTreeMap<PeerId, Duration> {
         let met = self.storing().filter(|(_, known)| known.epoch.is_some() && known.is_recent(now));
         let ago =
@@ -299,17 +321,19 @@ impl LocateTable {
         met.map(|(peer, known)| (*peer, ago(known))).collect()
     }
 
-    /// Returns whether `key` needs no lookup, because its region is cached or a lookup has just failed.
+    /// Returns whether the Kademlia lookup of `key` can be skipped, either because a recent lookup covers the key's
+    /// region or because a lookup has just failed.
     pub fn covers(&self, now: Instant, key: &Key) -> bool {
         let in_backoff = self.lookup_failed.is_some_and(|at| now.saturating_duration_since(at) < LOOKUP_BACKOFF);
         in_backoff || self.regions.covers(key, now)
     }
 
-    /// Records the result of a lookup of `key`, after its reachable peers were greeted. An empty result is a failure.
+    /// Records the result of a Kademlia lookup of `key`. Call this after the handshakes with the reachable peers in
+    /// `answer`. An empty result counts as a failed lookup.
     ///
-    /// A responder can hide peers by returning only its accomplices (Netto, Cholez and Ignat, "Active Sybil Attack and
-    /// Efficient Defense Strategy in IPFS DHT", 2025). A result that omits over a quarter of the connected peers in its
-    /// region is therefore cached only for `key`.
+    /// A malicious responder can hide honest peers by returning only colluding peers (Netto, Cholez and Ignat, "Active
+    /// Sybil Attack and Efficient Defense Strategy in IPFS DHT", 2025). If the result omits over a quarter of the
+    /// connected peers in its region, it is therefore cached only for `key` and not for the whole region.
     pub fn on_lookup(&mut self, now: Instant, key: &Key, answer: &[PeerId]) {
         self.lookup_failed = answer.is_empty().then_some(now);
         if answer.is_empty() {

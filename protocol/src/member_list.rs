@@ -1,8 +1,10 @@
-//! Law 23: the roster says which machines are dialled, shown and missed (`docs/dev/roster.md`).
+//! Tracks the network's membership: which machines are dialled, shown in the status, and reported when they are offline
+//! (`docs/dev/membership.md`).
 //!
-//! A machine is *watched* if it stores copies or an alert can rest on it. It then stays until it leaves by a [`note`]
-//! or is locked out, however long it is silent. All others give way with time, or when the roster is full. In an open
-//! network identities cost nothing, so no machine is watched there. Times are Unix seconds.
+//! A machine is *watched* if it stores copies or has something that an alert can depend on, such as folders or backups.
+//! A watched machine stays in the list, however long it is offline, until it leaves with a signed [`note`] or is locked
+//! out. All other machines expire after a time, or are evicted when the list is full. In an open network anyone can
+//! create identities, so no machine is watched there. Times are Unix seconds.
 
 mod note;
 #[cfg(test)]
@@ -16,49 +18,54 @@ use crate::{
     fresh::{MAX_MEMBERS, MEMBER_TTL},
 };
 
-/// As many as a quorum can have.
+/// Maximum number of machines in the member list, equal to the maximum number of quorum members.
 pub const MAX_MACHINES: usize = MAX_MEMBERS;
-/// About 8 MiB, and enough for 150 containers a day that each add a version.
+/// Number of membership notes above which unneeded notes are dropped. They take about 8 MiB, and are enough for 150
+/// short-lived containers a day that each add a version.
 pub const MAX_NOTES: usize = 16_384;
-/// How long a silent machine stays that is not watched.
+/// Seconds for which a machine that is not watched stays in the list after it was last seen.
 const RETENTION: u64 = MEMBER_TTL.as_secs();
-/// The silence after which an ephemeral machine has left. It outlasts a router's restart.
+/// Seconds without contact after which an ephemeral machine, such as a container, is considered to have left. This is
+/// longer than a router takes to restart.
 pub const EPHEMERAL_SILENCE: u64 = 3600;
-/// The time for finding and dialling a machine that others have just seen.
+/// Seconds allowed for finding and dialling a machine that other machines have just seen.
 const DIAL_SECONDS: u64 = 30;
-/// A longer gap between two looks at the connections was a sleep, during which they say nothing.
+/// Maximum gap, in seconds, between two calls of `on_connections`. A longer gap means that this machine was suspended,
+/// so the connections do not prove that the peers were online in the meantime.
 const MAX_LOOK_GAP: u64 = 60;
-/// How long after its note a machine must be seen to count as back. Others notice a death that much later.
+/// Seconds after its departure note that a machine must be seen in order to count as having returned. Peers can take
+/// this long to notice that a machine has gone down.
 const RETURN_MARGIN: u64 = 10;
 
-/// What a machine's status card means for the roster.
+/// The parts of a machine's status report that affect the member list.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct PeerReportSummary {
-    /// Whether it takes copies.
+    /// Whether the machine stores copies of chunks.
     pub stores: bool,
-    /// Whether it has folders, pins, backups or problems.
+    /// Whether the machine has synced folders, pins, backups or reported problems.
     pub has_duties: bool,
-    /// Whether it writes a backup.
+    /// Whether the machine writes a backup.
     pub has_backups: bool,
-    /// Its trash period. `None` for a release that knows no notes.
+    /// The machine's trash period in seconds, or `None` if its release does not support membership notes.
     pub trash_seconds: Option<u64>,
 }
 
 /// What is known of one machine.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct MemberEntry {
-    /// When any machine last saw it.
+    /// When any machine last saw this machine, in Unix seconds.
     pub last_seen: u64,
-    /// Whether it is connected to this one.
+    /// Whether the machine is currently connected to this node.
     pub is_connected: bool,
-    /// When this run first heard of it.
+    /// When this node first heard of the machine since start-up, in Unix seconds.
     heard_at: u64,
-    /// Whether it took copies at its last greeting. `None` if it has never greeted this machine.
+    /// Whether the machine announced in its last handshake that it stores copies. `None` if it has never completed a
+    /// handshake with this node.
     greeted_storing: Option<bool>,
     peer_report: Option<PeerReportSummary>,
 }
 
-/// The other machines of a network, and the notes about all.
+/// The other machines in the network, and the latest membership note about each machine, including this node.
 #[derive(Clone, Default, Debug)]
 pub struct MemberList {
     is_private: bool,
@@ -69,14 +76,15 @@ pub struct MemberList {
 }
 
 impl MemberList {
-    /// Creates an empty roster.
+    /// Creates an empty member list.
     pub fn new(is_private: bool) -> Self {
         Self { is_private, ..Self::default() }
     }
 
     fn see(&mut self, now: u64, peer: PeerId, seen: u64) -> &mut MemberEntry {
         let entry = self.entries.entry(peer).or_insert(MemberEntry { heard_at: now, ..MemberEntry::default() });
-        // A time from a clock that ran ahead would hide a silence.
+        // The time is capped at `now`, because a timestamp from a fast clock would hide that the machine has gone
+        // offline.
         entry.last_seen = entry.last_seen.max(seen).min(now);
         entry
     }
@@ -98,12 +106,13 @@ impl MemberList {
         }
     }
 
-    /// Records that a machine has greeted this one, and was last `seen` then or later.
+    /// Records a handshake with `peer`, in which it announced whether it `stores` copies. `seen` is when the peer was
+    /// last seen, at or after the handshake.
     pub fn on_handshake(&mut self, now: u64, peer: PeerId, seen: u64, stores: bool) {
         self.see(now, peer, seen).greeted_storing = Some(stores);
     }
 
-    /// Records a machine's card, and when any machine has last `seen` it.
+    /// Records the status report of `peer`. `seen` is when any machine last saw the peer.
     pub fn on_report(&mut self, now: u64, peer: PeerId, seen: u64, peer_report: PeerReportSummary) {
         self.see(now, peer, seen).peer_report = Some(peer_report);
     }
@@ -119,20 +128,23 @@ impl MemberList {
         self.is_private && self.notes.get(&signed.note().machine).map_or(has_space, |known| signed.replaces(known))
     }
 
-    /// Keeps a note unless a later one about its machine is here.
+    /// Stores a membership note, unless a later note about the same machine is already stored.
     pub fn merge_note(&mut self, signed: SignedMembershipNote) {
         if self.is_news(&signed) {
             self.notes.insert(signed.note().machine, signed);
         }
     }
 
-    /// Returns the latest note about a machine, which may be this one.
+    /// Returns the latest membership note about `peer`, which may be this node itself.
     pub fn note(&self, peer: &PeerId) -> Option<&MembershipNote> {
         self.notes.get(peer).map(SignedMembershipNote::note)
     }
 
-    /// Returns what that note says. A release that knows no notes cannot cancel one, so being seen again does that.
-    /// Such a machine stays [retired](Self::retired), because it does not know what it has missed.
+    /// Returns the departure state in the latest membership note about `peer`.
+    ///
+    /// A machine whose release does not support notes cannot cancel a note that declares it forgotten, so the note
+    /// counts as cancelled once the machine is seen again. The machine nevertheless stays [retired](Self::retired) from
+    /// quorums, because it does not know that it has missed writes.
     pub fn departure(&self, peer: &PeerId) -> Option<Departure> {
         let note = self.note(peer)?;
         let is_back = |entry: &MemberEntry| {
@@ -150,9 +162,12 @@ impl MemberList {
         self.notes.values()
     }
 
-    /// Returns the machines whose notes are no longer worth passing on. That of an ephemeral machine lasts until every
-    /// roster has dropped it anyway, and while it `has_publications`. Any other lasts while there is room: a machine
-    /// that was away for years could bring a watched card back.
+    /// Returns the machines whose membership notes no longer need to be kept and forwarded.
+    ///
+    /// A note is always kept while its machine is in the list or `has_publications`. Otherwise, an ephemeral machine's
+    /// note is kept until every member list has expired the machine anyway. Any other note is kept as long as there is
+    /// space, because a peer that was offline for years could reintroduce an old status report and make the departed
+    /// machine watched again.
     pub fn spent_notes(&self, now: u64, has_publications: impl Fn(&PeerId) -> bool) -> BTreeSet<PeerId> {
         let mut idle = Vec::from_iter(self.notes().map(SignedMembershipNote::note));
         idle.retain(|note| !self.entries.contains_key(&note.machine) && !has_publications(&note.machine));
@@ -163,12 +178,13 @@ impl MemberList {
         idle.into_iter().take(old.max(surplus)).map(|note| note.machine).collect()
     }
 
-    /// Drops a [spent](Self::spent_notes) note.
+    /// Removes the note about `peer`, after [`spent_notes`](Self::spent_notes) has reported that it is no longer
+    /// needed.
     pub fn remove_note(&mut self, peer: &PeerId) {
         self.notes.remove(peer);
     }
 
-    /// Returns a machine's entry. Addresses, cards and labels are kept only of those that have one.
+    /// Returns a machine's entry. Addresses, status reports and labels are kept only for machines that have an entry.
     pub fn get(&self, peer: &PeerId) -> Option<&MemberEntry> {
         self.entries.get(peer)
     }
@@ -182,11 +198,13 @@ impl MemberList {
         self.entries.get(peer).is_some_and(|entry| entry.is_connected)
     }
 
-    /// Returns whether a machine takes copies. In a private network it is then dialled however long it is away.
+    /// Returns whether a machine stores copies. In a private network, such a machine keeps being dialled however long
+    /// it is offline.
     pub fn stores(&self, peer: &PeerId) -> bool {
         let Some(entry) = self.entries.get(peer) else { return false };
         let by_report = entry.peer_report.map(|peer_report| peer_report.stores);
-        // A card may have come through other machines since the last greeting.
+        // For a disconnected machine the status report takes precedence, because it may have been relayed by other
+        // machines after the last handshake.
         let said =
             if entry.is_connected { entry.greeted_storing.or(by_report) } else { by_report.or(entry.greeted_storing) };
         said == Some(true)
@@ -194,23 +212,27 @@ impl MemberList {
             && !self.departure(peer).is_some_and(Departure::ends_storing)
     }
 
-    /// Yields the machines that are dialled however long they are away.
+    /// Yields the machines that keep being dialled however long they are offline: the storing machines of a private
+    /// network.
     pub fn dialled(&self) -> impl Iterator<Item = PeerId> {
         self.entries.keys().copied().filter(|peer| self.is_private && self.stores(peer))
     }
 
-    /// Returns the machines that have left the quorums and the barrier.
+    /// Returns the machines that were drained or forgotten. They count in no quorum, and garbage collection does not
+    /// wait for them.
     pub fn retired(&self) -> BTreeSet<PeerId> {
         let notes = self.notes().map(SignedMembershipNote::note);
         notes.filter(|note| note.departure.ends_storing()).map(|note| note.machine).collect()
     }
 
-    /// Returns whether the holder of the recovery code has locked a machine out or forgotten it.
+    /// Returns whether the holder of the recovery code has locked a machine out, or has declared it forgotten and it is
+    /// not connected.
     pub fn is_given_up(&self, peer: &PeerId) -> bool {
         self.excluded.contains(peer) || self.departure(peer) == Some(Departure::Forgotten) && !self.is_connected(peer)
     }
 
-    /// Returns whether a machine would be missed. A drain does not end that for its folders and backups.
+    /// Returns whether a machine is *watched*, meaning that it is reported if it goes offline. A drained machine stays
+    /// watched if it still has folders or backups.
     pub fn is_watched(&self, peer: &PeerId) -> bool {
         let has_duties = self
             .entries
@@ -221,7 +243,8 @@ impl MemberList {
         self.is_private && !self.is_given_up(peer) && (self.stores(peer) || has_duties && !is_ephemeral)
     }
 
-    /// Returns whether a machine has left and does nothing any more, so that the others look after its versions.
+    /// Returns whether a machine has left the network and is neither connected nor watched. The remaining machines then
+    /// maintain its versions on its behalf.
     pub fn is_gone(&self, now: u64, peer: &PeerId) -> bool {
         let Some(note) = self.note(peer) else { return false };
         let last_seen = self.entries.get(peer).map_or(note.time, |entry| entry.last_seen);
@@ -233,13 +256,13 @@ impl MemberList {
         has_left && !self.is_connected(peer) && !self.is_watched(peer)
     }
 
-    /// Yields the machines that have not gone, including those that were lately locked out.
+    /// Yields the machines that have not departed (see `is_gone`), including recently locked-out machines.
     pub fn members(&self, now: u64) -> impl Iterator<Item = (&PeerId, &MemberEntry)> {
         self.entries().filter(move |(peer, _)| !self.is_gone(now, peer))
     }
 
-    /// Returns whether a storing machine was running when this one heard of it a moment ago. It is not "away" before it
-    /// has been dialled.
+    /// Returns whether `peer` is a storing machine that this node has only just heard of, and that was online at the
+    /// time. Such a machine is not reported as offline until there has been time to dial it.
     pub fn is_being_found(&self, now: u64, peer: &PeerId) -> bool {
         self.entries.get(peer).is_some_and(|entry| {
             let is_new = entry.greeted_storing.is_none() && now.abs_diff(entry.heard_at) < DIAL_SECONDS;
@@ -247,10 +270,12 @@ impl MemberList {
         })
     }
 
-    /// Returns the longest trash period among the machines that must accept a removal for one that has gone.
+    /// Returns the longest trash period, in seconds, among the storing machines that must accept a removal signed on
+    /// behalf of a departed machine.
     ///
     /// # Errors
-    /// Names those that may be too old for that. They would list the versions, and miss their chunks.
+    /// Returns the machines whose release may be too old to accept such a removal. They would keep listing the removed
+    /// versions after the chunks have been deleted.
     pub fn longest_trash_seconds(&self) -> Result<u64, Vec<PeerId>> {
         let mut longest = 0;
         let mut outdated = Vec::new();
@@ -267,16 +292,19 @@ impl MemberList {
         if outdated.is_empty() { Ok(longest) } else { Err(outdated) }
     }
 
-    /// Drops the machines whose time is over, and then those for which there is no room.
+    /// Removes the machines that have expired, and then evicts further machines if the list is still over its size
+    /// limit.
     pub fn expire(&mut self, now: u64) {
         let mut going = Vec::new();
         let mut absent = Vec::new();
         for (peer, entry) in self.entries.iter().filter(|(_, entry)| !entry.is_connected) {
             let has_ended = self.departure(peer).is_some_and(Departure::is_ephemeral) && self.is_gone(now, peer);
-            // The alert that its backup has stopped must not end by age.
+            // A machine with backups never expires by age, because that would clear the alert that its backup has
+            // stopped.
             let has_backups = self.is_private && entry.peer_report.is_some_and(|peer_report| peer_report.has_backups);
             if self.is_watched(peer) {
-                // The newest gives way, so that a flood of identities ends no alert.
+                // Among watched machines the newest is evicted first, so that a flood of new identities cannot clear an
+                // existing alert.
                 absent.push((true, self.stores(peer), u64::MAX - entry.heard_at, *peer));
             } else if has_ended || !has_backups && now.saturating_sub(entry.last_seen) >= RETENTION {
                 going.push(*peer);

@@ -1,6 +1,14 @@
-//! Placement: a chunk belongs on the k storing peers nearest to its key, which may include this node.
+//! Decides which peers store a chunk: the k storing peers whose keys are closest to the chunk's key by XOR distance.
 //!
-//! A Kademlia lookup never returns the local node, so the caller adds it to the candidates.
+//! Here k is the chunk's number of copies (its replication factor, usually 3), not Kademlia's bucket size. A *storing*
+//! peer is a peer that offers disk space to the network. If one of the k closest peers is full or failing, the next
+//! closest peer stores the chunk instead.
+//!
+//! One Kademlia lookup finds the closest peers for a whole subtree of the keyspace. `RegionCache` remembers these
+//! subtrees, so that most chunks are placed without a lookup of their own.
+//!
+//! The local node may be one of the k closest peers. A Kademlia lookup never returns the local node, so the caller adds
+//! it to the candidates.
 
 use std::{
     collections::BTreeMap,
@@ -11,36 +19,45 @@ use libp2p_identity::PeerId;
 
 use crate::{key::Key, ranking::Ranking, replication::PeerFlags};
 
-/// Maximum number of copies that a publication may want.
+/// Maximum number of copies (replication factor) that a publication may request.
 pub const MAX_REPLICAS: u8 = 16;
 
 /// How many copies are enough in a network of exactly two storing machines.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub enum PairPolicy {
-    /// Two copies satisfy content that asks for three, which is the default. The stored count stays, so a third
-    /// machine fills itself.
+    /// Two copies are enough for content that requests three, the default number. The content still requests three
+    /// copies, so a third machine that joins later fetches its copy automatically.
     #[default]
     TwoAreEnough,
-    /// The user has set three or more copies, and is told that they are missing.
+    /// Every requested copy is required. The user has explicitly set three or more copies, so the missing copies are
+    /// reported.
     Strict,
 }
 
 impl PairPolicy {
-    /// Returns the copies with which content that asks for `wanted` is complete among so many storing `machines`.
+    /// Returns how many copies must exist for content that requests `wanted` copies to count as fully replicated.
+    /// `machines` is the number of storing machines in the network.
     pub fn required(self, wanted: u8, machines: usize) -> u8 {
         if self == Self::TwoAreEnough && machines == 2 && wanted == 3 { 2 } else { wanted }
     }
 }
 
-/// Number of peers beyond the k nearest that are asked early for a chunk, and always keep a row for it.
+/// Number of peers, beyond the k closest to a chunk's key, that a reader asks early for the chunk. These peers always
+/// track the chunk in their reference tables, even if they do not store it.
 pub const EXTRA_CANDIDATES: usize = 4;
-/// Number of peers beyond the k nearest that may stand in for a full or broken one. A further one must have indexed all
-/// keys: any other would find no reference to the chunk, and free it.
+/// Number of peers, beyond the k closest to a chunk's key, that may store the chunk in place of a full or failing peer.
+///
+/// A more distant peer may do so only if its reference table covers the whole keyspace. Otherwise it would find no
+/// reference to the chunk and garbage-collect it.
 pub const STAND_INS: usize = 12;
-/// The most storing machines of a private network at which each indexes all keys. That is four times its usual rows.
+/// Maximum number of storing machines in a private network for which every machine's reference table covers the whole
+/// keyspace. At this size, the table has four times as many rows as a table of only the nearby keys.
 pub const MAX_INDEXING_ALL: usize = 64;
 
-/// Returns the peers that may be given a chunk with so many `copies`, nearest first.
+/// Returns the peers that may store a chunk with the given `key` and number of `copies`, closest first.
+///
+/// These are the `copies + STAND_INS` closest peers. If any of them is full, they are followed by the more distant
+/// peers whose reference tables cover the whole keyspace.
 pub fn candidates(ranking: &Ranking, key: &Key, copies: usize, flags: impl Fn(&PeerId) -> PeerFlags) -> Vec<PeerId> {
     let mut peers = ranking.nearest(key, copies + STAND_INS);
     if peers.len() < ranking.len() && peers.iter().any(|peer| flags(peer).full) {
@@ -50,10 +67,13 @@ pub fn candidates(ranking: &Ranking, key: &Key, copies: usize, flags: impl Fn(&P
     peers
 }
 
-/// Returns the first `limit` peers that a reader asks for a chunk. Where most of the nearest are full, an old chunk is
-/// on the very nearest, and a recent one on the nearest with room.
+/// Returns up to `limit` peers to ask for the chunk at `key`, in the order in which a reader should try them.
+///
+/// The order is normally by XOR distance. If at least two of the three closest peers are full, the closest peer stays
+/// first, and the next two places go to the closest other peers with free space. An old chunk is then on the closest
+/// peer, whereas a recent chunk was stored on the closest peers that still had space.
 pub fn sources(ranking: &Ranking, key: &Key, limit: usize, is_full: impl Fn(&PeerId) -> bool) -> Vec<PeerId> {
-    /// The usual number of copies, which is a reader's first round.
+    /// Number of peers that a reader asks in its first round, equal to the default number of copies.
     const FIRST_ROUND: usize = 3;
     let mut peers = ranking.nearest(key, limit.max(FIRST_ROUND));
     if peers.iter().take(FIRST_ROUND).filter(|peer| is_full(peer)).count() > 1 {
@@ -68,7 +88,7 @@ pub fn sources(ranking: &Ranking, key: &Key, limit: usize, is_full: impl Fn(&Pee
     peers
 }
 
-/// A peer with its key computed once.
+/// A peer id together with its Kademlia key, which is cached so that it is computed only once.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct KeyedPeer {
     /// The peer.
@@ -83,10 +103,11 @@ impl From<PeerId> for KeyedPeer {
     }
 }
 
-/// Returns up to `count` candidates nearest to `key`, nearest first.
+/// Returns the `count` candidates closest to `key` by XOR distance, closest first, or all candidates if there are
+/// fewer.
 ///
-/// Candidates must be distinct. Cost: O(n + count log count). Tests and the benchmark use this as the reference for
-/// [`Ranking::nearest`](crate::ranking::Ranking::nearest).
+/// Candidates must be distinct. Cost: O(n + count log count). Tests and the benchmark use this as the reference
+/// implementation of [`Ranking::nearest`](crate::ranking::Ranking::nearest).
 pub fn closest(key: &Key, candidates: &[KeyedPeer], count: usize) -> Vec<PeerId> {
     let mut ranked: Vec<_> = candidates.iter().map(|c| (c.key.distance(key), c.peer)).collect();
     if count == 0 || ranked.is_empty() {
@@ -100,17 +121,17 @@ pub fn closest(key: &Key, candidates: &[KeyedPeer], count: usize) -> Vec<PeerId>
     ranked.into_iter().map(|(_, peer)| peer).collect()
 }
 
-/// A part of the keyspace: every key that shares the first `bits` bits of `start`.
+/// A subtree of the Kademlia keyspace: all keys that share their first `bits` bits with `start`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Region {
     /// The lowest key of the region.
     pub start: Key,
-    /// How many bits its keys share, 0 (all keys) to 256 (one key).
+    /// Length of the common prefix in bits, from 0 (the whole keyspace) to 256 (a single key).
     pub bits: u32,
 }
 
 impl Region {
-    /// Returns the region of the keys that share `bits` bits with `key`.
+    /// Returns the region of all keys that share their first `bits` bits with `key`.
     pub fn around(key: &Key, bits: u32) -> Self {
         let bits = bits.min(256);
         let mut start = *key;
@@ -127,12 +148,14 @@ impl Region {
         self.start.common_prefix_bits(key) >= self.bits
     }
 
-    /// Returns the region for which one lookup's result is valid.
+    /// Returns the region around `key` in which the result of a lookup of `key` can be reused for other keys.
     ///
-    /// `answer` holds the peers nearest to `key`. It includes every peer that shares more bits with the key than its
-    /// farthest peer does, so it is complete for that prefix. If at least `least` peers are inside, they include the
-    /// `least` nearest to any key of the region; otherwise it is valid only for `key`. `all` means that it holds every
-    /// peer of the network.
+    /// `answer` is the lookup's result: the peers closest to `key`. Suppose that the farthest of them shares a prefix
+    /// of `b` bits with `key`. Then `answer` contains every peer in the subtree that shares `b + 1` bits with `key`. If
+    /// that subtree has at least `least` peers, they include the `least` closest peers of every key in the subtree, so
+    /// the subtree is returned. Otherwise the region contains only `key`.
+    ///
+    /// `all` means that `answer` contains every peer in the network, in which case the region is the whole keyspace.
     pub fn from_lookup(key: &Key, answer: &[PeerId], least: usize, all: bool) -> Self {
         if all {
             return Self::around(key, 0);
@@ -144,7 +167,8 @@ impl Region {
     }
 }
 
-/// Disjoint regions covered by recent lookups. A region expires with age, or when a peer in it joins or leaves.
+/// A cache of the keyspace regions whose closest peers are known from recent lookups. The regions are disjoint. A
+/// region expires after `REGION_TTL`, or when a peer whose key lies in it joins or leaves.
 #[derive(Clone, Debug, Default)]
 pub struct RegionCache {
     /// Maps each region's lowest key to its prefix length and lookup time.
@@ -153,7 +177,7 @@ pub struct RegionCache {
 
 /// Maximum number of cached regions: enough for 40,000 peers, in a quarter of a megabyte.
 pub const MAX_REGIONS: usize = 4096;
-/// Lifetime of a cached region. Peers can join without this node noticing.
+/// Lifetime of a cached region. Regions must expire because peers can join without this node noticing.
 pub const REGION_TTL: Duration = Duration::from_secs(600);
 
 impl RegionCache {
@@ -162,7 +186,7 @@ impl RegionCache {
         self.find(key).is_some_and(|(_, learned)| now.saturating_duration_since(learned) < REGION_TTL)
     }
 
-    /// Caches a region, replacing any that overlap it.
+    /// Caches a region, replacing any cached regions that overlap it.
     pub fn insert(&mut self, region: Region, now: Instant) {
         if let Some((outer, _)) = self.find(&region.start)
             && outer.bits <= region.bits
@@ -181,7 +205,7 @@ impl RegionCache {
         self.known.insert(region.start, (region.bits, now));
     }
 
-    /// Drops the region of a peer that joined or left.
+    /// Removes the cached region that contains the key `peer`. Call this when that peer joins or leaves.
     pub fn invalidate(&mut self, peer: &Key) {
         if let Some((region, _)) = self.find(peer) {
             self.known.remove(&region.start);
@@ -198,7 +222,8 @@ impl RegionCache {
         self.known.is_empty()
     }
 
-    /// Returns the region that contains `key`. Regions are disjoint, so only the last that starts at or before it can.
+    /// Returns the cached region that contains `key`, and the time of its lookup. Regions are disjoint, so the only
+    /// candidate is the last region that starts at or before `key`.
     fn find(&self, key: &Key) -> Option<(Region, Instant)> {
         let (start, (bits, learned)) = self.known.range(..=*key).next_back()?;
         let region = Region { start: *start, bits: *bits };

@@ -31,7 +31,7 @@ pub use idset::{IdMap, IdSet};
 pub use initiator::{Initiator, ReconcileLimits, ReconcileStep, respond};
 pub use message::{MIN_MESSAGE_BYTES, ReconcileError};
 
-/// An element of a reconciled set. Ids are hashes, so they are evenly spread.
+/// An element of a reconciled set. Ids are hashes, so they are uniformly distributed.
 pub type ItemId = [u8; 32];
 
 /// A boundary in the id space.

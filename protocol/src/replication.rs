@@ -1,58 +1,68 @@
-//! Decides which chunks this node should hold: one loop for repair, placement and garbage collection.
+//! Decides which chunks this node should store, in a single loop for placement, repair and garbage collection.
 //!
-//! The catalogue is the desired state, equal on every node: the live roots, their wanted copies and, through their
-//! manifests, their chunks. Each node brings its own store in line without coordination. Every trigger (a publication,
-//! a peer change, a damaged record, a restart, a timer) runs the same scan over the affected key range.
+//! The catalogue is the desired state, and is equal on every node. It gives the live roots, their requested number of
+//! copies (k) and, through their manifests, their chunks. Each node reconciles its own store with that state, without
+//! coordination. Every trigger (a publication, a peer change, a damaged record, a restart, a timer) runs the same scan
+//! over the affected key range.
 //!
-//! - [`references`]: a row for each chunk that is referenced in this node's key ranges or stored here.
-//!   The driver stores the rows, and the state machines read them page by page.
-//! - [`view`]: the peers that could hold chunks. [`peer_rank`]: this node's rank among them for any key.
-//! - [`indexer`]: which manifests to read over which ranges (`assigned_ranges`); `settled` has the finished ones.
-//! - [`history`]: how the rows follow an entry's versions by their differences.
+//! - [`references`]: the reference table, with a row for each chunk that is referenced in this node's key ranges or
+//!   stored here. The driver, which does the I/O, stores the rows, and the state machines read them page by page.
+//! - [`view`]: the peers that could hold chunks. [`peer_rank`]: this node's rank among them by XOR distance, for any
+//!   key.
+//! - [`indexer`]: which manifests to read into the table over which key ranges (`assigned_ranges`). `settled` holds the
+//!   publications that are fully indexed.
+//! - [`history`]: updates the rows incrementally, from the differences between an entry's versions.
 //! - [`RepairLoop`]: `range_scan` checks rows, `repair_queue` fetches missing chunks, `audit_schedule` times audits,
-//!   `evictions` drops cached copies after proof, and `gc` decides when unreferenced chunks are deleted.
+//!   `evictions` drops cached copies once other peers have proved possession, and `gc` decides when unreferenced chunks
+//!   are deleted.
 //!
 //! # Assignment
 //!
-//! A referenced chunk is assigned to this node if fewer than k *credible* peers in view are nearer, and fewer than k +
-//! 12 in total. A peer is credible for a chunk if it was not caught lying and either has the chunk, or is not full and
-//! has not lacked it for the repair delay. A peer is *filling* if each audit finds fewer chunks missing, or equally
-//! many while it reports fetching; it gets up to eight delays before other peers step in. When a full peer has space
-//! again, its missing chunks are forgotten.
+//! A referenced chunk is assigned to this node if fewer than k *credible* peers in view, and fewer than k + 12 peers in
+//! total, are nearer to its key. A peer is credible for a chunk if it was not caught lying and either has the chunk, or
+//! is not full and has not lacked the chunk for as long as the repair delay. A peer is *filling* if each audit finds
+//! fewer chunks missing, or equally many while it reports fetching. A filling peer gets up to eight repair delays
+//! before other peers take over its chunks. When a full peer has space again, the records of its missing chunks are
+//! cleared.
 //!
-//! In a private network of up to 64 storing machines, each indexes all keys, and then stands in at any rank. A few
-//! large disks thus take what many small ones cannot.
+//! In a private network of up to 64 storing machines, each machine indexes the whole keyspace, and can therefore
+//! substitute for a full peer at any distance from a key. A few large disks can thus store what does not fit on many
+//! small disks.
 //!
-//! A laptop that is away for longer than the repair delay is *asleep*, and stays in view for three days. Meanwhile
-//! its chunks pass to other peers only as far as they need two copies on running machines, and fill a disk to 85 %.
+//! A laptop that is offline for longer than the repair delay is *asleep*, and stays in view for three days. Meanwhile,
+//! its chunks are copied to other peers only as far as needed to have two copies on running machines, and only until
+//! those peers' disks are 85 % full.
 //!
-//! As a result, a restart moves nothing, each chunk of a departed peer passes to exactly one other, the chunks of a
-//! full or broken peer have a holder, and partial views cause too many copies, never too few. Pinned chunks are always
-//! assigned, and on an archive all referenced ones. All other stored chunks are cached.
+//! As a result, a restart moves no chunks, each chunk of a departed peer is copied to exactly one other peer, the
+//! chunks of a full or failing peer are stored elsewhere, and incomplete views cause too many copies, never too few.
+//! Pinned chunks are always assigned, and an archive is assigned all referenced chunks. All other stored chunks are
+//! cached copies.
 //!
 //! # Garbage collection and eviction
 //!
 //! An unreferenced chunk is deleted one grace period after it lost its last reference and after its last
-//! acknowledgement. Every storing peer seen within seven grace periods must also have completed a catch-up that began
-//! after the chunk became unreferenced, so that a partition cannot delete chunks that its other side needs. That wait
-//! ends after seven grace periods. A copy is evicted only when space is needed and k nearer peers, past their
-//! probation, have proved possession. All nodes agree on who is nearer, so the k nearest holders never evict.
+//! acknowledgement. Every storing peer seen within seven grace periods must also have completed a catalogue sync that
+//! began after the chunk became unreferenced, so that one side of a partition cannot delete chunks that the other side
+//! needs. That wait ends after seven grace periods. A copy is evicted only when space is needed and k nearer peers have
+//! proved possession. Those peers must have been known for the probation period. All nodes agree on which peers are
+//! nearer, so the k nearest holders never evict.
 //!
 //! # Rules for deletion
 //!
 //! `rules_tests.rs`, the tests of the submodules and the simulator's scenarios check these rules.
 //!
 //! - An acknowledgement restarts the grace period.
-//! - Catch-ups are awaited, for at most seven grace periods.
-//! - A departed peer counts for seven grace periods. A catch-up counts from its start.
-//! - An unreadable manifest pauses deletion, also by `gc`. Only in an open network does time end that ([`GcPause`]).
+//! - Deletion waits for catalogue syncs, for at most seven grace periods.
+//! - A departed peer is awaited for seven grace periods. A catalogue sync counts as of its start time.
+//! - An unreadable manifest pauses deletion, including deletion by the `gc` command. The pause times out only in an
+//!   open network ([`GcPause`]).
 //! - A row is checked again before deletion.
 //! - A pinned chunk is always assigned.
 //! - A root's publications are re-indexed when its pin ends.
 //! - A draining node is assigned only its pinned chunks, and is not in view.
 //! - An archive evicts nothing.
-//! - Eviction needs low space and k nearer honest holders past their probation.
-//! - All k must prove possession. A short response proves nothing.
+//! - Eviction needs low space and k nearer honest holders that are past their probation.
+//! - All k holders must prove possession. A truncated response proves nothing.
 //! - A view change invalidates proofs.
 //! - A peer that failed a proof is not asked again.
 
@@ -93,17 +103,20 @@ pub use view::{PeerFlags, PeerView};
 
 use crate::{ChunkRef, key::Key};
 
-/// Ranks beyond k for which a node always has rows. Audits rely on them.
+/// A node always has reference table rows for the keys to which it is among the k + `EXTRA` nearest peers, where k is
+/// the number of copies. Audits rely on these rows.
 pub const EXTRA: usize = crate::placement::EXTRA_CANDIDATES;
-/// Ranks beyond k + 4 for which rows are kept, so that an ordinary departure needs no manifest reads.
+/// Number of further ranks, beyond the k + 4 nearest peers, for which a node keeps reference table rows. With this
+/// margin, a peer's departure normally requires no manifests to be read.
 pub const MARGIN: usize = crate::placement::STAND_INS - EXTRA;
 
 /// Configuration of repair, audits and garbage collection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RepairConfig {
-    /// How long a peer may be away before its copies are recreated elsewhere.
+    /// How long a peer may be offline before its copies are recreated elsewhere.
     pub repair_delay: Duration,
-    /// The same for a laptop, as long as its chunks have two other copies. Zero treats it like any other peer.
+    /// How long a laptop may be offline before its copies are recreated, provided that its chunks have two other
+    /// copies. Zero treats laptops like any other peer.
     pub sleep_delay: Duration,
     /// Rate limit for repair fetches, at least 1.
     pub repair_bytes_per_second: u64,
@@ -111,12 +124,14 @@ pub struct RepairConfig {
     pub audit_interval: Duration,
     /// How long a chunk is kept after it loses its last reference.
     pub grace: Duration,
-    /// How long a peer must be known before its proof allows an eviction, and how long a liar is distrusted. Tests
-    /// shorten it.
+    /// How long a peer must have been known before its proof of possession allows an eviction, and how long a peer that
+    /// was caught lying is distrusted. Tests shorten it.
     pub probation: Duration,
-    /// How long a storing peer is a stranger and shares the strangers' upload quota. Zero in private networks.
+    /// How long a new storing peer is treated as unknown, and so shares one upload quota with all other unknown peers.
+    /// Zero in private networks.
     pub newcomer: Duration,
-    /// Whether peers are admitted members. Probation then runs from the first meeting, and not from the last return.
+    /// Whether this is a private network, in which all peers are admitted members. If so, a peer's probation runs from
+    /// the first contact rather than from its latest return to the view.
     pub is_private: bool,
     /// Whether every referenced chunk is assigned to this node.
     pub is_archive: bool,
@@ -140,7 +155,8 @@ impl Default for RepairConfig {
 
 /// Maximum interval between audits of a neighbour.
 pub const MAX_AUDIT_INTERVAL: Duration = Duration::from_secs(6 * 3600);
-/// Number of grace periods for which garbage collection waits for a storing peer that is away or never catches up.
+/// Number of grace periods for which garbage collection waits for a storing peer that is offline or never completes a
+/// catalogue sync.
 pub const GC_WAIT_GRACES: u32 = 7;
 /// Maximum rows per scan.
 pub const SCAN_ROWS: usize = 1024;
@@ -207,19 +223,20 @@ pub enum AuditOutcome {
 pub enum RepairInput {
     /// A storing peer connected or sent something. Occasional reports are enough.
     Seen(PeerId),
-    /// A peer has connected that may have the chunks which could not be fetched. It need not be a storing peer.
+    /// A peer has connected that may have the chunks whose fetches failed. It need not be a storing peer.
     SourceArrived,
     /// A peer is known from an earlier run but not connected.
     Remembered(PeerId),
-    /// An earlier run first met a peer so long ago.
+    /// This node first met the peer the given duration ago, in an earlier run.
     Met(PeerId, Duration),
-    /// A storing peer is a laptop, which has been away for so long. `None` says that it is none any more.
+    /// A storing peer is a laptop and has been offline for the given duration. `None` means that the peer is no longer
+    /// treated as a laptop.
     Sleeps(PeerId, Option<Duration>),
-    /// A peer announced these flags in its greeting.
+    /// A peer announced these flags in its handshake.
     Flags(PeerId, PeerFlags),
     /// A peer's last connection ended; it was last seen at the given time.
     Left(PeerId, Instant),
-    /// A peer has left the network, and is not connected.
+    /// A peer has permanently left the network and is not connected.
     Retired(PeerId),
     /// The store's usage. Also sent before [`PullOutcome::NoSpace`], to record the usage at which the disk refused.
     Space {
@@ -257,13 +274,14 @@ pub enum RepairInput {
     },
     /// Result of [`RepairOutput::Audit`].
     Audited(PeerId, AuditOutcome),
-    /// A catch-up with a peer, started at the given time, has completed.
+    /// A catalogue sync with a peer, started at the given time, has completed.
     CaughtUp(PeerId, Instant),
     /// Rows or stored chunks changed in this range, so it must be rescanned.
     Changed(KeyRange),
-    /// A few rows changed, none before the given time. Unlike [`Changed`](Self::Changed), this usually needs no scan.
+    /// A few rows were edited, all at or after the given time. Unlike [`Changed`](Self::Changed), this usually needs no
+    /// scan.
     Edited(Instant, Vec<RowEdit>),
-    /// These missing chunks, which want so many copies, are to be fetched before all others.
+    /// Fetch these missing chunks before all others. The number is their requested number of copies.
     Hurry(u8, Vec<ChunkRef>),
     /// Stored chunks lost their references, or unreferenced chunks arrived.
     Unreferenced,
@@ -310,10 +328,10 @@ pub enum RepairOutput {
     },
     /// Audit a neighbour.
     Audit(PeerId),
-    /// Run a catch-up with a peer.
+    /// Run a catalogue sync with a peer.
     CatalogueSync(PeerId),
     /// Delete these chunks. The driver must check [`ReferenceRow::grace_ends`] again as it deletes.
     Free(Vec<ChunkRef>),
-    /// Evict these copies, which enough nearer peers have proved.
+    /// Evict the local copies of these chunks. Enough nearer peers have proved that they hold them.
     Evict(Vec<ChunkRef>),
 }

@@ -1,9 +1,10 @@
-//! The state of a name that several machines write, and its merge (`SPEC.md`, "Two-way names").
+//! The CRDT behind two-way sync: the state of a folder that several machines write, and how states are merged
+//! (`SPEC.md`, "Two-way names").
 //!
-//! It is an observed-remove set without tombstones (Bieniusa et al., "An optimized conflict-free replicated set",
-//! 2012). Each [`write`](mod@write) tags what it adds with a [`dot`]. The [`merge`] keeps an entry if both states have
-//! it, or if the other has never seen its dot. The [`layout`] turns a [`state`] into a tree with conflict copies, and
-//! [`blocks`] are its stored form.
+//! The state is an observed-remove set without tombstones (Bieniusa et al., "An optimized conflict-free replicated
+//! set", 2012). Each [`write`](mod@write) tags the entries that it adds with a unique [`dot`]. The [`merge`] keeps an
+//! entry if both states have it, or if the other state has never seen its dot. The [`layout`] turns a [`state`] into a
+//! directory tree with conflict copies, and [`blocks`] are the stored form of a state.
 
 mod blocks;
 mod copy_name;

@@ -1,7 +1,7 @@
 //! Encodes, decodes and validates the body of a publication (`SPEC.md`, "Publications").
 //!
-//! The encoding is canonical, so equal publications have equal bytes everywhere. The chunk count determines the form of
-//! the listing.
+//! The encoding is canonical, so equal publications have equal bytes everywhere. The chunk count determines whether the
+//! chunks are listed inline or in a manifest.
 
 use libp2p_identity::PeerId;
 
@@ -34,7 +34,8 @@ pub(super) const LONGEST_FIXED_BYTES: usize = FIXED_BYTES + MAX_INLINE_ENTRIES *
 const REMOVED: u8 = 1;
 /// Flag of a removal signed by a peer other than the publisher.
 pub(super) const ON_BEHALF: u8 = 2;
-/// Flag of a manifest that is a prefix tree. Releases that cannot read it skip the publication for the unknown flag.
+/// Flag that marks the manifest as a prefix tree. Releases that cannot read prefix trees do not know this flag, so they
+/// skip the publication.
 const PREFIX_TREE: u8 = 4;
 /// Offset of the flags in a body.
 pub(super) const FLAGS_OFFSET: usize = 1;
@@ -159,8 +160,8 @@ pub(super) fn encode(publication: &Publication, extension: &[u8], spare: usize) 
     Ok(body)
 }
 
-/// Rejects an unknown format, flag or redundancy. Reads only the first bytes, because a future body may have any
-/// length.
+/// Rejects a body with an unknown format, flag or number of copies. Reads only the first bytes, because a body from a
+/// future release may have any length.
 pub(super) fn check_known(body: &[u8]) -> Result<(), InvalidPublication> {
     match *body {
         [FORMAT_VERSION, flags, ..] if ![0, REMOVED, REMOVED | ON_BEHALF].contains(&(flags & !PREFIX_TREE)) => {

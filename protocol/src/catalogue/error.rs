@@ -14,13 +14,13 @@ pub enum InvalidPublication {
     /// Unknown flags.
     #[error("unknown publication flags 0x{0:02x}")]
     Flags(u8),
-    /// A redundancy other than 1 to 16 copies.
+    /// The number of copies is not between 1 and 16.
     #[error("unsupported redundancy {0}: 1 to 16 copies are possible")]
     Replicas(u8),
-    /// Neither file, directory nor symlink.
+    /// The content kind is unknown.
     #[error("unknown publication kind {0}")]
     Kind(u8),
-    /// Not an ed25519 peer id, or not the signer's.
+    /// The publisher is not an ed25519 peer id, or is not the peer that signed.
     #[error("the publisher is not the ed25519 peer that signed")]
     Publisher,
     /// The root is not a supported CID.
@@ -38,7 +38,8 @@ pub enum InvalidPublication {
     /// The version is 0; versions start at 1.
     #[error("the publication's version is 0")]
     Version,
-    /// A floor outside 1 to the version, or below the version of a removal.
+    /// The floor (lowest version to keep) is not between 1 and the version number, or a removal's floor is below its
+    /// version number.
     #[error("the publication's lowest kept version {floor} is invalid for version {version}")]
     Floor {
         /// The lowest version to keep.
@@ -49,7 +50,7 @@ pub enum InvalidPublication {
     /// The size exceeds the maximum.
     #[error("the publication's size {0} is out of range")]
     Size(u64),
-    /// No chunk, or more than [`MAX_CHUNKS`].
+    /// The chunk count is zero or exceeds [`MAX_CHUNKS`].
     #[error("the publication's root has {0} chunks: 1 to {MAX_CHUNKS} are possible")]
     Chunks(u64),
     /// The listing is malformed or does not match the chunk count.

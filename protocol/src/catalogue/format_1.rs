@@ -1,4 +1,5 @@
-//! Reads the publications that a data directory of format 1 holds (`SPEC.md`, "Format 1"). Peers never send them.
+//! Decodes publications in the legacy format 1, which exists only in old data directories (`SPEC.md`, "Format 1").
+//! Peers never send this format.
 
 use libp2p_identity::ed25519;
 

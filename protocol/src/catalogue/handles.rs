@@ -1,6 +1,6 @@
 //! A compact sorted list of handles, ordered by a key that only the caller knows.
 
-/// Maximum handles per block: 2 KiB, of which an insertion moves half on average.
+/// Maximum number of handles per block. A full block takes 2 KiB, and an insertion moves half of a block on average.
 const MAX_BLOCK_LEN: usize = 512;
 /// Adjacent blocks are merged if their combined length is below this.
 const MERGE_THRESHOLD: usize = MAX_BLOCK_LEN / 2;
@@ -116,7 +116,8 @@ mod tests {
                     }
                 }
             }
-            // No behaviour shows this work bound: an insertion moves at most one block.
+            // The block size is checked directly because no behaviour reveals it. It bounds the work of an insertion,
+            // which moves at most one block.
             prop_assert!(handles.blocks.iter().all(|block| (1..=MAX_BLOCK_LEN).contains(&block.len())));
             for from in [0, 1500, 2999] {
                 let at = handles.partition_point(|other| other < from);

@@ -116,7 +116,7 @@ fn known_publishers_are_evicted_only_after_all_strangers() {
         catalogue.merge(sign(1, None, root, 1, 1));
     }
     assert_eq!([1, 2, 3, 4].map(|publisher| count(&catalogue, publisher)), [4, 1, 1, 0]);
-    // A stranger is rejected and evicts nothing.
+    // A new publication from an unknown publisher (a stranger) is rejected and evicts nothing.
     let public_key = |seed| body::public_key_bytes(&peer(seed)).expect("an ed25519 peer");
     let above = (5..).find(|seed| public_key(*seed) > public_key(4)).expect("half of all keys are greater");
     let key = sign(above, None, 0, 1, 1).publication().key();

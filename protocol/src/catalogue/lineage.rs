@@ -1,4 +1,8 @@
-//! What a version of a shared name continues, and its encoding (`SPEC.md`, "Shared names").
+//! Defines and encodes a version's lineage: its causal relation to other publishers' versions of the same name
+//! (`SPEC.md`, "Shared names").
+//!
+//! A version *continues* the earlier versions that it descends from and replaces. A *head* is a version with content
+//! that no other version continues. Versions with a common origin form a *timeline*.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,17 +14,18 @@ use crate::{Cid, PeerId, dag::put_varint, peer_id::public_key_of, seal::WRAPPED_
 
 /// Tag of a lineage in the extension area.
 const TAG: u8 = 3;
-/// Tag of the root of an attribute tree, which follows the terms.
+/// Tag of the extension item that holds the root of the attribute tree. The item follows the `VersionTerms` item.
 const ATTRIBUTES_TAG: u8 = 5;
-/// The item, of this byte alone, that follows an attribute tree with a two-way state.
+/// Tag of a one-byte extension item, which follows the attribute tree item if that tree contains a two-way sync state.
 const STATE_TAG: u8 = 6;
 const YIELDS: u8 = 1;
 const TRASH: u8 = 2;
-/// Position of the two bits that hold the kind of a sole writer.
+/// Position, in the flags byte, of the two bits that hold the `WriterKind`.
 const WRITER_SHIFT: u8 = 2;
 const SNAPSHOT: u8 = 16;
 
-/// Maximum encoded size: the extension area without a wrapped key. It holds 42 publishers with numbers below 16,384.
+/// Maximum size of an encoded lineage: the extension area minus the space for a wrapped key. This is enough for 42
+/// publishers with version numbers below 16,384.
 pub(super) const MAX_LINEAGE_BYTES: usize = MAX_EXTENSION_BYTES - 2 - WRAPPED_BYTES;
 
 /// The first 8 bytes of a publisher's public key.
@@ -34,26 +39,26 @@ impl From<&PeerId> for ShortPublisher {
     }
 }
 
-/// Where a timeline began. Versions have a common past if they share an origin.
+/// Identifies the start of a timeline. Versions that share an origin have a common history.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug)]
 pub struct TimelineOrigin {
     /// The publisher of the first version.
     pub founder: ShortPublisher,
-    /// How often the name was added anew while it was in the trash.
+    /// How many times the name was created again while its previous content was in the trash.
     pub generation: u64,
 }
 
 impl TimelineOrigin {
-    /// Returns the origin of a version that continues nothing of other publishers.
+    /// Returns the origin of a version that does not descend from any other publisher's version.
     pub fn first(publisher: &PeerId) -> Self {
         Self { founder: publisher.into(), generation: 0 }
     }
 }
 
-/// The program through which one machine alone writes a name.
+/// The mechanism through which a single machine has exclusive write access to a name.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum WriterKind {
-    /// The name follows a local folder.
+    /// The name is synced from a local folder.
     Sync = 1,
     /// The name is a restic repository.
     Restic = 2,
@@ -68,55 +73,65 @@ impl WriterKind {
     }
 }
 
-/// Says that other machines must not edit a version.
+/// A claim of exclusive write access: machines other than the publisher must not edit the version.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SoleWriter {
-    /// How its publisher writes.
+    /// The mechanism through which the publisher writes the name.
     pub kind: WriterKind,
-    /// The last of the publisher's own numbered writes that the version contains. It means nothing to other machines.
+    /// Sequence number of the publisher's last local write that this version contains. It is meaningless to other
+    /// machines.
     pub sequence: u64,
 }
 
-/// A version's place among the versions of all publishers of its name. The default is what older releases publish.
+/// How a version relates to the versions that all publishers have of the same name. Older releases publish no lineage,
+/// which is read as the default value.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Lineage {
-    /// The timelines that it descends from. Empty stands for the publisher's [first](TimelineOrigin::first).
+    /// The origins of the timelines that this version descends from. An empty set means the publisher's
+    /// [first](TimelineOrigin::first) origin.
     pub origins: BTreeSet<TimelineOrigin>,
-    /// For each other publisher, the highest version that this one replaces.
+    /// For each other publisher, the highest version number that this version replaces.
     pub continues: BTreeMap<ShortPublisher, u64>,
-    /// Heads that this version does not replace, although it replaces higher versions of their publishers.
+    /// Heads, by publisher and version number, that this version does not replace, even though it replaces higher
+    /// versions of the same publishers.
     pub spares: BTreeSet<(ShortPublisher, u64)>,
-    /// Whether the publisher knew of a head that it did not continue, and which takes precedence.
+    /// Whether this version ranks below concurrent heads. Set if the publisher knew of a head that takes precedence and
+    /// that this version does not replace.
     pub yields: bool,
-    /// Whether this is a *mark*, which puts what it continues into the trash.
+    /// Whether this version is a *trash marker*, which moves the versions that it replaces into the trash.
     pub trash: bool,
-    /// Set if only the publisher edits this version.
+    /// Set if only the publisher may edit this version.
     pub writer: Option<SoleWriter>,
-    /// Set if this is a *snapshot*: the number of the version, of another name, whose content it keeps.
+    /// Set if this version is a *snapshot*, which preserves the content of a version of another name. The value is that
+    /// version's number.
     pub snapshot_of: Option<u64>,
-    /// Encoded as an item of their own. A version without terms has the policy of those that it continues.
+    /// The name's policy and how this version was made, encoded as a separate extension item. A version without terms
+    /// inherits the policy of the versions that it replaces.
     pub terms: Option<VersionTerms>,
-    /// The root of the content's [attribute tree](crate::dag::EntryAttributes), whose chunks the version lists too.
-    /// Encoded as an item of its own. For encrypted content it has the codec of its plaintext.
+    /// The root of the content's [attribute tree](crate::dag::EntryAttributes), encoded as a separate extension item.
+    /// The version's chunk list includes the tree's chunks. For encrypted content, this CID has the codec of the
+    /// plaintext.
     pub attributes: Option<Cid>,
-    /// Whether a [two-way state](crate::two_way) hangs from that root.
+    /// Whether the attribute tree's root links to a [two-way sync state](crate::two_way).
     pub has_state: bool,
 }
 
 impl Lineage {
-    /// Returns the part that does not relate this version to those of other publishers.
+    /// Returns a copy with only the fields that describe this version itself. The fields that relate it to other
+    /// versions are reset to their defaults.
     #[must_use]
     pub fn own_part(&self) -> Self {
         let Self { writer, snapshot_of, terms, attributes, has_state, .. } = *self;
         Self { writer, snapshot_of, terms, attributes, has_state, ..Self::default() }
     }
 
-    /// Returns whether this is the default, which is not encoded. The terms and attributes do not count.
+    /// Returns whether this is the default lineage, which is omitted from the encoding. The terms and the attribute
+    /// fields are ignored.
     pub fn is_empty(&self) -> bool {
         *self == Self { terms: self.terms, attributes: self.attributes, has_state: self.has_state, ..Self::default() }
     }
 
-    /// Encodes the lineage and the items that follow it.
+    /// Encodes the lineage, followed by the extension items for the terms, the attribute tree and the two-way state.
     pub(super) fn encode_items(&self) -> Vec<u8> {
         let mut bytes = self.encode();
         bytes.extend(self.terms.iter().flat_map(VersionTerms::encode));
@@ -128,7 +143,7 @@ impl Lineage {
         bytes
     }
 
-    /// Splits the known items off the start of `bytes`.
+    /// Decodes the known extension items at the start of `bytes`, and also returns the remaining bytes.
     pub(super) fn decode_items(bytes: &[u8]) -> (Self, &[u8]) {
         let (mut lineage, mut rest) = Self::decode(bytes).unwrap_or((Self::default(), bytes));
         if let Some((terms, after)) = VersionTerms::decode(rest) {
@@ -170,7 +185,9 @@ impl Lineage {
         bytes
     }
 
-    /// Splits a canonical lineage off the start of `bytes`. Anything else is an unknown extension and no error, because
+    /// Decodes a canonically encoded lineage at the start of `bytes`, and also returns the remaining bytes.
+    ///
+    /// Returns `None` for any other input. Such input is treated as an unknown extension rather than an error, because
     /// older releases forward it unchecked.
     pub(super) fn decode(bytes: &[u8]) -> Option<(Self, &[u8])> {
         let mut rest = bytes.strip_prefix(&[TAG])?;
@@ -202,22 +219,23 @@ pub(super) fn take_varint(rest: &mut &[u8]) -> Option<u64> {
 }
 
 impl Publication {
-    /// Returns whether this version offers content, being neither a removal nor a mark.
+    /// Returns whether this version has content, that is, whether it is neither a removal nor a trash marker.
     pub fn is_content(&self) -> bool {
         !self.removed && !self.lineage.trash
     }
 
-    /// Returns how the publisher writes this version, if it alone may edit it.
+    /// Returns the mechanism through which the publisher writes this version, or `None` if the publisher does not claim
+    /// exclusive write access.
     pub fn writer_kind(&self) -> Option<WriterKind> {
         self.lineage.writer.map(|writer| writer.kind)
     }
 
-    /// Returns the terms, or the default for a version that has none.
+    /// Returns this version's `VersionTerms`, or the default terms if it has none.
     pub fn terms(&self) -> VersionTerms {
         self.lineage.terms.unwrap_or_default()
     }
 
-    /// Returns the origins of this version, at least one.
+    /// Returns the origins of the timelines that this version descends from. There is always at least one.
     pub fn origins(&self) -> BTreeSet<TimelineOrigin> {
         if self.lineage.origins.is_empty() {
             return [TimelineOrigin::first(&self.publisher)].into();
@@ -225,8 +243,11 @@ impl Publication {
         self.lineage.origins.clone()
     }
 
-    /// Returns what this version replaces of other publishers. Only lower numbers count, so no claim makes a cycle or
-    /// hides a version that is published in answer to it. The same number names the [original](Self::original).
+    /// Yields, for each other publisher, the highest version number that this version replaces.
+    ///
+    /// A number above this version's own is clamped to just below it, so a false claim can neither create a cycle nor
+    /// hide a version that is published in response. A number equal to this version's own identifies the
+    /// [original](Self::original).
     pub(super) fn continued(&self) -> impl Iterator<Item = (ShortPublisher, u64)> {
         let own = ShortPublisher::from(&self.publisher);
         let others = self.lineage.continues.iter().filter(move |(publisher, _)| **publisher != own);
@@ -234,7 +255,8 @@ impl Publication {
         others.map(move |(publisher, version)| (*publisher, bounded(*version)))
     }
 
-    /// Returns the version of another publisher that this one has brought into a new network.
+    /// If this version is a copy that was made when moving to a new network, returns the publisher and number of the
+    /// original version.
     pub(super) fn original(&self) -> Option<(ShortPublisher, u64)> {
         self.continued().find(|(_, number)| *number == self.version)
     }
@@ -244,32 +266,34 @@ impl Publication {
         other.version < self.version && self.includes(other.place())
     }
 
-    /// Returns whether this is the version `number` of `publisher`, or replaces it.
+    /// Returns whether this version is, or replaces, version `number` of `publisher`.
     pub fn contains(&self, publisher: &PeerId, number: u64) -> bool {
         self.includes((publisher.into(), number))
     }
 
-    /// Returns the publisher and number, as lineages refer to them.
+    /// Returns this version's publisher and number, the pair by which lineages refer to a version.
     pub(super) fn place(&self) -> (ShortPublisher, u64) {
         ((&self.publisher).into(), self.version)
     }
 
-    /// Returns whether `place` is this version or one that it replaces.
+    /// Returns whether the publisher and number in `place` identify this version or a version that it replaces.
     pub(super) fn includes(&self, place: (ShortPublisher, u64)) -> bool {
         (place == self.place() || !self.lineage.spares.contains(&place))
             && self.continued().chain([self.place()]).any(|(publisher, last)| publisher == place.0 && place.1 <= last)
     }
 }
 
-/// The version that a folder was last in step with. It stays usable after that version is dropped.
+/// The version that a local folder was last synchronised with, and from which its next version descends. The base stays
+/// usable after the catalogue has dropped that version.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BaseVersion {
-    /// The version's content.
+    /// The root of the version's content.
     pub root: Cid,
     pub(super) origins: BTreeSet<TimelineOrigin>,
-    /// The version itself and what it continues.
+    /// The highest version number of each publisher that the base includes. This covers the version itself and all
+    /// versions that it replaces.
     pub(super) versions: BTreeMap<ShortPublisher, u64>,
-    /// The exceptions to `versions`.
+    /// Versions that the base does not include, although `versions` covers their numbers.
     pub(super) spares: BTreeSet<(ShortPublisher, u64)>,
 }
 
@@ -281,7 +305,8 @@ impl BaseVersion {
         base
     }
 
-    /// Returns the base of a folder that belongs to the timeline of `version`, and has none of its content.
+    /// Returns the base of a folder that belongs to the same timeline as `version`, but does not descend from any of
+    /// its versions.
     pub fn beside(version: &Publication) -> Self {
         Self::empty(version.root, version.origins())
     }
@@ -290,7 +315,7 @@ impl BaseVersion {
         Self { root, origins: origins.into_iter().collect(), versions: BTreeMap::new(), spares: BTreeSet::new() }
     }
 
-    /// Adds `version` and all that it continues.
+    /// Extends the base to include `version` and all versions that it replaces.
     pub fn join(&mut self, version: &Publication) {
         self.origins.extend(version.origins());
         self.spares.retain(|spared| !version.includes(*spared));
@@ -302,10 +327,11 @@ impl BaseVersion {
         }
     }
 
-    /// Makes an add from this base replace `head`, as if the folder had come from it.
+    /// Extends the base so that the next version added from it replaces `head`, as if the folder had been synchronised
+    /// with `head`.
     pub fn take_over(&mut self, head: &Publication) {
-        // The root must be that of the highest version, and among equal numbers that of the highest publisher. An add
-        // takes any other root for the sign of a copied data directory, and would leave that version standing.
+        // `self.root` must be the root of the highest version, with ties broken by the highest publisher. An add would
+        // interpret any other root as evidence of a copied data directory, and would not replace that version.
         let rank = (head.version, head.place().0);
         if self.versions.iter().all(|(publisher, number)| (*number, *publisher) <= rank) {
             self.root = head.root;
@@ -313,12 +339,13 @@ impl BaseVersion {
         self.join(head);
     }
 
-    /// Makes an add from this base leave `head` standing, even if it is the adding machine's own.
+    /// Excludes `head` from the base, so that the next version added from this base does not replace it, even if the
+    /// adding machine published `head`.
     pub fn spare(&mut self, head: &Publication) {
         self.spares.insert(head.place());
     }
 
-    /// Returns whether this base has all that `version` took over from other publishers.
+    /// Returns whether this base includes all the other publishers' versions that `version` replaces.
     pub(super) fn has_past_of(&self, version: &Publication) -> bool {
         version.continued().all(|(publisher, number)| self.versions.get(&publisher).is_some_and(|last| number <= *last))
     }

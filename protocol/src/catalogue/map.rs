@@ -1,4 +1,5 @@
-//! The map of publications: bounded, and independent of arrival order.
+//! The in-memory map of all retained publications. Its size is bounded, and its contents do not depend on the order in
+//! which publications arrive.
 
 use std::{cmp::Ordering, collections::BTreeMap};
 
@@ -155,7 +156,8 @@ impl CatalogueMap {
             // Retained bytes were decoded before, so decoding succeeds.
             Some(bytes) => signed::decode_unchecked(&bytes)
                 .map_or(Ordering::Greater, |retained| rank(publication, signed.bytes()).cmp(&rank(&retained, &bytes))),
-            // The rival's bytes are lost, so the new publication wins.
+            // The bytes of the retained publication with the same version are lost, so the new publication wins the
+            // tie.
             None => Ordering::Greater,
         });
         let superseded = match merged {
@@ -192,7 +194,7 @@ impl CatalogueMap {
         MergeReport { outcome, dropped }
     }
 
-    /// Forgets a version, so that catch-up can fetch it again if its bytes are lost.
+    /// Removes a version whose signed bytes are lost, so that catalogue sync can fetch it again.
     pub fn forget(&mut self, publisher: &PeerId, key: &EntryKey, version: u64) {
         let Ok(publisher) = body::public_key_bytes(publisher) else { return };
         if let Some(held) = self.versions_of(&publisher, key).get(version).map(|retained| retained.value) {
@@ -209,7 +211,7 @@ impl CatalogueMap {
         }
     }
 
-    /// Returns whether anything of this publisher is retained, if only a removal.
+    /// Returns whether any publication of `publisher` is retained, including removals.
     pub fn has_publisher(&self, publisher: &PeerId) -> bool {
         body::public_key_bytes(publisher).is_ok_and(|publisher| self.quotas.number(&publisher).is_some())
     }
@@ -222,8 +224,8 @@ impl CatalogueMap {
         self.quotas.subtract(publisher, 1);
     }
 
-    /// Returns whether the limits caused an eviction or refusal since startup. The catalogue then differs permanently
-    /// from nodes with higher limits or other protected entries.
+    /// Returns whether the size limits caused an eviction or refusal since startup. If so, this catalogue differs
+    /// permanently from those of nodes that have higher limits or protect different publishers from eviction.
     pub fn has_overflowed(&self) -> bool {
         self.quotas.has_overflowed()
     }
@@ -312,7 +314,8 @@ impl CatalogueMap {
         read.filter(|read| read.as_ref().is_none_or(|version| version.subject() == *subject)).collect()
     }
 
-    /// Returns whether a current version may mean more than its own entry says. Reads no bytes.
+    /// Returns whether any version with the same subject as `current` may have a lineage. If so, `current` must be
+    /// interpreted together with the other versions through `SharedName`. Reads no signed bytes.
     pub fn is_shared(&self, current: &Publication) -> bool {
         self.table.has_lineage(current)
     }
@@ -324,8 +327,9 @@ impl CatalogueMap {
         named.filter(|entry| self.current(&entry.publisher, &entry.key()) == Some(entry.version)).collect()
     }
 
-    /// Returns the storage keys of the current and of the earlier versions of a name, including removals. Without
-    /// `publisher`, the caller must compare names, because another name's hash may have the same prefix.
+    /// Returns two lists of storage keys for a name: those of the current versions and those of the earlier versions,
+    /// including removals. If `publisher` is `None`, the caller must check each publication's name, because another
+    /// name's hash may have the same prefix.
     pub fn keys_with_name(&self, publisher: Option<&PeerId>, name: &str) -> (Vec<VersionKey>, Vec<VersionKey>) {
         let handles: Vec<u32> = match publisher {
             Some(publisher) => {
@@ -343,8 +347,11 @@ impl CatalogueMap {
         (current.into_iter().copied().collect(), earlier.concat())
     }
 
-    /// Returns the storage key of the highest version of some entries, and the position of the next page. A page has
-    /// all entries of a subject, so the pages have each subject once, whatever is merged between them.
+    /// Lists the entries page by page. Returns the storage key of the highest version of each entry in the page that
+    /// starts at `from`, and the cursor of the next page.
+    ///
+    /// All entries of a subject are in the same page, so each subject is listed once even if publications are merged
+    /// between calls.
     pub fn highest_keys(&self, from: SubjectCursor, rows: usize) -> (Vec<VersionKey>, Option<SubjectCursor>) {
         let (mut keys, next) = self.table.subjects_from(from, rows);
         keys.sort_unstable_by(|a, b| b.cmp(a));
@@ -352,7 +359,8 @@ impl CatalogueMap {
         (keys, next)
     }
 
-    /// Returns the ids of all retained publications, including removals. Catch-up reconciles this set.
+    /// Returns the ids of all retained publications, including removals. Catalogue sync reconciles this set between
+    /// peers.
     pub fn ids(&self) -> &IdMap<u32> {
         &self.ids
     }

@@ -1,4 +1,4 @@
-//! Tests of the map's merge laws and queries, within its limits.
+//! Tests the map's queries and the algebraic properties of its merge, without exceeding its size limits.
 
 use std::collections::BTreeMap;
 
@@ -287,7 +287,8 @@ proptest! {
         prop_assert_eq!(catalogue, before);
     }
 
-    /// A node forwards only its retained publications, not all that it ever received.
+    /// Merging is associative, although a node forwards only its retained publications and not all that it ever
+    /// received.
     #[test]
     fn catalogue_syncs_may_be_grouped_in_any_way(a in vec(any_publication(), 0..12), b in vec(any_publication(), 0..12), c in vec(any_publication(), 0..12)) {
         let join = |left: &CatalogueMapFixture, right: &CatalogueMapFixture| {
@@ -357,14 +358,14 @@ fn publication_with_lost_bytes_can_be_forgotten_and_merged_again() {
     assert_eq!(catalogue, merged([&first, &other]));
     assert!(catalogue.merge(second.clone()).outcome.is_accepted());
     check_consistent(&catalogue, CatalogueLimits::default());
-    // A successor still drops the lost publication and its id.
+    // A later version still drops the publication whose bytes are lost, along with its id.
     catalogue.stored.remove(&publication.version_key());
     let merge = catalogue.map.merge(&removal(1, Some(0), 1, 3), &catalogue.stored);
     assert!(merge.outcome.is_accepted());
     let dropped: Vec<_> = merge.dropped.into_iter().map(|gone| (gone.key.version, gone.publication)).collect();
     assert_eq!(dropped, [(1, Some(first.publication().clone())), (2, None)]);
     assert_eq!((catalogue.ids().len(), catalogue.len()), (2, 2));
-    // A new publication wins a tie against lost bytes.
+    // A new publication wins a tie against a publication whose bytes are lost.
     let mut catalogue = merged([&second]);
     catalogue.stored.clear();
     let less = Publication { label: "less".to_owned(), ..publication.clone() };

@@ -66,7 +66,7 @@ pub enum NameError {
     /// `.` or `..`.
     #[error("`.` and `..` are not names")]
     Dots,
-    /// Over [`MAX_NAME_BYTES`].
+    /// The text is longer than [`MAX_NAME_BYTES`].
     #[error("it has {bytes} bytes, but the limit is {MAX_NAME_BYTES}")]
     TooLong {
         /// Length of the text in bytes.
@@ -75,7 +75,7 @@ pub enum NameError {
     /// A slash, NUL or another control character.
     #[error("it contains {character:?}, which is not allowed in names")]
     Character {
-        /// The first such character.
+        /// The first forbidden character.
         character: char,
     },
     /// The name parses as a CID.

@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Default catalogue size, counting each version and removal: about 30 MiB of disk that any stranger can fill, and 7
-/// MiB of memory.
+/// Default maximum number of publications in the catalogue, counting every version and removal. A full catalogue takes
+/// about 30 MiB of disk and 7 MiB of memory, and any unknown peer can fill it.
 pub const MAX_ENTRIES: usize = 65_536;
 
-/// Default catalogue size in a private network.
+/// Default maximum number of publications in the catalogue of a private network.
 pub const PRIVATE_ENTRIES: usize = 2_097_152;
 
 /// Size limits of a [`CatalogueMap`](super::CatalogueMap).
@@ -31,13 +31,14 @@ impl CatalogueLimits {
     }
 }
 
-/// A publisher's eviction priority. Identities are free, so their number must not decide eviction.
+/// A publisher's eviction priority. Creating identities costs nothing, so an attacker must not be able to force
+/// evictions by using many of them.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub enum PublisherClass {
     /// An unknown publisher. Evicted first.
     #[default]
     Stranger,
-    /// A known storing peer. Evicted only once no stranger has an entry.
+    /// A known storing peer. Evicted only once no unknown publisher has an entry left.
     Known,
     /// This node. Never evicted.
     Own,
@@ -66,7 +67,7 @@ pub(super) struct PublisherQuotas {
 /// One publisher's usage.
 #[derive(Clone, Copy, Debug)]
 struct PublisherUsage {
-    /// The number that identifies the publisher in its rows.
+    /// The number that identifies the publisher in the rows of the `VersionTable`.
     number: u32,
     len: usize,
 }
@@ -76,7 +77,7 @@ struct PublisherUsage {
 struct EvictionTier {
     /// Per-publisher quota after an overflow; it never grows. `None` means the configured limit.
     quota: Option<usize>,
-    /// Publishers with this key or a greater key are evicted entirely. It never grows.
+    /// Publishers whose key is at least this value are evicted entirely. The ceiling never rises.
     ceiling: Option<PublisherKey>,
     /// Publishers with at least one version, ordered by their count.
     by_len: BTreeSet<(usize, PublisherKey)>,
@@ -119,7 +120,7 @@ impl PublisherQuotas {
         self.update_tier(publisher, 0, len);
     }
 
-    /// Returns the number of a publisher that has at least one version.
+    /// Returns the number that identifies `publisher` in the version table, or `None` if it has no retained version.
     pub(super) fn number(&self, publisher: &PublisherKey) -> Option<u32> {
         self.publishers.get(publisher).map(|usage| usage.number)
     }
@@ -145,7 +146,8 @@ impl PublisherQuotas {
         len.saturating_add_signed(growth) <= self.quota(publisher) && !self.is_evicted(publisher)
     }
 
-    /// Counts one more version for a publisher and returns its number.
+    /// Counts one more version for a publisher, and returns the number that identifies the publisher in the version
+    /// table.
     pub(super) fn add(&mut self, publisher: PublisherKey) -> u32 {
         let initial =
             PublisherUsage { number: self.free.last().copied().unwrap_or(self.publishers.len() as u32), len: 0 };
@@ -174,8 +176,8 @@ impl PublisherQuotas {
         self.update_tier(publisher, before, len);
     }
 
-    /// Restores the limits after `publisher` grew. Returns how many versions the caller must evict per publisher
-    /// number; the counts are already updated.
+    /// Enforces the limits after a version was added for `publisher`. Returns pairs of a publisher's number and how
+    /// many of its versions the caller must evict. The usage counts already reflect these evictions.
     pub(super) fn enforce_limits(&mut self, publisher: PublisherKey) -> Vec<(u32, usize)> {
         let mut removed = Vec::new();
         self.shrink(publisher, self.quota(&publisher), &mut removed);

@@ -1,23 +1,26 @@
 //! Decides what to republish after two copies of a data directory have published independently.
 //!
-//! A directory restored from a backup or copied to a second machine continues from the version numbers it knows, and so
-//! reuses some. The catalogue retains one publication per version, and one copy's floor drops versions of the other.
-//! [`republish`] gives the displaced content new versions.
+//! A directory that was restored from a backup or copied to a second machine continues from the version numbers it
+//! knows, and so reuses some. The catalogue retains one publication per version number, and the floor (lowest version
+//! to keep) set by one copy drops versions of the other. Publications lost in this way are *displaced*. [`republish`]
+//! publishes their content again under new version numbers.
 //!
 //! # Bounds
 //!
-//! Content that is retained in any version is republished only to make the latest add current, which raises no floor.
-//! Only one of two running copies may do so ([`RepublishOrder::Unordered`]). Otherwise each copy's latest add could
-//! keep taking the number that the other has just given to displaced content.
+//! Content that some retained version still has is republished only to make the most recently added content current,
+//! and doing so never raises the floor. Only one of two running copies may do this (see [`RepublishOrder::Unordered`]).
+//! Otherwise each copy's latest version could keep taking the number that the other copy has just given to displaced
+//! content.
 
 use super::Publication;
 
-/// A publication that the merged catalogue does not hold.
+/// A publication of this node that the merged catalogue does not retain, because another copy of the data directory
+/// published conflicting versions.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DisplacedPublication {
     /// The original publication.
     pub publication: Publication,
-    /// Its order relative to the retained versions.
+    /// Where the publication belongs relative to the retained versions.
     pub order: RepublishOrder,
 }
 
@@ -28,11 +31,13 @@ pub enum RepublishOrder {
     Unordered,
     /// Timestamps decide which version becomes current.
     ByTime,
-    /// After all retained versions. The value is the number of versions to keep, including this version (0: all).
+    /// The publication belongs after all retained versions. The value is the number of versions to keep, including this
+    /// version, or 0 to keep all.
     Newest(u64),
 }
 
-/// Returns the floor that keeps `keep` versions (0: all) up to `version`, but never less than `current_floor`.
+/// Returns the floor (lowest version to keep) that retains the last `keep` versions up to `version`, or all versions if
+/// `keep` is 0. The result is never less than `current_floor`.
 pub fn floor_of(version: u64, keep: u64, current_floor: u64) -> u64 {
     let wanted = if keep == 0 { 1 } else { version.saturating_sub(keep - 1) };
     wanted.max(current_floor).max(1)
@@ -49,7 +54,7 @@ pub fn republish(retained: &[Publication], floor: u64, mut displaced: Vec<Displa
         current,
         publications: Vec::new(),
     };
-    // A removal of unknown order is not republished.
+    // A removal or trash marker is republished only if it is known to be newer than all retained versions.
     let unordered = displaced.iter().filter(|displaced| {
         !matches!(displaced.order, RepublishOrder::Newest(_)) && displaced.publication.is_content()
     });
@@ -79,8 +84,8 @@ pub fn republish(retained: &[Publication], floor: u64, mut displaced: Vec<Displa
             None => publication.removed,
         };
         if !is_redundant {
-            // Numbers count the versions only of a name that one machine writes. Otherwise the next add drops the
-            // excess.
+            // The floor can be computed from version numbers only if a single machine writes the name, so that the
+            // numbers are consecutive. Otherwise all versions are kept here, and the next add drops the excess.
             let is_plain = retained.iter().chain([publication]).all(|version| version.lineage.is_empty())
                 && retained.windows(2).all(|pair| pair[0].version - 1 == pair[1].version);
             plan.push(publication, if is_plain { *keep } else { 0 });
@@ -94,7 +99,7 @@ fn time_key(publication: &Publication) -> (u64, [u8; crate::cid::CID_BYTES]) {
     (publication.time_milliseconds, publication.root.to_bytes())
 }
 
-/// The new publications, with the version and floor of the last.
+/// The publications to issue, with the version number and floor of the last publication so far.
 struct RepublishPlan<'a> {
     /// The highest retained version.
     current: Option<&'a Publication>,
@@ -110,8 +115,9 @@ impl RepublishPlan<'_> {
         let Some(version) = continued.checked_add(1) else { return };
         self.version = version;
         let mut lineage = publication.lineage.clone();
-        // The rest of an edited tree is outdated, so it stays beside the head until its changes are applied to that.
-        // A whole tree replaces its publisher's own versions, but not what those took over from other machines.
+        // Two kinds of publication must not replace the current head. An edit is outdated apart from the paths that it
+        // changed, so it stays a concurrent head until its changes are rebased. A whole tree replaces its publisher's
+        // own versions, but must not hide the changes that those versions merged from other machines.
         let hides_others = |current: &Publication| {
             publication.is_content()
                 && current.continued().any(|place| current.includes(place) && !publication.includes(place))
@@ -205,7 +211,7 @@ mod tests {
         );
     }
 
-    /// One of two running copies, or the member that both are connected to.
+    /// A model node: either one of two running copies of a data directory, or the peer that both are connected to.
     #[derive(Clone, Default)]
     struct RepublishModel {
         versions: EntryVersions<Publication>,
@@ -225,7 +231,8 @@ mod tests {
             self.versions.merge(retained, |other| rank(new).cmp(&rank(other)))
         }
 
-        /// Merges an own publication from the network and records the loser of a version conflict.
+        /// Merges a publication of this node's identity received from the network, and records the loser of a version
+        /// conflict.
         fn receive_own(&mut self, theirs: &Publication) {
             let ours = self.versions.get(theirs.version).map(|retained| retained.value.clone());
             let conflicting = ours.filter(|ours| !ours.has_same_content(theirs));
@@ -244,7 +251,8 @@ mod tests {
             self.merge(&diary_version(content, version, floor, time));
         }
 
-        /// Catches up with `member`, republishes, and returns the number of republished versions.
+        /// Runs a catalogue sync with `member`, republishes displaced content, and returns the number of republished
+        /// versions.
         fn catalogue_sync(&mut self, member: &mut Self) -> usize {
             member.retained().iter().for_each(|theirs| self.receive_own(theirs));
             self.retained().iter().for_each(|ours| drop(member.merge(ours)));
@@ -257,8 +265,8 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(1000))]
 
-        /// Two copies add and catch up with a common member in any order. They converge within a few rounds, and lose
-        /// no content if all versions are kept.
+        /// Two copies of a data directory add versions and sync with a common peer in any order. They converge within a
+        /// few rounds, and lose no content if all versions are kept.
         #[test]
         fn two_copies_agree_and_lose_nothing(
             steps in vec((0usize..2, any::<bool>(), 0u64..50), 0..40),

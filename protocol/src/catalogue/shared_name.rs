@@ -1,7 +1,11 @@
-//! What a name stands for when several machines publish it (`SPEC.md`, "Shared names").
+//! Resolves a name that several machines publish into timelines and their heads (`SPEC.md`, "Shared names").
 //!
-//! Everything here is a function of the retained versions and the excluded machines. The catalogue converges on both,
-//! so all nodes find the same heads. Nothing here drops a version: only its publisher's floor does.
+//! Versions with a common origin form a *timeline*. A version *continues* the earlier versions that it descends from
+//! and replaces, and a *head* is a version with content that no other version continues.
+//!
+//! The result depends only on the retained versions and the set of locked-out machines. Both converge across the
+//! network, so all nodes find the same heads. This module never drops a version: a version is dropped only when its
+//! publisher raises the entry's floor (the lowest version to keep).
 
 mod buried;
 mod next;
@@ -19,13 +23,14 @@ pub use self::next::{NextVersion, VersionParent};
 use super::{NamePolicy, Publication, ShortPublisher, TimelineOrigin};
 use crate::PeerId;
 
-/// Versions above a larger gap in the numbers are not counted, so that one publisher cannot use the numbers up.
+/// Largest allowed gap between successive version numbers of a name. Versions above a larger gap are untrusted and
+/// ignored when choosing the next number, so that one publisher cannot exhaust the version numbers.
 const MAX_GAP: u64 = 1 << 32;
 
 /// The retained versions of one name, or of one unnamed root, from all publishers.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct SharedName {
-    /// Ordered by their highest version, descending.
+    /// The timelines, in descending order of their highest version number.
     timelines: Vec<Timeline>,
     trust: VersionTrust,
 }
@@ -33,7 +38,7 @@ pub struct SharedName {
 /// Decides which versions may replace those of other publishers.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 struct VersionTrust {
-    /// The highest number that is counted.
+    /// The highest trusted version number, which is the last number before any gap larger than `MAX_GAP`.
     highest: u64,
     excluded: BTreeSet<PeerId>,
 }
@@ -44,13 +49,14 @@ impl VersionTrust {
     }
 }
 
-/// Versions with a common past.
+/// The versions of a name, from all publishers, that have a common history.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Timeline {
     /// Newest first; never empty.
     versions: Vec<Publication>,
     origins: BTreeSet<TimelineOrigin>,
-    /// Indexes of the versions with content that nothing continues, the current one first.
+    /// Indexes into `versions` of the heads: the versions with content that no other version replaces. The current head
+    /// is first.
     heads: Vec<usize>,
 }
 
@@ -66,12 +72,12 @@ impl SharedName {
         Self { timelines, trust }
     }
 
-    /// Returns all timelines, including removed ones.
+    /// Returns all timelines, including those that were removed.
     pub fn timelines(&self) -> &[Timeline] {
         &self.timelines
     }
 
-    /// Returns all versions, including marks and removals.
+    /// Returns all versions, including trash markers and removals.
     pub fn versions(&self) -> impl Iterator<Item = &Publication> {
         self.timelines.iter().flat_map(Timeline::versions)
     }
@@ -81,8 +87,8 @@ impl SharedName {
         self.timelines.iter().filter(|timeline| timeline.is_active())
     }
 
-    /// Returns whether the heads stay the same without the versions of `publisher` up to the number `last`. One of them
-    /// may be all that continues an older version.
+    /// Returns whether the heads would stay the same if the versions of `publisher` up to number `last` were dropped.
+    /// Dropping them can turn an older version back into a head, if no other version replaces it.
     pub fn can_spare(&self, publisher: &PeerId, last: u64) -> bool {
         let staying = self.versions().filter(|old| !(old.publisher == *publisher && old.version <= last));
         let after = Self::new(staying.cloned().collect(), |peer| self.trust.excluded.contains(peer));
@@ -90,7 +96,8 @@ impl SharedName {
         heads(self) == heads(&after)
     }
 
-    /// Returns the timelines that the plain name stands for. Several with different content make it ambiguous.
+    /// Returns the timelines that the name resolves to when no publisher is specified. Trusted timelines are preferred.
+    /// The name is ambiguous if there are several timelines with different content.
     pub fn offered(&self) -> Vec<&Timeline> {
         let trusted: Vec<_> = self.active().filter(|timeline| self.trust.covers(timeline.current())).collect();
         if trusted.is_empty() { self.active().collect() } else { trusted }
@@ -101,14 +108,15 @@ impl SharedName {
         self.timelines.iter().find(|timeline| timeline.includes(version))
     }
 
-    /// Returns the active timeline in which `publisher` has content, preferring one that it founded.
+    /// Returns the active timeline in which `publisher` has content, preferring a timeline that `publisher` started.
     pub fn timeline_by(&self, publisher: &PeerId) -> Option<&Timeline> {
         let founded = [TimelineOrigin::first(publisher)].into();
         let joined = self.active().filter(|timeline| timeline.newest_by(publisher).is_some());
         joined.min_by_key(|timeline| !timeline.shares_founder(&founded))
     }
 
-    /// Returns the active timeline of `version`, or else the one that was begun in its place after a removal.
+    /// Returns the timeline of `version` if it is active, or else the timeline that was started in its place after it
+    /// was removed.
     pub fn successor_of(&self, version: &Publication) -> Option<&Timeline> {
         self.successor(&version.origins())
     }
@@ -118,7 +126,9 @@ impl SharedName {
         related.min_by_key(|timeline| timeline.origins.is_disjoint(origins))
     }
 
-    /// Returns what a pin of `version` keeps: the current version of its successor, or else the content last removed.
+    /// Returns the version that a pin of `version` should keep now: the current version of the active timeline that
+    /// `version` belongs to or was succeeded by. If there is no such timeline, returns the content that was last
+    /// removed.
     pub fn follow(&self, version: &Publication) -> Option<&Publication> {
         let origins = version.origins();
         let removed = || self.timelines.iter().find(|timeline| timeline.shares_founder(&origins));
@@ -126,7 +136,8 @@ impl SharedName {
     }
 }
 
-/// Splits versions into the groups that shared origins connect, keeping their order.
+/// Groups the versions that are connected, directly or transitively, by shared origins. Each group keeps the input
+/// order.
 fn group_by_origin(versions: Vec<Publication>) -> impl Iterator<Item = Vec<Publication>> {
     let mut by_origin: BTreeMap<TimelineOrigin, Vec<usize>> = BTreeMap::new();
     for (index, version) in versions.iter().enumerate() {
@@ -149,10 +160,11 @@ fn group_by_origin(versions: Vec<Publication>) -> impl Iterator<Item = Vec<Publi
 
 impl Timeline {
     fn new(versions: Vec<Publication>, trust: &VersionTrust) -> Self {
-        // By publisher, the versions that may continue some of its own. The first normally decides.
+        // For each publisher, the higher versions that may replace some of that publisher's versions. Checking the
+        // first of them is normally enough.
         let mut later: BTreeMap<ShortPublisher, Vec<&Publication>> = BTreeMap::new();
         let mut heads = Vec::new();
-        // One pass suffices, because a version continues only lower numbers.
+        // One pass from newest to oldest suffices, because a version replaces only versions with lower numbers.
         for (index, version) in versions.iter().enumerate() {
             if version.is_content()
                 && !later.get(&version.place().0).into_iter().flatten().any(|new| new.continues(version))
@@ -163,7 +175,8 @@ impl Timeline {
                 later.entry(publisher).or_default().push(version);
             }
         }
-        // A copy from an earlier network gives way to its original, and to all that continues that.
+        // A version that was copied from an earlier network is not a head if its original is present, or any later
+        // version that replaces the original.
         heads.retain(|head| {
             let copy = &versions[*head];
             copy.original().is_none_or(|original| {
@@ -179,39 +192,43 @@ impl Timeline {
         Self { origins: versions.iter().flat_map(Publication::origins).collect(), versions, heads }
     }
 
-    /// Returns the versions, newest first, including marks and removals.
+    /// Returns the versions, newest first, including trash markers and removals.
     pub fn versions(&self) -> &[Publication] {
         &self.versions
     }
 
-    /// Returns the versions with content that nothing continues, the current one first.
+    /// Returns the heads: the versions with content that no other version replaces. The current head is first.
     pub fn heads(&self) -> impl Iterator<Item = &Publication> {
         self.heads.iter().map(|head| &self.versions[*head])
     }
 
-    /// Returns whether there is a head. A change that no mark continues therefore cancels a removal.
+    /// Returns whether the timeline has a head. A concurrent change that no trash marker replaces is a head, so it
+    /// cancels a removal.
     pub fn is_active(&self) -> bool {
         !self.heads.is_empty()
     }
 
-    /// Returns whether the timeline was removed, and some publisher still keeps content of it.
+    /// Returns whether the timeline was removed but some publisher still retains its content.
     pub fn is_in_trash(&self) -> bool {
         !self.is_active() && self.versions.iter().any(|version| !version.removed)
     }
 
-    /// Returns the highest head. Provisional ones come after the others, and those that yield last. Without a head,
-    /// returns the highest mark or removal, which describes the removed content.
+    /// Returns the current version, which is the highest-numbered head, except that provisional heads rank below the
+    /// others and heads with the `yields` flag rank last.
+    ///
+    /// If there is no head, returns the highest trash marker or removal, which describes the removed content.
     pub fn current(&self) -> &Publication {
         let mark = || self.versions.iter().find(|version| version.lineage.trash);
         self.heads().next().or_else(mark).unwrap_or(&self.versions[0])
     }
 
-    /// Returns the heads whose content differs from the current one's.
+    /// Returns the heads whose content differs from that of the current head.
     pub fn others(&self) -> impl Iterator<Item = &Publication> {
         self.heads().filter(|head| head.root != self.current().root)
     }
 
-    /// Returns the strongest policy of the heads, or `None` if only earlier releases have published them.
+    /// Returns the strongest retention policy among the heads, or `None` if all heads come from older releases that
+    /// publish no policy.
     pub fn policy(&self) -> Option<NamePolicy> {
         let inherited = |head: &Publication| {
             let mut past = self.versions.iter().filter(|old| head.contains(&old.publisher, old.version));
@@ -220,7 +237,7 @@ impl Timeline {
         self.heads().filter_map(inherited).reduce(NamePolicy::stronger)
     }
 
-    /// Returns the newest version with content of one publisher.
+    /// Returns the newest version of `publisher` that has content.
     pub fn newest_by(&self, publisher: &PeerId) -> Option<&Publication> {
         self.by(*publisher).find(|version| version.is_content())
     }
@@ -230,7 +247,7 @@ impl Timeline {
         self.versions.iter().filter(|version| !version.removed).map(|version| version.publisher).collect()
     }
 
-    /// Returns whether `version` has a common past with this timeline.
+    /// Returns whether `version` shares an origin with this timeline, and so belongs to it.
     pub fn includes(&self, version: &Publication) -> bool {
         !self.origins.is_disjoint(&version.origins())
     }

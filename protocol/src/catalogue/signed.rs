@@ -4,11 +4,11 @@
 //! therefore invalid in any other network or for any other purpose.
 //!
 //! The body ends with an extension area for future releases. Unknown extensions are skipped, but still verified, stored
-//! and forwarded byte for byte. An unknown format, flag or redundancy is [not the sender's
+//! and forwarded byte for byte. An unknown format, flag or number of copies is [not the sender's
 //! fault](InvalidPublication::is_unknown).
 //!
-//! Only the publisher signs, except that any member may sign a removal for an excluded machine. The receiver must check
-//! the exclusion separately.
+//! Only the publisher signs, except that any member may sign a removal on behalf of a locked-out machine. The receiver
+//! must check separately that the machine is locked out.
 
 use libp2p_identity::{Keypair, ed25519};
 
@@ -17,13 +17,14 @@ use super::{
     body::{self, LONGEST_FIXED_BYTES, public_key_bytes},
 };
 
-/// Maximum length of a network name in bytes. It is part of protocol names, which are limited to a few hundred.
+/// Maximum length of a network name in bytes. The name is part of the libp2p protocol names, which are limited to a few
+/// hundred bytes.
 pub const MAX_NETWORK_BYTES: usize = 255;
 /// The longest signed publication: 1,528 bytes.
 pub const MAX_SIGNED_BYTES: usize =
     LONGEST_FIXED_BYTES + 2 * (1 + super::MAX_NAME_BYTES) + 2 + MAX_EXTENSION_BYTES + SIGNATURE_BYTES;
-/// Maximum length of a publication in any future format, so that unknown formats can be skipped. It equals the limit of
-/// an index value and is far below that of a gossip message.
+/// Maximum length of a publication in any future format, so that unknown formats can be skipped. It equals the size
+/// limit of a value in the store's index, and is far below the size limit of a gossip message.
 pub const MAX_ENTRY_BYTES: usize = 4096;
 
 /// Prefix of every signed message. No other use of a peer's key, such as libp2p's handshakes, starts with it.
@@ -33,7 +34,7 @@ pub(super) const SIGNATURE_BYTES: usize = 64;
 /// any wrapped key.
 const SIGNER_HEADER: [u8; 2] = [2, 32];
 
-/// The BLAKE3 hash of a publication's signed bytes. Catch-up compares these ids.
+/// The BLAKE3 hash of a publication's signed bytes. Catalogue sync compares these ids.
 pub type PublicationId = [u8; 32];
 
 /// A publication that this node signed or verified for a given network.
@@ -63,12 +64,12 @@ impl SignedPublication {
         Self::sign_with_flags(keypair, network, publication, extension, 0)
     }
 
-    /// Signs a removal on behalf of an excluded publisher. Receivers check the exclusion.
+    /// Signs a removal on behalf of a locked-out publisher. Receivers check that the publisher is locked out.
     pub fn sign_on_behalf(keypair: &Keypair, network: &str, removal: Publication) -> Result<Self, InvalidPublication> {
         if !removal.removed {
             return Err(InvalidPublication::Flags(body::ON_BEHALF));
         }
-        // Older releases expect the signer where the lineage would be.
+        // The lineage is cleared because older releases expect the signer's key at that position in the extension area.
         let removal = Publication { lineage: Default::default(), ..removal };
         let signer = public_key_bytes(&keypair.public().to_peer_id())?;
         Self::sign_with_flags(keypair, network, removal, &[&SIGNER_HEADER[..], &signer].concat(), body::ON_BEHALF)
@@ -131,7 +132,8 @@ impl SignedPublication {
         &self.bytes[self.bytes.len() - SIGNATURE_BYTES..]
     }
 
-    /// Returns whether another member signed this removal, which is valid only if the publisher is excluded.
+    /// Returns whether this is a removal signed by a member other than its publisher. Such a removal is valid only if
+    /// the publisher is locked out.
     pub fn is_on_behalf(&self) -> bool {
         is_on_behalf(&self.bytes)
     }

@@ -11,7 +11,8 @@ use crate::Cid;
 /// Rows per page. Paging lets the table grow without moving rows or doubling its capacity.
 const PAGE_ROWS: usize = 4096;
 
-/// A position among all subjects, which no new version moves. The default is the start.
+/// A cursor for paging through all subjects (names and unnamed roots). It stays valid when versions are added. The
+/// default value is the start.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct SubjectCursor {
     unnamed: bool,
@@ -156,8 +157,8 @@ impl VersionTable {
         self.by_name.iter_from(at).take_while(move |handle| self.get(*handle).is_some_and(|row| row.name == hash))
     }
 
-    /// Returns the keys of the rows of whole subjects from a position on, and the position after them. It looks at
-    /// about `rows` rows.
+    /// Returns one page of row keys starting at `from`, and the cursor of the next page. It examines about `rows` rows,
+    /// and never splits the rows of one subject across pages.
     pub(super) fn subjects_from(&self, from: SubjectCursor, rows: usize) -> (Vec<VersionKey>, Option<SubjectCursor>) {
         let index = if from.unnamed { &self.by_root } else { &self.by_name };
         let hash_of = |row: &VersionRow| if from.unnamed { row.root } else { row.name };
@@ -170,7 +171,7 @@ impl VersionTable {
                 return (keys, Some(SubjectCursor { hash, ..from }));
             }
             last_hash = hash;
-            // The index of roots has the named rows too.
+            // The `by_root` index also contains the named rows, which are listed through `by_name` instead.
             if row.named != from.unnamed {
                 keys.push(row.key());
             }

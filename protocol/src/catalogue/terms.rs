@@ -1,6 +1,8 @@
-//! The policy that travels with a name, and how a version was made (`SPEC.md`, "Terms").
+//! Defines and encodes a version's *terms*: the name's retention policy, and flags that say how the version was made
+//! (`SPEC.md`, "Terms").
 //!
-//! The item follows the lineage in the extension area, where earlier releases skip and forward it.
+//! The terms follow the lineage in the publication's extension area, where older releases skip them but still forward
+//! them.
 
 use super::{body::take, lineage::take_varint};
 use crate::dag::put_varint;
@@ -12,15 +14,16 @@ const PRESERVE: u8 = 2;
 const EDIT: u8 = 4;
 const UNCOPIED: u8 = 8;
 const PROVISIONAL: u8 = 16;
-/// Versions that a name keeps unless a user has chosen a number.
+/// Number of versions that a name keeps unless a user has chosen another number.
 pub const DEFAULT_KEEP: u64 = 10;
 
-/// What users have asked of a name. Copies, key and writer are fields of the publication itself.
+/// The settings that users have chosen for a name. The number of copies, the encryption key and the sole writer are
+/// separate fields of the publication.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct NamePolicy {
     /// The number of versions to keep (0: all), if a user has chosen one.
     pub keep: Option<u64>,
-    /// Whether modes and times are stored.
+    /// Whether file permissions and modification times are stored.
     pub preserve: bool,
 }
 
@@ -30,7 +33,7 @@ impl NamePolicy {
         self.keep.map_or(DEFAULT_KEEP, |keep| if keep == 0 { u64::MAX } else { keep })
     }
 
-    /// Returns the policy that keeps all that either does.
+    /// Combines two policies into a policy that retains everything that either of them retains.
     #[must_use]
     pub fn stronger(self, other: Self) -> Self {
         let longer = std::cmp::max_by_key(self, other, |policy| (policy.versions(), policy.keep));
@@ -43,11 +46,13 @@ impl NamePolicy {
 pub struct VersionTerms {
     /// The name's policy from this version on.
     pub policy: NamePolicy,
-    /// Whether the version changes some paths of the one before it, and says nothing about the rest of the tree.
+    /// Whether the version is an edit, which changes only some paths of its predecessor and makes no claim that the
+    /// rest of the tree is up to date.
     pub is_edit: bool,
-    /// Whether it was published before its chunks were copied.
+    /// Whether the version was published before its chunks were replicated.
     pub is_uncopied: bool,
-    /// Whether its publisher could not ask a quorum for newer versions. A head that could takes precedence.
+    /// Whether the publisher was unable to check with a quorum for newer versions. Heads that are not provisional take
+    /// precedence.
     pub is_provisional: bool,
 }
 
@@ -63,7 +68,8 @@ impl VersionTerms {
         bytes
     }
 
-    /// Splits canonical terms off the start of `bytes`. Anything else is an unknown extension.
+    /// Decodes canonically encoded terms at the start of `bytes`, and also returns the remaining bytes. Returns `None`
+    /// for any other input, which is treated as an unknown extension.
     pub(super) fn decode(bytes: &[u8]) -> Option<(Self, &[u8])> {
         let mut rest = bytes.strip_prefix(&[TAG])?;
         let [flags] = take(&mut rest).ok()?;

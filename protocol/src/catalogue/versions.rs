@@ -15,23 +15,24 @@ pub const MAX_VERSIONS: usize = 1024;
 ///
 /// Among all publications of the entry ever merged:
 ///
-/// 1. The *floor* is the greatest floor of any of them.
+/// 1. The *floor* (the lowest version to keep) is the greatest floor of any of them.
 /// 2. For each version, the greatest by (floor, root CID bytes, signed bytes) wins.
-/// 3. Of the winners at or above the floor, the `LIMIT` highest versions are retained.
+/// 3. Of the winners at or above the floor, the `MOST` highest versions are retained.
 ///
 /// The highest retained version is *current*; the others can be restored. Nothing is retained below a removal, because
 /// its floor is its own version, but a removal can be retained below a later version.
 ///
-/// # Laws
+/// # Convergence
 ///
 /// [`merge`](Self::merge) is the least upper bound of a semilattice: commutative, associative and idempotent. The
-/// retained set depends only on the merged set, and can be merged in its place, because:
+/// retained set depends only on the set of merged publications, and merging the retained set has the same effect as
+/// merging all of them, because:
 ///
-/// - The publication with the greatest floor is retained, or `LIMIT` higher versions are: a version is never
-///   below its own floor, and the greater floor wins a tie. (If the root alone broke ties, one node would
-///   forget the loser's floor while another had already dropped versions for it.)
-/// - If `LIMIT` higher versions are retained, nothing below them is, whatever the floor. A version dropped
-///   for that reason need not be remembered either.
+/// - The publication with the greatest floor is retained, or `MOST` higher versions are: a version is never below its
+///   own floor, and the greater floor wins a tie. (If the root alone broke ties, one node would forget the loser's
+///   floor while another had already dropped versions because of it.)
+/// - If `MOST` higher versions are retained, nothing below them is, whatever the floor. A version dropped for that
+///   reason need not be remembered either.
 ///
 /// A higher version with a lower floor therefore restores nothing, and of two publications with the same version every
 /// node retains the same winner.
@@ -113,7 +114,7 @@ impl<T, const MOST: usize> EntryVersions<T, MOST> {
     pub fn growth(&self, version: u64, floor: u64) -> isize {
         let below = self.retained.iter().filter(|retained| retained.version < floor).count();
         let same = self.retained.iter().any(|retained| retained.version == version);
-        // The count is at most `LIMIT`, so the cast is lossless.
+        // The count is at most `MOST`, so the cast is lossless.
         isize::from(!same) - below as isize
     }
 
@@ -208,7 +209,7 @@ mod tests {
         );
         assert_eq!(merge(&mut versions, (2, 1, 0)), VersionOutcome::Obsolete);
         assert_eq!(merge(&mut versions, (4, 3, 0)), VersionOutcome::Duplicate);
-        // A later version with a lower floor brings nothing back.
+        // A later version with a lower floor does not restore dropped versions.
         assert_eq!(merge(&mut versions, (5, 1, 0)), VersionOutcome::Accepted(vec![]));
         assert_eq!(merge(&mut versions, (2, 1, 0)), VersionOutcome::Obsolete);
         // A removal drops all earlier versions.

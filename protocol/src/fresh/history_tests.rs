@@ -24,9 +24,11 @@ struct QuorumModelNode {
     incarnation: u32,
     /// The node's partition. Only nodes in the same partition can communicate.
     partition: usize,
-    /// For each node, the number of its notes that this one knows. After an odd number it has left.
+    /// For each node, how many of its membership notes this node has received. The notes alternate between leaving and
+    /// returning, so an odd count means that the node has left.
     notes: SeenVersions,
-    /// A node of release 0.3 takes no notes, and learns of a drain only from the drained node.
+    /// Whether the node runs release 0.3, which ignores membership notes and learns of a drain only from the drained
+    /// node itself.
     is_old: bool,
 }
 
@@ -40,7 +42,7 @@ struct QuorumModelResponse {
 }
 
 enum QuorumModelTask {
-    /// An introduction whose member exchange is done and whose catch-up is pending.
+    /// An introduction whose member exchange is done and whose catalogue sync is pending.
     Introduction(QuorumModelResponse),
     Drain(WriteQuorum),
     Write {
@@ -172,7 +174,7 @@ impl QuorumModel {
         }
     }
 
-    /// Applies a peer's notes, along with the members that it has `reported`.
+    /// Applies the membership notes received from a peer, along with the members that the peer has `reported`.
     fn take_notes(&mut self, number: usize, notes: &SeenVersions, reported: &[super::ReportedMember]) {
         let node = &mut self.nodes[number];
         if !node.is_old {
@@ -202,7 +204,7 @@ impl QuorumModel {
         }
     }
 
-    /// Hands the catalogue to one more peer, and leaves or gives up.
+    /// Advances a drain by sending the catalogue to one more peer. The node may then leave or abandon the drain.
     fn continue_drain(&mut self, number: usize, mut quorum: WriteQuorum) {
         let peer = self.rng.below(self.nodes.len());
         if self.are_connected(number, peer) {

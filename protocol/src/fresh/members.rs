@@ -1,4 +1,7 @@
-//! Tracks a node's quorum members, its introductions to them, and whether it is complete.
+//! Tracks the set of peers over which a node computes quorums, and whether the node's own answers count in them.
+//!
+//! A node's answers count once it is *complete*, which requires *introductions* to enough members. In an introduction,
+//! a peer saves the node as a member and then runs a catalogue sync with it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,13 +19,14 @@ const MIN_UPDATE_SECONDS: u64 = 60 * 60;
 pub struct MemberRecord {
     /// When any node last saw the member, in Unix seconds by this node's clock.
     pub last_seen: u64,
-    /// Whether the member was ever complete.
+    /// Whether the member was ever complete, that is, synced with enough members to count in quorums.
     pub complete: bool,
     /// Whether the member was complete when this node was introduced to it. `None` before any introduction.
     pub introduced: Option<bool>,
 }
 
-/// How a node's log began.
+/// The circumstances in which a node's on-disk log was created, which determine whether the node may have lost
+/// publications.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LogOrigin {
     /// The identity is older than the log, so some of its publications may be lost.
@@ -47,17 +51,21 @@ pub struct QuorumMembers {
     rows: BTreeMap<PeerId, MemberRecord>,
     /// Whether there are more than `MAX_MEMBERS` members.
     overflowed: bool,
-    /// Whether the founding delay has passed, so that no earlier founder is expected.
+    /// Whether `FOUNDING_DELAY` has passed, after which this node no longer expects to find an existing network.
     founding_delay_passed: bool,
-    /// Whether this node has caught up with a complete peer that stores nothing, such as a laptop that founded it all.
+    /// Whether this node has synced its catalogue with a complete peer that stores no chunks, such as a laptop that
+    /// founded the network.
     has_met_founder: bool,
-    /// The peers that have said that they store nothing, whatever others still report. At most `MAX_MEMBERS`.
+    /// The peers that have announced that they store no chunks. They are not members, even if other peers still report
+    /// them as members. At most `MAX_MEMBERS` are kept.
     light: BTreeSet<PeerId>,
-    /// The peers that a rotation has locked out, whatever others still report.
+    /// The peers that were locked out by a key rotation. They are not members, even if other peers still report them as
+    /// members.
     excluded: BTreeSet<PeerId>,
-    /// The peers that have left by a note, whatever others still report.
+    /// The peers that have left according to a signed membership note. They are not members, even if other peers still
+    /// report them as members.
     retired: BTreeSet<PeerId>,
-    /// Whether this node is handing its catalogue over, and so acknowledges nothing.
+    /// Whether this node is handing over its catalogue before it leaves. Its acknowledgements do not count meanwhile.
     is_leaving: bool,
 }
 
@@ -102,7 +110,7 @@ impl QuorumMembers {
         self.stores
     }
 
-    /// Returns how this node's log began.
+    /// Returns the circumstances in which this node's log was created.
     pub fn origin(&self) -> LogOrigin {
         self.origin
     }
@@ -133,15 +141,16 @@ impl QuorumMembers {
         expired
     }
 
-    /// Takes the `excluded` peers out of every quorum, and returns those that were members.
+    /// Sets the locked-out peers, which count in no quorum. Returns those of them that were members.
     pub fn exclude(&mut self, excluded: BTreeSet<PeerId>) -> ChangedMembers {
         self.excluded = excluded;
         self.rows.extract_if(.., |peer, _| self.excluded.contains(peer)).map(|(peer, _)| peer).collect()
     }
 
-    /// Takes the peers that have left out of every quorum, and returns those that were members.
+    /// Sets the peers that have left the network, which count in no quorum. Returns those of them that were members.
     pub fn retire(&mut self, retired: BTreeSet<PeerId>) -> ChangedMembers {
-        // What a peer said as it left must not keep it out once it is back.
+        // A leaving peer announces that it stores nothing. That announcement is forgotten here, so that the peer can
+        // become a member again when it returns.
         self.light.retain(|peer| !self.retired.contains(peer));
         self.retired = retired;
         self.rows.extract_if(.., |peer, _| self.retired.contains(peer)).map(|(peer, _)| peer).collect()
@@ -152,7 +161,7 @@ impl QuorumMembers {
         &self.retired
     }
 
-    /// Stops remembering that peers store nothing, except for those that `is_known`.
+    /// Forgets which peers store no chunks, except for the peers for which `is_known` returns `true`.
     pub fn retain_light(&mut self, is_known: impl FnMut(&PeerId) -> bool) {
         self.light.retain(is_known);
     }
@@ -162,13 +171,14 @@ impl QuorumMembers {
         self.is_leaving = is_leaving;
     }
 
-    /// Ends this node's membership, once [`WriteQuorum::missing_to_leave`] is zero.
+    /// Ends this node's membership. Call this once [`WriteQuorum::missing_to_leave`] is zero.
     pub fn leave(&mut self) {
         self.stores = false;
         self.is_leaving = false;
     }
 
-    /// Makes this node a newcomer, because writes were committed without it. Its own record is among the changed.
+    /// Resets this node to an incomplete newcomer when it returns after leaving, because writes were committed without
+    /// it in the meantime. The returned list includes this node itself.
     pub fn rejoin(&mut self, stores: bool) -> ChangedMembers {
         self.stores = stores;
         self.was_complete = false;
@@ -182,8 +192,8 @@ impl QuorumMembers {
         self.others().chain([self.local]).collect()
     }
 
-    /// Returns a hash of all members, this node included, and of which were ever complete. Two nodes with the same have
-    /// nothing to tell each other but times.
+    /// Returns a hash of all members, including this node, and of whether each was ever complete. If two nodes have the
+    /// same digest, their member sets differ at most in the last-seen times.
     pub fn digest(&self) -> Fingerprint {
         let mut all = Vec::from_iter(self.rows.iter().map(|(peer, row)| (*peer, row.complete)));
         all.extend(self.stores.then_some((self.local, self.was_complete)));
@@ -222,7 +232,7 @@ impl QuorumMembers {
         is_newer || completed
     }
 
-    /// Records what a peer has just said of itself. Returns whether its record changed.
+    /// Records a peer's own report of whether it stores chunks and is complete. Returns whether its record changed.
     pub fn record_statement(&mut self, now: u64, peer: PeerId, stores: bool, complete: bool) -> bool {
         if stores {
             self.light.remove(&peer);
@@ -234,8 +244,8 @@ impl QuorumMembers {
         self.rows.remove(&peer).is_some()
     }
 
-    /// Records an introduction to a complete peer that stores nothing. Its members, which must be merged already, are
-    /// all that it knows, so there is no earlier founder to wait for.
+    /// Records an introduction to a complete peer that stores no chunks. The members that the peer reported must
+    /// already be merged. They are all the members it knows, so this node need not wait to find an earlier founder.
     pub fn record_founder(&mut self) {
         self.has_met_founder = true;
     }
@@ -260,7 +270,7 @@ impl QuorumMembers {
         self.rows.keys().copied()
     }
 
-    /// Returns the peers that are known to store nothing for this network.
+    /// Returns the peers that are known not to be members: those that store no chunks, are locked out or have left.
     pub(super) fn light(&self) -> impl Iterator<Item = PeerId> + '_ {
         self.light.union(&self.excluded).chain(&self.retired).copied()
     }
@@ -359,7 +369,8 @@ impl WriteQuorum {
         write_quorum(members.count()).saturating_sub(self.acknowledged.len())
     }
 
-    /// Like [`missing`](Self::missing), for the catalogue of a node that leaves. Only those that stay count.
+    /// Like [`missing`](Self::missing), but for a leaving node that hands over its catalogue. Only the acknowledgements
+    /// of the remaining members count.
     pub fn missing_to_leave(&self, members: &QuorumMembers) -> usize {
         let staying = members.others().filter(|peer| self.acknowledged.contains(peer));
         write_quorum(members.rows.len()).saturating_sub(staying.count())
@@ -392,13 +403,13 @@ mod tests {
             members(LogOrigin::Joining, []).has_own_publications()
                 && !members(LogOrigin::Lost, []).has_own_publications()
         );
-        // An incomplete newcomer changes nothing.
+        // A founder stays complete when an incomplete newcomer joins.
         assert!(members(LogOrigin::Founding, [(1, false, None)]).is_complete());
-        // A complete member requires an introduction.
+        // Once a founder knows another complete member, it is complete only after an introduction to that member.
         assert!(!members(LogOrigin::Founding, [(1, true, None)]).is_complete());
         assert!(members(LogOrigin::Founding, [(1, true, Some(true))]).is_complete());
-        // An unmet member may have become complete. It counts for a new node, but not for a node that was complete
-        // before.
+        // A member without an introduction may have become complete in the meantime. It raises the required number of
+        // introductions for a new node, but not for a node that was complete before.
         let with_unmet_member = || members(LogOrigin::Lost, [(1, true, Some(true)), (2, false, None)]);
         assert!(!with_unmet_member().is_complete() && with_unmet_member().mark_if_complete(NOW).is_none());
         let mut node = members(LogOrigin::Lost, [(1, true, Some(true))]);
@@ -421,7 +432,7 @@ mod tests {
                 && !beginner.end_founding_delay()
         );
         assert!(!members(LogOrigin::Lost, [(1, false, Some(false)), (2, false, None)]).is_complete());
-        // A node has its own publications if its log began with its identity.
+        // A node has all its own publications if its log was created together with its identity.
         assert!(
             members(LogOrigin::Founding, [(1, true, None)]).has_own_publications()
                 && !members(LogOrigin::Lost, [(1, true, None)]).has_own_publications()
@@ -434,7 +445,8 @@ mod tests {
         let member = |seed, ago_seconds, complete| ReportedMember { peer: peer(seed), ago_seconds, complete };
         let month = u32::try_from(MEMBER_TTL.as_secs()).expect("30 days");
         assert_eq!(node.merge(NOW, &[member(0, 0, true), member(1, 10, false), member(2, month + 1, true)]), [peer(1)]);
-        // A few seconds are no update, or two nodes would keep an absent member alive. A changed flag is an update.
+        // Advancing the last-seen time by a few seconds does not count as an update, or two nodes would keep an absent
+        // member from expiring. A changed flag does count.
         assert_eq!(node.merge(NOW, &[member(1, 0, false)]), []);
         assert_eq!(node.merge(NOW, &[member(1, 0, true)]), [peer(1)]);
         assert_eq!(node.get(&peer(1)).map(|row| (row.last_seen, row.complete)), Some((NOW - 10, true)));

@@ -1,4 +1,4 @@
-//! Tracks one fresh read: which peers to query, and whether a quorum has answered.
+//! Tracks one quorum read (a *fresh read*) of a name: which peers to query, and whether enough of them have answered.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +15,7 @@ const MAX_QUERIES: u8 = 4;
 pub enum QuorumStatus {
     /// Responses are outstanding.
     Pending,
-    /// The received versions are fresh.
+    /// Enough peers have answered, so the received versions include every write committed before the read began.
     Fresh,
     /// Too few members answered.
     NoQuorum {
@@ -23,7 +23,7 @@ pub enum QuorumStatus {
         answered: usize,
         /// Number of responses required.
         needed: usize,
-        /// Peers that gave no response, or none that counts, in ascending order.
+        /// Peers that did not respond, or whose response does not count towards the quorum, in ascending order.
         silent: Vec<PeerId>,
     },
 }
@@ -36,12 +36,13 @@ pub struct ReadQuorum {
     members: BTreeSet<PeerId>,
     /// Connected peers that have not reported whether they store. They count as members until they do.
     unknown: BTreeSet<PeerId>,
-    /// Peers that store nothing, although a responder may still take them for members.
+    /// Peers that store no chunks and so are not members, even if a responder still reports them as members.
     light: BTreeSet<PeerId>,
     query_counts: BTreeMap<PeerId, u8>,
     /// Peers whose response is outstanding.
     in_flight: BTreeSet<PeerId>,
-    /// Members that reported being complete, each with its member count at the time, itself included.
+    /// The members that reported being complete (eligible for quorums), each with the number of members that it knew at
+    /// the time, including itself.
     complete: BTreeMap<PeerId, usize>,
     /// Whether the publisher has answered and has all its own publications.
     vouched: bool,
@@ -159,7 +160,7 @@ mod tests {
         Keypair::ed25519_from_bytes([seed; 32]).expect("32 bytes are a key").public().to_peer_id()
     }
 
-    /// Returns the members of node 0, which was introduced to `others` complete peers.
+    /// Returns the member set of node 0, which has been introduced to `others` complete peers.
     fn node(others: u8) -> QuorumMembers {
         let row = MemberRecord { last_seen: 1, complete: true, introduced: Some(true) };
         QuorumMembers::new(peer(0), true, LogOrigin::Founding, (1..=others).map(|seed| (peer(seed), row)))
@@ -266,7 +267,7 @@ mod tests {
         quorum.on_response(peer(1), &FreshResponse { complete: false, has_own_history: false, ..others() });
         quorum.on_response(peer(1), &FreshResponse { truncated: true, ..others() });
         assert_eq!(quorum.status(&members), QuorumStatus::Pending, "a lost disk or a truncated response cannot vouch");
-        // A node needs no peer for its own names.
+        // A node can read its own names without querying any peer.
         assert_eq!(ReadQuorum::new(Some(peer(0)), &members, []).status(&members), QuorumStatus::Fresh);
     }
 }

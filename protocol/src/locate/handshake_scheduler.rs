@@ -1,6 +1,7 @@
-//! Schedules greetings: once per connection, again after a failure, and periodically to refresh free space.
+//! Schedules the transfer protocol's handshakes with connected peers: once per connection, again after a failure, and
+//! periodically to refresh each peer's free space.
 //!
-//! Both ends of a session receive a greeting, so a pair needs only one session. The peer with the smaller id opens it.
+//! A handshake informs both ends, so each pair of peers needs only one. The peer with the smaller id initiates it.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -11,42 +12,42 @@ use libp2p_identity::PeerId;
 
 use crate::state_machine::StateMachine;
 
-/// Maximum number of concurrent greetings (a guess). Each is a handshake on a possibly slow link.
+/// Maximum number of concurrent handshakes, each of which may use a slow link. The value is an estimate.
 pub const MAX_CONCURRENT_HANDSHAKES: usize = 16;
-/// Base backoff after a failed greeting, doubled per failure up to [`MAX_BACKOFF`].
+/// Base backoff after a failed handshake. It doubles with each failure, up to [`MAX_BACKOFF`].
 const BASE_BACKOFF: Duration = Duration::from_millis(500);
 const MAX_BACKOFF: Duration = Duration::from_secs(60);
-/// Interval between greetings that refresh a peer's free space (a guess), at about 600 bytes each. A stale value does
-/// little harm, because a full peer refuses new chunks.
+/// Interval between the repeated handshakes that refresh a peer's free space, which cost about 600 bytes each. The
+/// interval is an estimate. Stale information does little harm, because a full peer refuses new chunks.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(60 * 60);
-/// How long the peer with the greater id waits for the other to greet first.
+/// How long the peer with the greater id waits for the other peer to initiate the handshake.
 pub(super) const TIE_BREAK_DELAY: Duration = Duration::from_millis(1500);
 
-/// An event for the greeter.
+/// An event for the handshake scheduler.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum HandshakeInput {
-    /// The full set of connected peers that can be greeted.
+    /// The complete set of connected peers with which a handshake is possible.
     Peers {
         /// The peers, each with an epoch that changes on reconnect.
         connected: Vec<(PeerId, u64)>,
-        /// Whether the first discovery round has finished.
+        /// Whether the first round of peer discovery has finished.
         discovered: bool,
     },
-    /// A peer responded to a greeting.
+    /// A peer responded to a handshake that this node initiated.
     Greeted {
         /// The peer.
         peer: PeerId,
         /// Connection epoch of the corresponding [`HandshakeRequest`].
         epoch: u64,
     },
-    /// A peer sent an unsolicited greeting.
+    /// A peer initiated a handshake with this node.
     Received {
         /// The peer.
         peer: PeerId,
-        /// Epoch of the connection on which the greeting arrived.
+        /// Epoch of the connection on which the handshake arrived.
         epoch: u64,
     },
-    /// A peer could not be greeted.
+    /// A handshake that this node initiated has failed.
     Failed {
         /// The peer.
         peer: PeerId,
@@ -55,29 +56,30 @@ pub enum HandshakeInput {
     },
 }
 
-/// Instructs the driver to greet a peer.
+/// Instructs the caller to perform a handshake with a peer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct HandshakeRequest {
-    /// The peer to greet.
+    /// The peer with which to perform the handshake.
     pub peer: PeerId,
     /// Epoch of the peer's connection.
     pub epoch: u64,
-    /// Whether the peer was already greeted on this connection, so the cached greeting must not be reused.
+    /// Whether a handshake has already succeeded on this connection. If so, the caller must perform a new handshake
+    /// instead of reusing the cached result.
     pub refresh: bool,
 }
 
-/// Greeting state of a connected peer.
+/// Handshake state of a connected peer.
 #[derive(Debug)]
 struct HandshakeState {
     epoch: u64,
-    /// Whether the peer was greeted on this connection.
+    /// Whether a handshake has succeeded on this connection.
     greeted: bool,
     failures: u32,
-    /// Time of the next greeting.
+    /// When the next handshake is due.
     due: Instant,
 }
 
-/// State machine that schedules greetings. Its memory is proportional to the connected peers.
+/// State machine that schedules handshakes. Its memory use is proportional to the number of connected peers.
 #[derive(Debug)]
 pub struct HandshakeScheduler {
     local: PeerId,
@@ -89,24 +91,26 @@ pub struct HandshakeScheduler {
 }
 
 impl HandshakeScheduler {
-    /// Creates a greeter without connected peers.
+    /// Creates a scheduler with no connected peers.
     pub fn new(local: PeerId) -> Self {
         let (peers, in_flight, outputs) = (BTreeMap::new(), BTreeSet::new(), VecDeque::new());
         Self { local, peers, in_flight, outputs, discovered: false, settled: false }
     }
 
-    /// Returns whether the first discovery round has finished and a greeting was attempted with every peer it found.
+    /// Returns whether the first round of peer discovery has finished and a handshake was attempted with every peer
+    /// that it found.
     pub fn is_settled(&self) -> bool {
         self.settled
     }
 
-    /// Returns the numbers of connected peers and of greeted peers.
+    /// Returns the number of connected peers, and how many of them have completed a handshake.
     pub fn counts(&self) -> (usize, usize) {
         (self.peers.len(), self.peers.values().filter(|state| state.greeted).count())
     }
 
     fn advance(&mut self, now: Instant) {
-        // Ungreeted peers sort first, because the others are already counted.
+        // First handshakes take priority over refreshes, because a peer that has completed a handshake already counts
+        // for placement.
         let mut due: Vec<_> = self
             .peers
             .iter()
@@ -125,9 +129,9 @@ impl HandshakeScheduler {
         self.settled |= self.discovered && self.peers.values().all(tried);
     }
 
-    /// Records a received or failed greeting and schedules the next.
+    /// Records a successful or failed handshake and schedules the next handshake with that peer.
     fn on_result(&mut self, now: Instant, peer: PeerId, epoch: u64, greeted: bool) {
-        // A result from an older connection is ignored; the new connection still needs a greeting.
+        // A result from an older connection is ignored; the new connection still needs its own handshake.
         let Some(state) = self.peers.get_mut(&peer).filter(|state| state.epoch == epoch) else { return };
         if greeted {
             state.greeted = true;
@@ -174,7 +178,7 @@ impl StateMachine for HandshakeScheduler {
     }
 
     fn poll_timeout(&self) -> Option<(Instant, &'static str)> {
-        // At the concurrency limit, only a finished greeting allows progress.
+        // At the concurrency limit no timer is needed, because nothing can start until a handshake finishes.
         if self.in_flight.len() >= MAX_CONCURRENT_HANDSHAKES {
             return None;
         }

@@ -1,4 +1,4 @@
-//! Tests of the locate table and the greeter.
+//! Tests of the locate table and the handshake scheduler.
 
 use libp2p_identity::Keypair;
 use proptest::{collection::vec, prelude::*};
@@ -78,7 +78,7 @@ fn draining_peer_serves_but_accepts_no_chunks() {
     assert_eq!((table.peers_with_label("nas"), table.peers_with_label("laptop")), (vec![peer(2)], vec![]));
     table.update_connected(now, |other| *other == peer(3));
     assert_eq!((table.missing(now), table.sources().len()), (vec![], 2), "it is not waited for");
-    // The same applies when this node drains.
+    // When this node drains, it is removed from the ranking like any other draining peer.
     assert!(table.set_draining(true) && !table.set_draining(true));
     assert_eq!((table.reachable(), table.recent_count(now)), (1, 1));
     assert_eq!(table.ranking().nearest(&Key([0; 32]), 9), [peer(3)]);
@@ -107,7 +107,8 @@ fn lookup_that_omits_known_peers_covers_only_its_key() {
     let (now, mut table) = (Instant::now(), LocateTable::new(peer(1), true));
     let candidates = |seeds: std::ops::Range<u8>| seeds.map(|seed| KeyedPeer::from(peer(seed))).collect::<Vec<_>>();
     let (honest, liars) = (candidates(2..202), candidates(202..252));
-    // The peers of a result are greeted before it is recorded, and malicious peers greet normally.
+    // Handshakes with the peers in a lookup result happen before the result is recorded. Malicious peers complete them
+    // normally.
     for known in honest.iter().step_by(2).chain(&liars) {
         table.on_handshake(now, unlabelled(known.peer), 1, true, STORING);
     }
@@ -127,13 +128,14 @@ fn lookup_that_omits_known_peers_covers_only_its_key() {
     assert!(table.covers(later, &key));
 }
 
-/// Returns a peer id below and a peer id above that of peer 50.
+/// Returns two peer ids: one smaller and one greater than the id of peer 50.
 fn pair() -> [PeerId; 2] {
     let find = |predicate: fn(&PeerId) -> bool| (60..).map(peer).find(predicate).expect("ids are spread");
     [find(|id| *id < peer(50)), find(|id| *id > peer(50))]
 }
 
-/// Runs `handshake_scheduler` until `end`, with `answer` deciding whether each greeting succeeds. Returns the timed greetings.
+/// Runs `handshake_scheduler` until `end`, with `answer` deciding whether each handshake succeeds. Returns the
+/// requested handshakes with their times.
 fn run_handshakes(
     handshake_scheduler: &mut HandshakeScheduler,
     mut now: Instant,
@@ -213,8 +215,8 @@ fn failed_handshake_backs_off_without_blocking_others() {
 }
 
 proptest! {
-    /// Under any churn, the concurrency limit holds, no peer has two greetings in flight, and every connected peer that
-    /// responds is eventually greeted.
+    /// Under any churn, the concurrency limit holds, no peer has two handshakes in flight, and every connected peer
+    /// that responds eventually completes a handshake.
     #[test]
     fn greeter_invariants_hold(steps in vec((0..30_u8, 0..3_u64, any::<bool>(), 0..2000_u64), 1..120)) {
         let (mut now, mut handshake_scheduler) = (Instant::now(), HandshakeScheduler::new(peer(15)));

@@ -1,7 +1,8 @@
-//! The signed note by which a machine leaves its network, or returns (`SPEC.md`, "Leaving").
+//! Defines membership notes: signed statements that a machine has left its network or has returned (`SPEC.md`,
+//! "Leaving").
 //!
-//! Only the machine itself or the recovery code can sign one. Otherwise one infected laptop could declare the NAS gone,
-//! and have its versions thinned.
+//! Only the machine itself or the holder of the recovery code can sign a note. Otherwise, one compromised machine could
+//! declare that another has left, and cause that machine's versions to be pruned.
 
 use bytes::Bytes;
 use libp2p_identity::{Keypair, PublicKey, ed25519};
@@ -13,51 +14,55 @@ use crate::{
     reconcile::ItemId,
 };
 
-/// Notes travel among the publications, and older releases skip a format that they do not know.
+/// The first byte of a note. Notes are sent over the same channels as publications, and older releases skip them as
+/// publications of an unknown format.
 const FORMAT: u8 = 0x4c;
 const DOMAIN: &[u8] = b"p2p-node roster note\0";
 
-/// What a note says. Of two with the same time, the later variant wins.
+/// The membership change that a note announces. If two notes have the same time, the variant declared later wins.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Departure {
     /// The machine is back, and cancels its earlier note.
     Cancelled = 0,
-    /// An ephemeral machine has started. It has left once it is silent.
+    /// An ephemeral machine, such as a container, has started. It is considered to have left once it has not been seen
+    /// for `EPHEMERAL_SILENCE`.
     WhenSilent = 1,
     /// An ephemeral machine has stopped.
     Ended = 2,
-    /// The machine has handed its copies and its catalogue over.
+    /// The machine has handed its chunks and its catalogue over to the remaining machines.
     Drained = 3,
-    /// The holder of the recovery code has given the machine up.
+    /// The holder of the recovery code has declared the machine permanently gone.
     Forgotten = 4,
 }
 
 impl Departure {
-    /// Returns whether the machine was never meant to stay.
+    /// Returns whether the note is about an ephemeral machine, which joins the network only temporarily.
     pub fn is_ephemeral(self) -> bool {
         matches!(self, Self::WhenSilent | Self::Ended)
     }
 
-    /// Returns whether the machine counts in no quorum and no barrier.
+    /// Returns whether the machine no longer counts as a storing peer, so that neither quorums nor garbage collection
+    /// wait for it.
     pub fn ends_storing(self) -> bool {
         matches!(self, Self::Drained | Self::Forgotten)
     }
 }
 
-/// What is said of one machine.
+/// A statement that one machine has left the network or has returned.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MembershipNote {
     /// The machine that leaves or returns.
     pub machine: PeerId,
-    /// Unix seconds, but above the time of the note that it replaces.
+    /// When the note was made, in Unix seconds, adjusted if necessary to be later than the note that it replaces.
     pub time: u64,
-    /// What has become of the machine.
+    /// Whether and how the machine has left.
     pub departure: Departure,
-    /// Names the machine in histories, once nothing else remembers it.
+    /// The machine's label, so that version histories can still name the machine after all other records of it have
+    /// expired.
     pub label: Label,
 }
 
-/// A note with a signature that was checked.
+/// A membership note whose signature has been verified.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SignedMembershipNote {
     note: MembershipNote,
@@ -66,7 +71,8 @@ pub struct SignedMembershipNote {
 }
 
 impl MembershipNote {
-    /// Signs a machine's note about itself. Returns `None` if that is not its key, or not its word to give.
+    /// Signs a machine's note about itself. Returns `None` if `key` is not the machine's key, or is not entitled to
+    /// sign this kind of departure.
     pub fn sign(&self, key: &Keypair, network: &str) -> Option<SignedMembershipNote> {
         let mut bytes = vec![FORMAT, self.departure as u8];
         bytes.extend(self.machine.to_bytes());
@@ -77,19 +83,20 @@ impl MembershipNote {
         SignedMembershipNote::decode(network, &bytes)
     }
 
-    /// Signs that a machine is forgotten. Returns `None` if the code is another network's.
+    /// Signs a `Forgotten` note with the network's recovery code. Returns `None` if the code belongs to another
+    /// network.
     pub fn sign_with_code(&self, code: &RecoveryCode, network: &str) -> Option<SignedMembershipNote> {
         self.sign(&code.keypair(), network)
     }
 }
 
 impl SignedMembershipNote {
-    /// Returns whether these bytes claim to be a note, and so are no publication.
+    /// Returns whether `bytes` start with the format byte of a note, which distinguishes notes from publications.
     pub fn is_note(bytes: &[u8]) -> bool {
         bytes.first() == Some(&FORMAT)
     }
 
-    /// Decodes a note of `network`, and checks its signature and the signer's right.
+    /// Decodes a note of `network`, verifying its signature and that the signer is entitled to sign it.
     pub fn decode(network: &str, bytes: &[u8]) -> Option<Self> {
         let (signed, signer) = Self::split(bytes)?;
         let signer = PublicKey::from(ed25519::PublicKey::try_from_bytes(signer).ok()?);
@@ -101,7 +108,8 @@ impl SignedMembershipNote {
         (is_entitled && signer.verify(&signed_message(network, body), signature)).then_some(signed)
     }
 
-    /// Decodes a note that this node has checked before it stored it.
+    /// Decodes a note without verifying its signature. Use this only for notes that this node verified before storing
+    /// them.
     pub fn decode_trusted(bytes: &[u8]) -> Option<Self> {
         Some(Self::split(bytes)?.0)
     }
@@ -123,22 +131,23 @@ impl SignedMembershipNote {
         Some((Self { note, bytes: Bytes::copy_from_slice(bytes), id: blake3::hash(bytes).into() }, signer))
     }
 
-    /// Returns what it says.
+    /// Returns the decoded note.
     pub fn note(&self) -> &MembershipNote {
         &self.note
     }
 
-    /// Returns it as it is sent and stored.
+    /// Returns the signed bytes, as sent and stored.
     pub fn bytes(&self) -> &Bytes {
         &self.bytes
     }
 
-    /// Returns the hash by which a catch-up asks for it.
+    /// Returns the hash of the signed bytes, which identifies the note in catalogue sync.
     pub fn id(&self) -> ItemId {
         self.id
     }
 
-    /// Returns whether it wins over another note about the same machine. The order is total, so all nodes agree.
+    /// Returns whether this note supersedes `other`, a note about the same machine. The order is total, so all nodes
+    /// agree.
     pub(super) fn replaces(&self, other: &Self) -> bool {
         (self.note.time, self.note.departure, self.id) > (other.note.time, other.note.departure, other.id)
     }

@@ -1,4 +1,4 @@
-//! Who may sign a note, and who stays on the roster.
+//! Tests who may sign a membership note, and which machines stay in the member list.
 
 use libp2p_identity::Keypair;
 

@@ -8,7 +8,7 @@ use super::ItemId;
 /// The sum and count of a set of ids.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct IdSum {
-    /// Least significant first.
+    /// The sum as four 64-bit limbs, least significant first.
     limbs: [u64; 4],
     count: u64,
 }

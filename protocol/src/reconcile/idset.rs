@@ -1,4 +1,5 @@
-//! A sorted map of ids that keeps a sum for each block.
+//! A sorted map of ids, stored in blocks. Each block caches the sum of its ids, so that range fingerprints are fast to
+//! compute.
 
 use super::{Fingerprint, IdBound, IdRange, IdRanges, IdSum, ItemId};
 
@@ -6,16 +7,18 @@ use super::{Fingerprint, IdBound, IdRange, IdRanges, IdSum, ItemId};
 const BLOCK_IDS: usize = 248;
 /// Adjacent blocks with fewer ids in total are merged, so that removals leave no tiny blocks.
 const MERGE_THRESHOLD: usize = BLOCK_IDS / 2;
-/// Slots by which a block grows: little space is wasted, and few insertions reallocate.
+/// Number of slots by which a block's capacity grows. It is small enough to waste little space, and large enough that
+/// few insertions reallocate.
 const GROWTH: usize = 16;
 
 /// A sorted set of ids without values.
 pub type IdSet = IdMap<()>;
 
-/// Sorted ids in blocks of at most 248, with the sum of each block and a value for each id.
+/// A sorted map from ids to values, stored in blocks of at most 248 ids that each cache the sum of their ids.
 ///
-/// With n ids: `put`, `remove` and `get` O(log n + 248 + n/248), a range's count or fingerprint O(n/248 + 248)
-/// additions (about 2 µs at n = 65,536, 30 µs at ten million), memory about 36 bytes an id and 1.1 values.
+/// With n ids, `put`, `remove` and `get` take O(log n + 248 + n/248). A range's count or fingerprint takes O(n/248 +
+/// 248) additions: about 2 µs at n = 65,536, and 30 µs at ten million. Memory use per id is about 36 bytes plus 1.1
+/// times the size of a value.
 #[derive(Clone, Debug)]
 pub struct IdMap<V> {
     blocks: Vec<IdBlock<V>>,

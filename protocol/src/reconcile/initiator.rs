@@ -1,4 +1,5 @@
-//! Both sides of a session: the [`Initiator`], which learns the difference, and [`respond`].
+//! Implements both sides of a set reconciliation session: the [`Initiator`], which learns the difference, and
+//! [`respond`].
 
 use std::{cmp::Ordering, collections::VecDeque};
 
@@ -9,7 +10,8 @@ use super::{
 
 /// Number of subranges per split. More mean fewer rounds but more bytes per difference; Negentropy also uses 16.
 const FANOUT: usize = 16;
-/// Ranges with at most this many ids are listed instead of split. The list costs about two sets of fingerprints.
+/// Ranges with at most this many ids are sent as a list instead of being split. Such a list is about as large as the
+/// fingerprints of two splits.
 const LIST_THRESHOLD: usize = 32;
 
 /// Resource limits of one session.
@@ -39,7 +41,7 @@ impl Default for ReconcileLimits {
 /// The initiator's next step.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ReconcileStep {
-    /// Send this and hand the response to [`Initiator::handle`].
+    /// Send this message to the peer, and pass its response to [`Initiator::handle`].
     Send(Vec<u8>),
     /// The difference is known.
     Done,
@@ -62,7 +64,7 @@ pub struct Initiator {
 #[derive(Clone, Debug)]
 struct PendingRange {
     range: IdRange,
-    /// The two sides are known to differ here.
+    /// Whether the two sides are known to differ in this range.
     differs: bool,
 }
 
@@ -133,7 +135,8 @@ impl Initiator {
             if covered <= range.start {
                 self.pending.push_front(PendingRange { range, differs: false });
             } else if covered < range.end {
-                // A truncated range differs, or the peer would have skipped all of it.
+                // If the response ends inside a range, the rest of that range must differ. Otherwise the peer would
+                // have skipped the whole range.
                 self.pending.push_front(PendingRange { range: covered..range.end, differs: true });
             }
         }

@@ -1,4 +1,5 @@
-//! Messages of set reconciliation: parts of the id space in ascending order (`SPEC.md`, "Set reconciliation").
+//! Encodes and decodes set reconciliation messages, each of which describes consecutive ranges of the id space in
+//! ascending order (`SPEC.md`, "Set reconciliation").
 
 use super::{Fingerprint, IdBound, ItemId};
 

@@ -1,4 +1,4 @@
-//! Reconciliation finds exactly the symmetric difference, in few rounds, and withstands any bytes.
+//! Tests that reconciliation finds exactly the symmetric difference in few rounds, and handles arbitrary input safely.
 
 use std::{
     cell::{Cell, RefCell},
@@ -104,7 +104,7 @@ fn lowest_and_highest_ids_are_reconciled() {
     check(&[low, near].into_iter().collect(), &[near].into_iter().collect(), FULL);
 }
 
-/// The limit applies per response, whether or not the caller takes the results in between.
+/// The limit on local-only ids applies per response, whether or not the caller takes the results in between.
 #[test]
 fn local_only_ids_per_response_are_bounded() {
     const BYTES: usize = 4096;

@@ -1,18 +1,19 @@
-//! The key ranges for which this node keeps rows, by wanted copies.
+//! Computes the key ranges that this node's reference table covers, separately for each requested number of copies (k).
 //!
-//! They must include the keys for which this node is among the k + 4 nearest. They are wider by [`MARGIN`] ranks, so an
-//! ordinary departure needs no manifest reads. They shrink once they exceed twice the margin.
+//! The ranges must include the keys for which this node is among the k + 4 nearest peers. They are wider by [`MARGIN`]
+//! ranks, so that a peer's departure normally requires no manifests to be read. They shrink once they exceed the
+//! required ranges by twice that margin.
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use super::{EXTRA, KeyRangeSet, MARGIN, PIN, peer_rank::PeerRank};
 
-/// The key ranges for which this node keeps rows.
+/// The key ranges that this node's reference table covers.
 #[derive(Debug)]
 pub(super) struct AssignedRanges {
     /// This node's rank among the peers in view, once known.
     rank: Option<PeerRank>,
-    /// Ranges by wanted copies: at most 16 entries.
+    /// The ranges for each requested number of copies, so at most 16 entries.
     by_copies: BTreeMap<u8, Arc<KeyRangeSet>>,
     /// The whole keyspace, which pins cover.
     everywhere: Arc<KeyRangeSet>,
@@ -21,7 +22,7 @@ pub(super) struct AssignedRanges {
 /// A change of the assigned ranges.
 #[derive(Clone, Debug)]
 pub(super) struct RangeChange {
-    /// The wanted copies to which the ranges apply.
+    /// The requested number of copies to which the ranges apply.
     pub(super) copies: u8,
     /// The new ranges.
     pub(super) ranges: Arc<KeyRangeSet>,
@@ -45,13 +46,13 @@ impl AssignedRanges {
         self.rank.as_ref().is_some_and(|rank| within(rank, 1, 0) == *self.everywhere)
     }
 
-    /// Returns the ranges by wanted copies, excluding pins.
+    /// Returns the ranges for each requested number of copies, excluding pins.
     pub(super) fn by_copies(&self) -> &BTreeMap<u8, Arc<KeyRangeSet>> {
         &self.by_copies
     }
 
-    /// Returns the ranges for `copies`, as the same allocation until they [change](Self::set_rank). They are empty for
-    /// a new number of copies while the rank is unknown.
+    /// Returns the ranges for chunks with the given number of `copies`. The same `Arc` is returned until the ranges
+    /// [change](Self::set_rank). While this node's rank is unknown, the ranges for a new number of copies are empty.
     pub(super) fn for_copies(&mut self, copies: u8) -> Arc<KeyRangeSet> {
         if copies == PIN {
             return self.everywhere.clone();

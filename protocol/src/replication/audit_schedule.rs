@@ -1,4 +1,4 @@
-//! Schedules the audits of neighbours.
+//! Schedules audits, in which this node checks that its neighbours in the keyspace hold the chunks assigned to them.
 
 use std::{
     collections::BTreeMap,
@@ -13,7 +13,8 @@ use crate::rng::SeededRng;
 /// Time after which an unanswered audit is abandoned.
 const AUDIT_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Minimum interval before a follow-up audit, however short the repair delay, unless the base interval is shorter.
+/// Minimum interval before a follow-up audit. It applies however short the repair delay is, but is capped by the base
+/// interval.
 const MIN_FOLLOW_UP: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
@@ -36,7 +37,7 @@ pub(super) struct AuditSchedule {
 
 impl AuditSchedule {
     /// Creates a schedule with initial interval `base`. A peer that lacks chunks is audited again within the repair
-    /// `delay`, to see whether it is filling.
+    /// `delay`, to see whether it is making progress in fetching them.
     pub(super) fn new(base: Duration, delay: Duration) -> Self {
         let base = base.min(MAX_AUDIT_INTERVAL);
         Self { base, follow_up: base.min((delay * 2 / 3).max(MIN_FOLLOW_UP)), neighbours: BTreeMap::new() }
@@ -56,7 +57,8 @@ impl AuditSchedule {
         }
     }
 
-    /// Schedules every neighbour within the base interval, after a change.
+    /// Resets every neighbour's interval, and schedules its next audit within the base interval. Called after nearby
+    /// peers have changed.
     pub(super) fn reset(&mut self, now: Instant, rng: &mut SeededRng) {
         for neighbour in self.neighbours.values_mut() {
             neighbour.interval = self.base;
@@ -99,15 +101,15 @@ impl AuditSchedule {
         }
     }
 
-    /// Records that the last audit established the peer's holdings.
+    /// Records that the last audit of `peer` determined which chunks it holds.
     pub(super) fn mark_conclusive(&mut self, peer: &PeerId) {
         if let Some(neighbour) = self.neighbours.get_mut(peer) {
             neighbour.conclusive = neighbour.begun;
         }
     }
 
-    /// Returns the time since which every connected neighbour has had a conclusive audit, or `None` if any has had
-    /// none.
+    /// Returns the time since which every connected neighbour has had a conclusive audit, or `None` if some connected
+    /// neighbour has never had one.
     pub(super) fn all_audited_since(&self, now: Instant, connected: impl Fn(&PeerId) -> bool) -> Option<Instant> {
         let reachable = self.neighbours.iter().filter(|(peer, _)| connected(peer));
         reachable.map(|(_, neighbour)| neighbour.conclusive).try_fold(now, |all, one| Some(all.min(one?)))
@@ -127,7 +129,7 @@ mod tests {
     const BASE: Duration = Duration::from_secs(600);
     const DELAY: Duration = Duration::from_secs(300);
 
-    /// Distinct peers; any 32 bytes are an ed25519 secret key.
+    /// Returns a distinct peer id for each seed. Any 32 bytes are a valid ed25519 secret key.
     fn peer(seed: u8) -> PeerId {
         Keypair::ed25519_from_bytes([seed; 32]).expect("32 bytes").public().to_peer_id()
     }

@@ -1,12 +1,12 @@
 //! Counts the existing copies of this node's assigned chunks without reading their rows.
 //!
-//! Rows are counted by key prefix ([`PrefixCounts`]). Keys with one prefix have the same nearest peers, so one ranking
-//! serves a whole group, and adjacent groups with no peer between them. Only chunks known to be missing somewhere are
-//! examined individually.
+//! Rows are counted by key prefix ([`PrefixCounts`]). Keys with the same prefix have the same nearest peers, so one
+//! ranking serves a whole group of keys, and also adjacent groups with no peer between them. Only chunks known to be
+//! missing somewhere are examined individually.
 //!
-//! A copy counts if its holder is reachable. An absent peer keeps its rank, so its copies count as missing at once, and
-//! until audits have found replacements. The next nearest peer is assumed to hold the copy of a peer that is full, has
-//! lied, has lacked the chunk for long, or is new and still filling.
+//! A copy counts if its holder is reachable. An offline peer keeps its rank, so its copies count as missing
+//! immediately, and until audits have found replacements. If a peer is full, has lied, has lacked the chunk for too
+//! long, or is new and still fetching its chunks, the next nearest peer is assumed to hold the copy instead.
 
 use std::collections::BTreeSet;
 
@@ -35,7 +35,7 @@ pub(super) struct CopyCounter<'a> {
     pub(super) holdings: &'a PeerHoldings,
     pub(super) queue: &'a RepairQueue,
     pub(super) counts: &'a PrefixCounts,
-    /// The ranks beyond k at which a peer may stand in.
+    /// Number of peers beyond the k nearest that may hold a chunk in place of a nearer peer.
     pub(super) stand_ins: usize,
 }
 
@@ -72,10 +72,12 @@ impl CopyCounter<'_> {
         ranking
     }
 
-    /// Counts a chunk's copies, up to `wanted`. With `known`, also uses the holdings recorded for this chunk.
+    /// Counts a chunk's copies, up to `wanted`. If `known` is set, also takes into account which peers are recorded as
+    /// holding or lacking this particular chunk.
     fn copies_of(&self, ranking: &Ranking, key: &Key, wanted: u8, known: bool) -> u8 {
         let (mut slots, mut copies) = (usize::from(wanted), 0);
-        // A chunk that none of the queried peers has is not assumed to be on a further one.
+        // If peers were queried for the chunk, only those peers are considered. The chunk is not assumed to be on a
+        // more distant peer.
         let is_queried = known && self.queue.is_missing(key);
         let reach = if is_queried {
             queried_ranks(wanted, self.view.nearer(key), self.stand_ins)
@@ -87,7 +89,8 @@ impl CopyCounter<'_> {
             let available = (local || self.view.is_connected(peer)) && !self.view.is_liar(peer);
             let lacks = known && if local { self.queue.is_missing(key) } else { self.holdings.is_missing(key, peer) };
             if rank >= slots {
-                // Cached copies are known only for locally missing chunks, whose holders were queried.
+                // This peer is outside the replica set. Its cached copy is known only if the chunk is missing locally,
+                // because the holders of such chunks were queried.
                 copies += u8::from(known && available && self.queue.is_holder(key, peer));
             } else if available && !lacks {
                 copies += 1;

@@ -1,7 +1,7 @@
-//! A small digest of the live publications that also locates changes.
+//! A small, bucketed digest of the set of live publications, which shows in which buckets the set has changed.
 //!
-//! It is saved when everything is indexed. Buckets that still match later need no re-indexing, so each change costs
-//! 1/64 of the publications.
+//! The digest is saved whenever all publications are indexed. After a restart, buckets that still match need no
+//! re-indexing, so each change causes only 1/64 of the publications to be re-indexed.
 
 /// Number of buckets, selected by the first six bits of an id.
 const BUCKETS: usize = 64;

@@ -1,4 +1,4 @@
-//! Evicts copies once enough nearer peers have proved possession.
+//! Evicts local copies of chunks once enough peers nearer to the chunk's key have proved that they hold it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,7 +10,7 @@ use libp2p_identity::PeerId;
 use super::REQUEST_KEYS;
 use crate::{ChunkRef, key::Key};
 
-/// Maximum number of copies awaiting proofs: one request's worth per peer.
+/// Maximum number of copies awaiting proofs, chosen so that a single request to each peer covers them all.
 const MAX_PROVING: usize = REQUEST_KEYS;
 
 /// The peers whose proofs allow an eviction.
@@ -20,13 +20,17 @@ pub(super) struct EvictionProvers {
     needed: usize,
     /// Peers whose proof is outstanding.
     awaited: BTreeSet<PeerId>,
-    /// Peers that are asked once the others have proved enough.
+    /// Peers that are asked in a second round, once the peers in `awaited` have answered and if enough proofs are still
+    /// possible.
     later: Vec<PeerId>,
 }
 
 impl EvictionProvers {
-    /// Chooses among `likely` holders and `full` peers, if they are enough. Full peers often lack the chunk, and are
-    /// asked first, so that the others do not hash it in vain.
+    /// Chooses the peers to ask for proofs among the `likely` holders and the `full` peers. Returns `None` if there are
+    /// fewer than `needed` in total.
+    ///
+    /// If the likely holders are too few, the full peers are asked first. They often lack the chunk, in which case the
+    /// other peers are spared from hashing it for nothing.
     pub(super) fn choose(needed: usize, mut likely: Vec<PeerId>, full: Vec<PeerId>) -> Option<Self> {
         debug_assert_eq!(
             likely.iter().chain(&full).collect::<BTreeSet<_>>().len(),
@@ -59,7 +63,7 @@ pub(super) struct Evictions {
     busy: BTreeSet<PeerId>,
     /// When more copies may become evictable.
     retry_at: Option<Instant>,
-    /// End of the backoff for each peer that did not answer. Bounded by the view.
+    /// End of the backoff for each peer that did not answer. The size is bounded by the number of peers in view.
     backoff: BTreeMap<PeerId, Instant>,
 }
 
@@ -94,7 +98,7 @@ impl Evictions {
         self.backoff.get(peer).copied()
     }
 
-    /// Queues a copy for eviction once enough `provers` have proved it.
+    /// Queues a local copy for eviction. It is evicted once enough `provers` have proved that they hold the chunk.
     pub(super) fn add(&mut self, key: Key, entry: ChunkRef, provers: EvictionProvers) {
         if self.proving.contains_key(&key) {
             return;
@@ -122,7 +126,8 @@ impl Evictions {
         Some((peer, entries))
     }
 
-    /// Handles a response, or its absence. Returns the peer, the evictable copies and the keys that it failed to prove.
+    /// Handles the response to a proof request, where `proved` is `None` if the peer did not answer. Returns the peer,
+    /// the copies that can now be evicted, and the keys for which the peer's proof failed.
     pub(super) fn on_response(
         &mut self,
         request: u64,
@@ -164,7 +169,7 @@ impl Evictions {
         }
         self.proving.clear();
         self.unsent.clear();
-        // A proof that is on its way must not count for a later batch.
+        // Responses to requests still in flight must not count for a later batch.
         self.requests.values_mut().for_each(|(_, keys)| keys.clear());
     }
 }
@@ -176,7 +181,7 @@ mod tests {
     use super::*;
     use crate::{Cid, Codec};
 
-    /// Distinct peers; any 32 bytes are an ed25519 secret key.
+    /// Returns a distinct peer id for each seed. Any 32 bytes are a valid ed25519 secret key.
     fn peer(seed: u8) -> PeerId {
         Keypair::ed25519_from_bytes([seed; 32]).expect("32 bytes").public().to_peer_id()
     }

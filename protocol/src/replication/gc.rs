@@ -1,12 +1,13 @@
-//! Decides when unreferenced chunks may be deleted.
+//! Decides when garbage collection may delete unreferenced chunks.
 //!
-//! The row's grace period must have expired ([`ReferenceRow::grace_ends`]), and it must have become unreferenced before
-//! the *barrier*. Every storing peer seen within [`GC_WAIT_GRACES`] grace periods has completed a catch-up that began
-//! at or after the barrier, so this node knows any publication from the other side of a partition. A peer that never
-//! catches up is awaited no longer than a departed peer. An unreadable manifest [pauses](GcPause) deletion.
+//! The chunk's grace period must have expired ([`ReferenceRow::grace_ends`]), and the chunk must have become
+//! unreferenced before the *barrier*. The barrier is the time since which every storing peer seen within
+//! [`GC_WAIT_GRACES`] grace periods has begun and completed a catalogue sync with this node. This node therefore knows
+//! any publication made before the barrier on the other side of a partition. A peer that never completes a sync is
+//! awaited no longer than a departed peer. An unreadable manifest [pauses](GcPause) deletion.
 //!
-//! No rows are kept here. A full scan finds the expired rows and records when the next scan is worthwhile: at the next
-//! end of a grace period, or when the barrier may have passed a blocked row.
+//! This module keeps no rows. A full scan of the reference table finds the expired rows and records when the next scan
+//! is worthwhile: when the next grace period ends, or when the barrier may have advanced past a blocked row.
 
 use std::{
     collections::BTreeMap,
@@ -17,27 +18,33 @@ use libp2p_identity::PeerId;
 
 use super::{GC_WAIT_GRACES, LocalTime, PeerView, ReferenceRow, view::MAX_PEERS};
 
-/// Minimum interval between full scans, capped by the grace period. A million rows take seconds of CPU time.
+/// Minimum interval between full scans, capped by the grace period. Scanning a million rows takes seconds of CPU time.
 const SCAN_INTERVAL: Duration = Duration::from_secs(10);
-/// Expired chunks are collected at most this often per grace period. Otherwise each dropped version would cost a scan.
+/// Maximum number of scans for expired chunks per grace period. Without this limit, every dropped version would cause
+/// its own scan.
 const SCANS_PER_GRACE: u32 = 24;
-/// Interval between barrier checks when nothing has changed, capped by the grace period. Departed peers expire with
-/// time alone.
+/// Interval between barrier checks when nothing has changed, capped by the grace period. The checks are needed because
+/// the wait for a departed peer ends without any event.
 const IDLE_INTERVAL: Duration = Duration::from_secs(600);
-/// Interval between catch-up requests to one peer, capped by the grace period.
+/// Interval between catalogue sync requests to one peer, capped by the grace period.
 const CATALOGUE_SYNC_RETRY: Duration = Duration::from_secs(60);
 /// Lower bound on the intervals, however short the grace period.
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Why a chunk without a reference may still belong to a live version.
+/// Why garbage collection is paused. In each case, a chunk without a reference may still belong to a live version that
+/// is not indexed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum GcPause {
-    /// Publications of an open network are not indexed. The pause ends, or any stranger could fill every disk.
+    /// Some publications in an open network are not indexed. The pause ends at the given time, because otherwise any
+    /// peer could block garbage collection and fill every disk.
     Until(Instant),
-    /// Publications are still being read.
+    /// Some publications are still being indexed.
     Reading,
-    /// A manifest of a private network cannot be read. After [`GC_WAIT_GRACES`] grace periods a full store deletes the
-    /// chunks whose withdrawal it saw. Those that never had a reference here are the likeliest to be in that manifest.
+    /// A manifest in a private network cannot be read.
+    ///
+    /// After [`GC_WAIT_GRACES`] grace periods, a full store nevertheless deletes the chunks that once had a reference
+    /// on this node. Chunks that never had a reference are kept, because they are the most likely to belong to the
+    /// unreadable manifest.
     Unreadable,
 }
 
@@ -59,7 +66,7 @@ pub struct GcLimit {
 }
 
 impl GcLimit {
-    /// Returns whether the row's chunk is among them.
+    /// Returns whether the row's chunk may be deleted once its grace period is over.
     pub fn allows(&self, row: &ReferenceRow) -> bool {
         let is_old = row.unreferenced_at().is_some_and(|time| time < self.unreferenced_before);
         is_old && (row.was_referenced() || !self.only_withdrawn)
@@ -71,34 +78,38 @@ impl GcLimit {
 pub(super) enum GcAction {
     /// Scan every row, because some may have expired.
     Scan,
-    /// Catch up with these connected peers.
+    /// Run a catalogue sync with these connected peers.
     CatalogueSync(Vec<PeerId>),
 }
 
-/// Tracks the barrier and schedules garbage collection.
+/// Schedules garbage collection, and tracks the *barrier*: the time since which every recently seen storing peer has
+/// synced its catalogue with this node.
 #[derive(Debug)]
 pub(super) struct GcSchedule {
     grace: Duration,
     /// When this node started, on the driver's clock and on the local clock.
     started: (Instant, LocalTime),
-    /// Start of the last completed catch-up with each peer. Bounded to seven grace periods and the size of a view.
+    /// Start time of the last completed catalogue sync with each peer. Entries are kept for seven grace periods, and
+    /// for at most `MAX_PEERS` peers.
     caught_up: BTreeMap<PeerId, LocalTime>,
-    /// Catch-up requests made within [`CATALOGUE_SYNC_RETRY`], with their times.
+    /// Catalogue sync requests made within [`CATALOGUE_SYNC_RETRY`], with their times.
     requested: BTreeMap<PeerId, Instant>,
     /// Earliest end of a grace period among stored chunks.
     grace_ends: Option<LocalTime>,
-    /// Earliest time at which an expired row that waits for the barrier became unreferenced.
+    /// The earliest time at which a blocked row became unreferenced. A row is blocked if its grace period has expired
+    /// but the barrier or a pause still prevents its deletion.
     blocked: Option<LocalTime>,
-    /// The same among the rows that once had a reference.
+    /// Like `blocked`, but only among the rows that once had a reference.
     blocked_withdrawn: Option<LocalTime>,
     /// Earliest time of the next scan for expired chunks.
     next_scan: Instant,
     /// When the next action was last computed.
     last_check: Option<Instant>,
-    /// Whether a catch-up completed or peers changed since the last check, or a connected peer is awaited.
+    /// Whether the next check should happen soon: a catalogue sync completed or peers changed since the last check, or
+    /// a sync with a connected peer is awaited.
     dirty: bool,
     pause: Option<GcPause>,
-    /// When deletion was last possible. Meaningless without a pause.
+    /// When the current pause began. Meaningless while there is no pause.
     paused_at: Instant,
     is_full: bool,
 }
@@ -134,13 +145,13 @@ impl GcSchedule {
         self.dirty = true;
     }
 
-    /// Records a completed catch-up that started at `begun`.
+    /// Records a completed catalogue sync that started at `begun`.
     pub(super) fn on_caught_up(&mut self, peer: PeerId, begun: Instant) {
         let begun = self.local_time(begun);
         let known = self.caught_up.entry(peer).or_default();
         *known = (*known).max(begun);
         self.dirty = true;
-        // Older catch-ups are irrelevant, because no peer is awaited for longer.
+        // Syncs older than seven grace periods are irrelevant, because no peer is awaited for longer.
         let longest = (self.grace * GC_WAIT_GRACES).as_secs();
         self.caught_up.retain(|_, known| known.0.saturating_add(longest) >= begun.0);
         while self.caught_up.len() > MAX_PEERS
@@ -189,7 +200,7 @@ impl GcSchedule {
         }
     }
 
-    /// Returns what the barrier and the pause allow. Cost: O(peers).
+    /// Returns which expired chunks may be deleted, given the barrier and any pause. Cost: O(peers).
     pub(super) fn limit(&self, now: Instant, view: &PeerView) -> GcLimit {
         let longest = self.grace * GC_WAIT_GRACES;
         match self.pause {
@@ -198,7 +209,9 @@ impl GcSchedule {
                 let unreferenced_before = if now >= self.paused_at + longest {
                     self.barrier(now, view)
                 } else {
-                    // A restart begins the pause anew, but the rows' times are on disk. No barrier is older than this.
+                    // A restart resets `paused_at`, but the rows' timestamps persist on disk. Chunks that became
+                    // unreferenced over seven grace periods ago may therefore be deleted. The barrier is never older
+                    // than that.
                     LocalTime(self.local_time(now).0.saturating_sub(longest.as_secs()))
                 };
                 GcLimit { unreferenced_before, only_withdrawn: true }
@@ -207,8 +220,8 @@ impl GcSchedule {
         }
     }
 
-    /// Returns the time since which every recently seen storing peer has caught up, but at most seven grace periods
-    /// ago. Cost: O(peers).
+    /// Returns the time since which every recently seen storing peer has completed a catalogue sync, but no earlier
+    /// than seven grace periods ago. Cost: O(peers).
     pub(super) fn barrier(&self, now: Instant, view: &PeerView) -> LocalTime {
         let longest = self.grace * GC_WAIT_GRACES;
         let seen = view.seen_within(now, longest);
@@ -246,7 +259,8 @@ impl GcSchedule {
         (self.last_check, self.dirty) = (Some(now), false);
         let expired = self.next_scan <= now && self.grace_ends.is_some_and(|ends| ends <= self.local_time(now));
         let limit = self.limit(now, view);
-        // Rows that stay in any case must not cause one scan after another.
+        // Rows that the current limit can never release are ignored, because they would otherwise trigger one scan
+        // after another.
         let blocked = if limit.only_withdrawn { self.blocked_withdrawn } else { self.blocked };
         let unblocked = blocked.is_some_and(|unreferenced| unreferenced < limit.unreferenced_before);
         if expired || unblocked {
@@ -260,7 +274,8 @@ impl GcSchedule {
         Some(GcAction::CatalogueSync(self.request_catalogue_syncs(now, unreferenced, view)))
     }
 
-    /// Selects the connected peers that have not caught up since `unreferenced` and were not asked recently.
+    /// Selects the connected peers that have not synced their catalogue with this node since `unreferenced` and were
+    /// not asked recently.
     fn request_catalogue_syncs(&mut self, now: Instant, unreferenced: LocalTime, view: &PeerView) -> Vec<PeerId> {
         let interval = self.cap_to_grace(CATALOGUE_SYNC_RETRY);
         let known = |peer: &PeerId| self.caught_up.get(peer).is_some_and(|begun| *begun > unreferenced);
@@ -307,7 +322,7 @@ mod tests {
     /// The node's local time at its start.
     const FIRST: LocalTime = LocalTime(50_000);
 
-    /// Distinct peers; any 32 bytes are an ed25519 secret key.
+    /// Returns a distinct peer id for each seed. Any 32 bytes are a valid ed25519 secret key.
     fn peer(seed: u8) -> PeerId {
         Keypair::ed25519_from_bytes([seed; 32]).expect("32 bytes").public().to_peer_id()
     }
@@ -346,11 +361,11 @@ mod tests {
         assert_eq!(barrier(&gc, 100, &view), FIRST.0 + 100 - 7000, "only one peer has caught up");
         gc.on_caught_up(peer(2), at(70));
         assert_eq!(barrier(&gc, 100, &view), FIRST.0 + 70);
-        // Catch-ups may finish out of order.
+        // Catalogue syncs may finish out of order.
         gc.on_caught_up(peer(1), at(60));
         gc.on_caught_up(peer(2), at(95));
         assert_eq!(barrier(&gc, 100, &view), FIRST.0 + 90);
-        // A departed peer counts for seven grace periods after it was last seen.
+        // A departed peer holds back the barrier for seven grace periods after it was last seen.
         view.on_left(at(100), &peer(1), at(100));
         assert_eq!(barrier(&gc, 7099, &view), FIRST.0 + 99, "capped at seven grace periods");
         assert_eq!(barrier(&gc, 7094, &view), FIRST.0 + 94);
@@ -390,7 +405,7 @@ mod tests {
         assert_eq!(gc.deadline(), Some(now));
         assert_eq!(gc.take_due(now, &view), Some(GcAction::Scan));
         assert!(!may_free(&mut gc, now, &view, FIRST), "the barrier");
-        // A newly blocked row is checked soon, and connected storing peers are asked at intervals.
+        // A newly blocked row is checked soon, and connected storing peers are asked for a catalogue sync at intervals.
         let now = now + SCAN_INTERVAL;
         assert_eq!(gc.deadline(), Some(now));
         assert_eq!(gc.take_due(now, &view), Some(GcAction::CatalogueSync(vec_sorted([1, 2]))));
@@ -437,7 +452,7 @@ mod tests {
     fn pruning_old_catalogue_syncs_does_not_change_the_barrier() {
         let start = Instant::now();
         let (mut gc, mut view) = node(start);
-        // The model keeps every catch-up.
+        // The reference model remembers every catalogue sync.
         let (mut all, mut asked) = (BTreeMap::new(), 0);
         for number in 0..200_u32 {
             let now = start + GRACE / 10 * number;
@@ -451,10 +466,10 @@ mod tests {
             gc.on_caught_up(other, now);
             all.insert(other, gc.local_time(now));
             view.on_left(now, &other, now);
-            // The two connected peers have not caught up, so they are asked.
+            // The two connected peers have not synced their catalogues, so they are asked to.
             asked += gc.request_catalogue_syncs(now, gc.local_time(now), &view).len();
             let seen: Vec<PeerId> = view.seen_within(now, GRACE * GC_WAIT_GRACES).collect();
-            // No behaviour shows this memory bound.
+            // The memory bound is checked on the private field, because no behaviour reveals it.
             assert!(gc.caught_up.len() <= seen.len() + 1, "{} of {}", gc.caught_up.len(), seen.len());
             let longest = LocalTime(gc.local_time(now).0.saturating_sub(7000));
             let slowest = seen.iter().map(|peer| all.get(peer).copied().unwrap_or_default()).min();
@@ -465,7 +480,7 @@ mod tests {
         let now = start + GRACE * 20;
         [1, 2].into_iter().for_each(|other| drop(view.on_left(now, &peer(other), now)));
         assert!(gc.request_catalogue_syncs(now, gc.local_time(now), &view).is_empty());
-        // No behaviour shows this memory bound.
+        // The memory bound is checked on the private field, because no behaviour reveals it.
         assert!(gc.requested.is_empty());
         [1, 2].into_iter().for_each(|other| gc.on_caught_up(peer(other), now));
         assert_eq!(gc.barrier(now, &view).0, FIRST.0 + 13_100, "the oldest catch-up of an awaited peer is kept");

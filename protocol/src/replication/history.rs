@@ -1,18 +1,21 @@
-//! Indexes the versions of an entry by their differences, so that a new version costs what changed.
+//! Indexes the versions of an entry incrementally, so that the cost of a new version is proportional to what changed.
 //!
-//! A *history* is the live versions of one entry that have prefix trees and want the same number of copies. A row
-//! references it once, with the [span](VersionSpan) from the first to the last version that lists the chunk.
+//! A *history* is the live versions of one entry that have prefix trees as manifests and request the same number of
+//! copies. A chunk's row in the reference table has a single reference to the history, with the [span](VersionSpan)
+//! from the first to the last version that lists the chunk.
 //!
-//! Each indexed version *owns* the numbers from its own to just below the next version's. The lowest version also owns
-//! all numbers below it, and the highest all above, so a chunk of every version has a span that never changes. When a
-//! version comes or goes, in any order, one span changes its owner, and only the two owners are compared.
+//! Each indexed version *owns* the version numbers from its own to just below the next version's. The lowest version
+//! also owns all numbers below it, and the highest all numbers above it, so a chunk that is in every version has a span
+//! that never changes. When a version is added or removed, in any order, one span of numbers changes its owner, and
+//! only the manifests of the old and the new owner are compared.
 //!
-//! Invariant: a row's span contains every number whose owner lists the chunk. A reference ends only when its span is
-//! empty, so no listed chunk loses it. While versions go lowest first, it also ends with the last version that lists
-//! the chunk. In another order, a chunk that had left and returned would keep it, so a rebuild follows.
+//! Invariant: a row's span contains every number whose owner lists the chunk. A reference is removed only when its span
+//! is empty, so a listed chunk never loses its reference. If versions are removed lowest first, the reference is also
+//! removed together with the last version that lists the chunk. In any other order, a chunk that was dropped and later
+//! re-added could keep a stale reference, so such a removal triggers a rebuild.
 //!
-//! A comparison that breaks off leaves the spans unreliable. The history is then *rebuilt* under a higher *epoch*, and
-//! a sweep afterwards ends the references that still have a lower one.
+//! An interrupted comparison leaves the spans unreliable. The history is then *rebuilt* under a higher *epoch* number,
+//! and a subsequent sweep removes the references that still have a lower epoch.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -52,17 +55,18 @@ impl VersionSpan {
     }
 }
 
-/// A span that changes its owner. Rows include it for the chunks that only `new` has, and exclude it for those that
-/// only `old` has.
+/// One step of an incremental update, which reassigns a span of version numbers from the `old` manifest to the `new`
+/// manifest. The span is added to the rows of the chunks that only `new` lists, and removed from the rows of the chunks
+/// that only `old` lists.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct HistoryStep {
-    /// The numbers that change their owner.
+    /// The version numbers that are reassigned.
     pub span: VersionSpan,
-    /// The manifest of the previous owner, if any.
+    /// The manifest that represented these version numbers before the step, if any.
     pub old: Option<ManifestRef>,
-    /// The manifest of the next owner, if any.
+    /// The manifest that represents these version numbers after the step, if any.
     pub new: Option<ManifestRef>,
-    /// The version that comes or goes.
+    /// The version that is added or removed.
     version: u64,
 }
 
@@ -73,17 +77,18 @@ pub enum StepOutcome {
     Applied,
     /// The root of the new manifest is unavailable, and no row was changed.
     NotStarted,
-    /// Another node is unavailable. A [rebuild](HistoryUpdate::is_rebuild) must apply whatever can be read. Any other
-    /// update must stop before the first change that it finds after the gap.
+    /// A manifest node other than the new root is unavailable. A [rebuild](HistoryUpdate::is_rebuild) must apply
+    /// whatever can be read. Any other update must stop before the first change that it finds after the unavailable
+    /// node.
     Incomplete,
 }
 
-/// Plans the steps that take a history's rows from the indexed versions to the live ones.
+/// Plans the steps that update a history's references from the currently indexed versions to the live versions.
 #[derive(Debug)]
 pub struct HistoryUpdate {
     indexed: HistoryVersions,
     live: HistoryVersions,
-    /// Live versions that are not indexed, and were not tried yet.
+    /// Live versions that are not indexed and have not been attempted yet.
     arrivals: BTreeSet<u64>,
     rebuild: bool,
     failed: bool,
@@ -97,7 +102,8 @@ impl HistoryUpdate {
         Self { indexed, live, arrivals, rebuild, failed: false }
     }
 
-    /// Returns whether the steps need a new epoch. An update can turn into a rebuild after any step.
+    /// Returns whether this update is a full rebuild, whose steps must use a new epoch. An update can turn into a
+    /// rebuild after any step.
     pub fn is_rebuild(&self) -> bool {
         self.rebuild
     }
@@ -106,7 +112,8 @@ impl HistoryUpdate {
     pub fn next_step(&self) -> Option<HistoryStep> {
         let version = match self.arrivals.first() {
             Some(version) => *version,
-            // A version that could not be indexed may need the chunks of those that have gone.
+            // Removed versions keep their references for now, because a version that could not be indexed may need the
+            // same chunks.
             None if self.failed => return None,
             None => *self.indexed.keys().find(|version| !self.live.contains_key(version))?,
         };
@@ -134,13 +141,14 @@ impl HistoryUpdate {
         }
     }
 
-    /// Returns, after the last step, whether exactly the live versions are indexed.
+    /// Returns whether exactly the live versions are indexed. Call this after the last step.
     pub fn is_complete(&self) -> bool {
         !self.failed
     }
 
-    /// Returns, after the last step, the versions from which the next update can start. After a rebuild, the references
-    /// of lower epochs may be swept if there are such versions. `None` means that the next update is a rebuild.
+    /// Returns the indexed versions from which the next update can start, or `None` if the next update must be a
+    /// rebuild. Call this after the last step. If it returns `Some` after a rebuild, the references from lower epochs
+    /// may be swept.
     pub fn indexed(&self) -> Option<&HistoryVersions> {
         (!self.rebuild || !self.failed).then_some(&self.indexed)
     }

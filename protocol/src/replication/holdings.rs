@@ -1,7 +1,7 @@
 //! Records which chunks peers are known to hold or lack.
 //!
-//! Only the records that decisions need are kept: since when a peer lacks an assigned chunk, and that a full peer holds
-//! a chunk, so that it is not asked again. Each kind has a bound of its own.
+//! Only two kinds of record are needed for repair decisions: since when a peer has lacked an assigned chunk, and that a
+//! full peer holds a chunk, so that it is not asked again. Each kind has its own size limit.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,39 +13,45 @@ use libp2p_identity::PeerId;
 use super::KeyRange;
 use crate::key::Key;
 
-/// Maximum number of missing copies, about 25 MiB. Dropped records are rediscovered by queries or audits.
+/// Maximum number of records of missing copies, which take about 25 MiB. Dropped records are rediscovered by queries or
+/// audits.
 const MAX_RECORDS: usize = 65_536;
-/// Maximum number of copies on full peers, about 16 MiB. For further ones, each scan asks again.
+/// Maximum number of records of copies on full peers, which take about 16 MiB. Copies beyond this limit are queried
+/// again in each scan.
 const MAX_HELD: usize = 1 << 20;
 
-/// Number of repair delays for which a filling peer is awaited.
+/// Maximum number of repair delays to wait for a peer that is still making progress in fetching its assigned chunks.
 const MAX_FILL_DELAYS: u32 = 8;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct MissingCopy {
     since: Instant,
-    /// Start of the repair delay: `since`, or the last audit that found the peer filling.
+    /// Start of the repair delay: `since`, or the time of the last audit that found the peer making progress.
     delay_start: Instant,
 }
 
 /// Bounded record of the chunks that peers hold or lack.
 #[derive(Debug, Default)]
 pub(super) struct PeerHoldings {
-    /// A map of one or two peers would take over 1 KiB.
+    /// The peers that lack each chunk. They are kept in a `Vec`, because a `BTreeMap` of one or two peers would take
+    /// over 1 KiB.
     missing: BTreeMap<Key, Vec<(PeerId, MissingCopy)>>,
     missing_count: usize,
-    /// The [heads](Key::head) of the keys that each full peer has.
+    /// For each full peer, the [first eight bytes](Key::head) of the keys of the chunks that it holds.
     held: BTreeMap<PeerId, BTreeSet<u64>>,
     /// Number of chunks that each neighbour lacked in its last audit, if any.
     last_missing: BTreeMap<PeerId, usize>,
-    /// Missing chunks not yet returned by [`take_overdue`](Self::take_overdue), by start of their delay.
+    /// Missing chunks not yet returned by [`take_overdue`](Self::take_overdue), ordered by the start of their repair
+    /// delay.
     timers: BTreeSet<(Instant, Key, PeerId)>,
-    /// Keys since the last [`take_changes`](Self::take_changes), which is called after every update.
+    /// The keys whose records changed since the last call of [`take_changes`](Self::take_changes). That method is
+    /// called after every update, so the list stays short.
     changes: Vec<KeyRange>,
 }
 
 impl PeerHoldings {
-    /// Records that a full `peer` has the chunk, by proof or by a claim that is safe to believe.
+    /// Records that a full `peer` holds the chunk. The peer must have proved it, or made a claim that is safe to
+    /// believe.
     pub(super) fn set_held(&mut self, key: Key, peer: PeerId) {
         self.clear_missing(key, &peer);
         let has_space = self.held.values().map(BTreeSet::len).sum::<usize>() < MAX_HELD;
@@ -54,17 +60,19 @@ impl PeerHoldings {
         }
     }
 
-    /// Records that `peer` lacks the chunk. The delay runs from the first report.
+    /// Records that `peer` lacks the chunk. The repair delay runs from the first such report.
     pub(super) fn set_missing(&mut self, now: Instant, key: Key, peer: PeerId) {
         if !self.is_missing(&key, &peer) {
             self.insert(key, peer, MissingCopy { since: now, delay_start: now });
         }
     }
 
-    /// Records that an audit found exactly `keys` missing. `filling` is whether the peer reports fetching them.
+    /// Records that an audit found exactly `keys` missing on `peer`. `filling` is whether the peer reports fetching
+    /// them.
     ///
-    /// A peer that lacks fewer chunks than before, or equally many while fetching, is filling (a new disk or a new
-    /// peer). Its delays restart so that no other peer takes over, for at most [`MAX_FILL_DELAYS`] delays in total.
+    /// A peer that lacks fewer chunks than before, or equally many while fetching, is making progress, as a new peer or
+    /// a replaced disk does. Its repair delays restart so that no other peer takes over its chunks, for at most
+    /// [`MAX_FILL_DELAYS`] delays in total.
     pub(super) fn on_audit(&mut self, now: Instant, peer: PeerId, keys: Vec<Key>, filling: bool, delay: Duration) {
         let before = self.last_missing.insert(peer, keys.len());
         let fills = before.is_some_and(|before| keys.len() < before || filling && keys.len() == before);
@@ -83,8 +91,8 @@ impl PeerHoldings {
         }
     }
 
-    /// Drops the audit counts of former neighbours. Their assignment will differ when they return, so the old count
-    /// cannot show whether they are filling.
+    /// Drops the missing-chunk counts of peers that are no longer neighbours. Their assigned chunks will differ when
+    /// they return, so an old count cannot show whether they are making progress.
     pub(super) fn retain_neighbours(&mut self, neighbours: &[PeerId]) {
         self.last_missing.retain(|peer, _| neighbours.contains(peer));
     }
@@ -121,8 +129,8 @@ impl PeerHoldings {
         self.timers.first().map(|(counted, ..)| *counted + delay)
     }
 
-    /// Returns the keys for which a peer's credibility may have changed since the last call, except those reported by
-    /// [`take_overdue`](Self::take_overdue).
+    /// Returns the keys whose assignment may have changed since the last call, because a peer was found to hold or lack
+    /// the chunk. Keys reported by [`take_overdue`](Self::take_overdue) are not included.
     pub(super) fn take_changes(&mut self) -> Vec<KeyRange> {
         std::mem::take(&mut self.changes)
     }

@@ -1,19 +1,21 @@
-//! Manifest indexer: decides which manifests to read over which key ranges, so that the reference table matches the
+//! Decides which manifests to read into the reference table, and over which key ranges, so that the table matches the
 //! catalogue.
 //!
 //! A publication *covers* the ranges over which it was indexed. It should cover the [assigned
-//! ranges](super::assigned_ranges), which change with the peers. Rows record each reference by id, so indexing is
-//! idempotent.
+//! ranges](super::assigned_ranges), which change as peers join and leave. Rows record each reference by id, so indexing
+//! is idempotent.
 //!
-//! A [history](super::history) is indexed like one publication, and read again whenever it is reported as live.
+//! A [history](super::history) (the live versions of one entry) is indexed like a single publication, and is read again
+//! whenever it is reported as live.
 //!
 //! A pin is indexed like a publication with [`PIN`] copies, always over the whole keyspace.
 //!
-//! Listings are kept only while work is pending. The listing of a [settled](super::settled) publication is requested
-//! again by a *replay* of all live publications ([`IndexerOutput::Replay`]).
+//! Chunk listings are kept in memory only while work is pending. When the listing of a fully indexed, or
+//! [settled](super::settled), publication is needed again, the indexer requests a *replay*, in which the driver reports
+//! all live publications again ([`IndexerOutput::Replay`]).
 //!
-//! No coverage is saved for inline listings. Instead, an earlier run leaves a [`PublicationDigest`], and publications
-//! that differ from it are re-indexed ([`IndexerInput::Checkpoint`]).
+//! No coverage is saved on disk for inline listings. Instead, each run saves a [`PublicationDigest`], and the next run
+//! re-indexes the publications that differ from it ([`IndexerInput::Checkpoint`]).
 
 mod events;
 
@@ -37,10 +39,11 @@ const MIN_BACKOFF: Duration = Duration::from_secs(60);
 const MAX_BACKOFF: Duration = Duration::from_secs(3600);
 /// Maximum number of concurrent manifest reads and purges.
 const MAX_SLOW_READS: usize = 4;
-/// Maximum number of publications indexed concurrently, including inline listings: one disk batch.
+/// Maximum number of publications indexed concurrently, including those with inline listings. This is the size of one
+/// disk batch.
 const MAX_IN_FLIGHT: usize = 256;
-/// Maximum number of [pending](ManifestIndexer::pending) publications, at about 300 bytes each. The rest are parked
-/// with the settled publications until a replay.
+/// Maximum number of [pending](ManifestIndexer::pending) publications, at about 300 bytes each. Further publications
+/// are recorded in `settled` as incomplete, without their listings, until a replay reports them again.
 pub const MAX_PENDING: usize = 4096;
 /// Maximum number of publications purged in one full scan.
 const PURGE_BATCH: usize = 4096;
@@ -52,14 +55,14 @@ struct IndexerTask {
     covered: Arc<KeyRangeSet>,
     /// Ranges that may contain the publication's references.
     touched: Arc<KeyRangeSet>,
-    /// Whether the publication has ended, so that its references must be removed.
+    /// Whether the publication is no longer live, so that its references must be removed.
     gone: bool,
     /// Whether a history may have changed since its last successful read began.
     changed: bool,
     /// Replay round in which the publication was last reported.
     round: u16,
     first_seen: Instant,
-    /// The value of `first_seen` at the first of the current run of failed reads.
+    /// The value that `first_seen` had when the current series of failed reads began.
     failing_since: Option<Instant>,
     reading: Option<IndexRead>,
     tries: u32,
@@ -92,7 +95,7 @@ impl IndexerTask {
 struct IndexRead {
     add: bool,
     covers: Arc<KeyRangeSet>,
-    /// Whether it fetches a manifest or scans every row.
+    /// Whether the operation is slow because it fetches a manifest or scans every row.
     slow: bool,
 }
 
@@ -103,16 +106,17 @@ pub struct ManifestIndexer {
     ranges: AssignedRanges,
     /// Publications with unfinished work, and pins.
     tasks: BTreeMap<u64, IndexerTask>,
-    /// All other live publications.
+    /// The live publications that have no entry in `tasks`.
     settled: SettledPublications,
     /// Settled publications whose rows must be verified.
     verifying: BTreeSet<u64>,
     /// Number of replays started, wrapping.
     round: u16,
-    /// Whether settled publications need a replay. `replaying` is set once it is requested.
+    /// Whether a replay is needed to get the listings of some publications in `settled`. `replaying` is set once the
+    /// replay has been requested.
     needs_replay: bool,
     replaying: bool,
-    /// Time of the first input, from which settled publications count their seconds.
+    /// Time of the first input. The timestamps in `settled` are seconds since this time.
     began: Option<Instant>,
     /// Tasks that can start now. Tasks in backoff are in `waiting`; tasks in flight are in neither.
     ready: BTreeSet<u64>,
@@ -123,10 +127,11 @@ pub struct ManifestIndexer {
     /// Live publications that are not fully indexed, by time first seen.
     unindexed: BTreeSet<(Instant, u64)>,
     is_private: bool,
-    /// In a private network, the live publications whose last read failed. They are not `unindexed` as well, unless they
-    /// have changed since.
+    /// In a private network, the live publications whose last read failed. They are in `unindexed` as well only if they
+    /// have changed since that read.
     unreadable: BTreeSet<u64>,
-    /// `None` unless the ranges are the whole keyspace. Then whether all was indexed at some time since.
+    /// `None` unless the assigned ranges are the whole keyspace. Otherwise, whether all publications were fully indexed
+    /// at some point since the ranges became the whole keyspace.
     has_all_keys: Option<bool>,
     gc_pause: Option<GcPause>,
     /// Digest of all live publications.
@@ -135,7 +140,8 @@ pub struct ManifestIndexer {
 }
 
 impl ManifestIndexer {
-    /// Creates an empty indexer. `ranges` are the assigned ranges saved by an earlier run, by wanted copies.
+    /// Creates an empty indexer. `ranges` are the assigned ranges saved by an earlier run, for each requested number of
+    /// copies.
     pub fn new(grace: Duration, ranges: BTreeMap<u8, Arc<KeyRangeSet>>) -> Self {
         Self {
             grace,
@@ -167,7 +173,8 @@ impl ManifestIndexer {
         Self { digest: PublicationDigest::new(salt), ..self }
     }
 
-    /// Sets whether all publishers are members. Time then ends no [pause](GcPause) of garbage collection.
+    /// Sets whether the network is private, so that all publishers are trusted members. In a private network, a
+    /// [pause](GcPause) of garbage collection never times out.
     #[must_use]
     pub fn with_private(self, is_private: bool) -> Self {
         Self { is_private, ..self }
@@ -183,7 +190,7 @@ impl ManifestIndexer {
         self.ranges().keys().copied().max().unwrap_or(1)
     }
 
-    /// Returns the key ranges for which rows are kept, by wanted copies.
+    /// Returns the key ranges that the reference table covers, for each requested number of copies.
     pub fn ranges(&self) -> &BTreeMap<u8, Arc<KeyRangeSet>> {
         self.ranges.by_copies()
     }
@@ -194,7 +201,8 @@ impl ManifestIndexer {
         self.reading == 0 && self.ready.is_empty() && self.waiting.is_empty() && replayed
     }
 
-    /// Returns whether a chunk at any key finds its references here, or garbage collection waits until it does.
+    /// Returns whether this node has indexed the whole keyspace. If so, a chunk with any key is safe to store here:
+    /// either its references are in the table, or garbage collection is paused until they are.
     pub fn has_all_keys(&self) -> bool {
         self.has_all_keys == Some(true)
     }
@@ -249,13 +257,13 @@ impl ManifestIndexer {
         } else {
             self.unindexed.insert(since);
         }
-        // A task in flight or in backoff is reconsidered when that ends.
+        // A task that is in flight or in backoff is reconsidered when its read or backoff ends.
         if task.reading.is_none() && task.retry_at.is_none() {
             self.ready.insert(id);
         }
     }
 
-    /// Marks a publication as done and settles it if possible.
+    /// Marks a publication as fully indexed, and moves it from `tasks` to `settled` if possible.
     fn finish(&mut self, id: u64) {
         self.ready.remove(&id);
         let Some(task) = self.tasks.get(&id) else { return };
@@ -295,7 +303,8 @@ impl ManifestIndexer {
         }
         let full = self.pending() >= MAX_PENDING;
         if full && let Some(cover) = self.settled.get(id).cloned() {
-            // A new version pauses garbage collection while it is parked, too.
+            // A history with a new version is marked incomplete, so that it pauses garbage collection even while it
+            // waits for a replay.
             let (seen, outdated) = (self.seconds(now), IndexCoverage { complete: false, ..cover.clone() });
             if is_history && !self.settled.put(id, outdated, seen, self.round) {
                 self.settled.put(id, cover, seen, self.round);
@@ -321,7 +330,8 @@ impl ManifestIndexer {
         }
         if let Some(task) = self.tasks.get_mut(&id) {
             task.round = self.round;
-            // The publication was restored before its references were removed. The task may lack its listing.
+            // If `gone` was set, the publication was restored before its references were removed. The task may then
+            // lack its listing.
             let restored = std::mem::take(&mut task.gone);
             if restored {
                 self.digest.toggle(id);
@@ -364,7 +374,7 @@ impl ManifestIndexer {
     fn on_gone(&mut self, now: Instant, id: u64, source: Option<IndexerSource>) {
         self.verifying.remove(&id);
         if let Some((cover, seen)) = self.settled.take(id) {
-            // Without the listing, the references are purged by a full scan.
+            // If the listing is unknown, `tries = 1` selects a purge, which removes the references by a full scan.
             let tries = u32::from(source.is_none());
             let source = source.unwrap_or_else(|| IndexerSource::unknown(id, cover.copies));
             let task = IndexerTask::new(source, cover.covered, cover.touched, self.instant(now, seen));
@@ -381,7 +391,8 @@ impl ManifestIndexer {
         }
     }
 
-    /// Handles an id found in rows. If it is not live and its ranges are unknown, schedules a purge.
+    /// Handles a publication id that was found in the reference table. If the publication is not live and the ranges of
+    /// its references are unknown, schedules a purge.
     fn on_stale(&mut self, now: Instant, id: u64) {
         if self.settled.get(id).is_some() {
             return;
@@ -407,7 +418,8 @@ impl ManifestIndexer {
             return;
         }
         let Some(task) = self.tasks.get_mut(&id) else { return };
-        // An update that is running or will be retried reads only differences, so a rebuild must follow.
+        // An update of a history that is running or will be retried reads only differences. Clearing its coverage
+        // forces a full rebuild afterwards.
         if task.source.is_history() && (task.reading.is_some() || task.retry_at.is_some()) {
             task.covered = Arc::default();
             task.reading.iter_mut().for_each(|read| read.covers = Arc::default());
@@ -419,7 +431,7 @@ impl ManifestIndexer {
         self.ready.insert(id);
     }
 
-    /// Ends a replay and treats the publications that it omitted as gone.
+    /// Ends a replay. Publications that the replay did not report are treated as no longer live.
     fn on_replay_end(&mut self, now: Instant) {
         self.replaying = false;
         // Publications still awaiting verification were not replayed, so they are no longer live.
@@ -433,7 +445,7 @@ impl ManifestIndexer {
         }
     }
 
-    /// Ends the backoffs that last until `time` at most.
+    /// Makes all tasks ready whose backoff ends at or before `time`.
     fn end_backoffs(&mut self, time: Instant) {
         while let Some(&(retry_at, id)) = self.waiting.first()
             && retry_at <= time
@@ -471,7 +483,7 @@ impl ManifestIndexer {
 
     fn needed_pause(&self, now: Instant) -> Option<GcPause> {
         let last = self.unindexed.last().map(|(seen, _)| *seen);
-        // The seconds were rounded down.
+        // One second is added because the stored time was rounded down.
         let lacking = self.settled.newest_incomplete().map(|seconds| self.instant(now, seconds.saturating_add(1)));
         match last.max(lacking) {
             Some(_) if self.is_private => Some(GcPause::Reading),
@@ -549,10 +561,12 @@ impl ManifestIndexer {
                 self.unreadable.insert(id);
             }
             if task.gone || changed {
-                // An ended publication is purged instead of retried, and a new version need not wait.
+                // There is no backoff here: a publication that is no longer live is purged instead of retried, and a
+                // history with a new version can be read at once.
                 self.schedule(id);
             } else {
-                // Once they were tried, new versions must not prolong the pause that an unreadable version causes.
+                // `first_seen` is reset to the start of the failures. Otherwise, each new version of a history would
+                // prolong the garbage collection pause caused by one unreadable version.
                 if self.unindexed.remove(&(std::mem::replace(&mut task.first_seen, since), id)) {
                     self.unindexed.insert((since, id));
                 }
@@ -590,14 +604,16 @@ impl StateMachine for ManifestIndexer {
         match input {
             IndexerInput::Live { source, covered, unverified } => self.on_live(now, source, covered, unverified),
             IndexerInput::Gone { publication, source } => self.on_gone(now, publication, source),
-            // Two rounds collide only if the 65,535 between them were aborted.
+            // The counter may wrap: two replays get the same number only if all 65,535 replays between them were
+            // aborted.
             IndexerInput::ReplayStart => self.round = self.round.wrapping_add(1),
             IndexerInput::SourceArrived => self.end_backoffs(now + MAX_BACKOFF),
             IndexerInput::GivenUp(id) => drop(self.unreadable.remove(&id)),
             IndexerInput::ReplayEnd => self.on_replay_end(now),
             IndexerInput::ListLive => {
                 let live = self.tasks.iter().filter(|(_, task)| !task.gone).map(|(id, _)| *id);
-                // A million ids take 8 MiB, or three times that if the vector grows by doubling.
+                // The vector is preallocated: a million ids take 8 MiB, but three times as much if the vector grows by
+                // doubling.
                 let mut all = Vec::with_capacity(self.tasks.len() + self.settled.len());
                 all.extend(live.chain(self.settled.ids()));
                 all.sort_unstable();

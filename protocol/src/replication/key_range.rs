@@ -170,7 +170,7 @@ impl KeyRangeSet {
                 if last.is_none_or(|last| last > *from.max(start)) {
                     both.insert(*from.max(start), last);
                 }
-                // The range that ends first overlaps nothing more of the other set.
+                // Whichever range ends first cannot overlap any later range of the other set, so it is skipped.
                 if to.is_some() && (end.is_none() || *to < *end) {
                     break;
                 }

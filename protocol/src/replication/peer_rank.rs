@@ -1,4 +1,5 @@
-//! A peer's XOR-distance rank for any key, and the keys for which it ranks high, without visiting the other peers.
+//! Computes a peer's rank by XOR distance for any key, and the keys to which it is among the nearest peers, without
+//! iterating over the other peers.
 //!
 //! Of two peers, the nearer to a key is the peer that matches the key in the first bit where the two differ (Maymounkov
 //! and Mazières, 2002, section 2.1). It is therefore enough to count, for each bit, the peers that first differ there.
@@ -33,7 +34,7 @@ impl PeerRank {
         Self { peer, differ, excluded: false }
     }
 
-    /// Returns the rank of a non-storing peer, which is near to no key.
+    /// Returns a copy that ranks last for every key, as a peer that stores no chunks does.
     #[must_use]
     pub fn excluded(&self) -> Self {
         Self { excluded: true, ..self.clone() }
@@ -69,7 +70,7 @@ impl PeerRank {
             ranges.insert(KeyRange::from_prefix(start, bits));
             return;
         }
-        // Some peers are still undecided, so `bits` is below 256.
+        // The order of some peers still depends on later bits of the key, so `bits` is below 256.
         let mut one = start;
         one.0[bits as usize / 8] |= 0x80 >> (bits % 8);
         self.collect_within(start, bits + 1, count, ranges);

@@ -11,10 +11,12 @@ use crate::{key::Key, placement::MAX_REPLICAS};
 /// Chunk counts, indexed by number of copies.
 pub type CopyHistogram = [u64; MAX_REPLICAS as usize + 1];
 
-/// Length of a key prefix. There are at most 65,536 groups, of about fifteen rows each per million.
+/// Length of a key prefix in bits. There are at most 65,536 prefixes, each with about fifteen rows per million rows in
+/// the table.
 pub(super) const PREFIX_BITS: u32 = 16;
 
-/// Length of the prefixes that are counted as well. They tell a household's machines from each other, in 256 groups.
+/// Length in bits of a second, shorter prefix by which chunks are also counted. Its 256 groups are enough to
+/// distinguish the machines of a small network.
 const SHORT_BITS: u32 = 8;
 
 /// Non-zero counts by prefix and wanted copies.
@@ -45,7 +47,7 @@ pub(super) struct PrefixCounts {
 }
 
 impl PrefixCounts {
-    /// Returns the totals by wanted copies, as of each range's last scan.
+    /// Returns the total number of chunks for each requested number of copies, as of each range's last scan.
     pub(super) fn total(&self) -> &CopyHistogram {
         &self.total
     }
@@ -61,14 +63,16 @@ impl PrefixCounts {
         })
     }
 
-    /// Returns the most common number of wanted copies under the prefix of `key`. It is nearly always the only number.
+    /// Returns the most common requested number of copies among the chunks that share the prefix of `key`. Nearly
+    /// always, all of them request the same number.
     pub(super) fn wanted_copies(&self, key: &Key) -> Option<u8> {
         let alike = self.by_prefix.range((prefix(key), 0)..=(prefix(key), u8::MAX));
         alike.max_by_key(|(_, count)| **count).map(|((_, copies), _)| *copies)
     }
 
-    /// Moves a chunk between numbers of wanted copies, where `None` is not assigned. Returns `false`, and changes
-    /// nothing, if no chunk of its prefix was counted with `before`.
+    /// Updates the counts for a chunk whose requested number of copies changed from `before` to `after`, where `None`
+    /// means that the chunk is not assigned to this node. Returns `false`, and changes nothing, if no chunk with its
+    /// prefix was counted under `before`.
     pub(super) fn recount(&mut self, key: &Key, before: Option<u8>, after: Option<u8>) -> bool {
         if let Some(copies) = before.map(|copies| copies.min(MAX_REPLICAS)) {
             if !self.by_prefix.contains_key(&(prefix(key), copies)) {
@@ -87,7 +91,7 @@ impl PrefixCounts {
         self.total[usize::from(copies)] += 1;
     }
 
-    /// The group must have so many `chunks`.
+    /// Subtracts `chunks` from the count for `prefix` and `copies`, which must be at least `chunks`.
     fn subtract(&mut self, prefix: u16, copies: u8, chunks: u32) {
         for (groups, prefix) in [(&mut self.by_prefix, prefix), (&mut self.by_short_prefix, shortened(prefix))] {
             if let Entry::Occupied(mut count) = groups.entry((prefix, copies)) {
@@ -100,8 +104,8 @@ impl PrefixCounts {
         self.total[usize::from(copies)] -= u64::from(chunks);
     }
 
-    /// Replaces the counts of a range with the scanned keys and their wanted copies. A scan that starts inside a prefix
-    /// adds to the previous scan's count for it.
+    /// Replaces the counts of a range with the scanned keys and their requested copies. A scan that starts in the
+    /// middle of a prefix adds to the previous scan's count for that prefix.
     pub(super) fn record_scan(&mut self, range: &KeyRange, found: impl IntoIterator<Item = (Key, u8)>) {
         let continues = range.from != first_of_prefix(&range.from);
         let first = u32::from(prefix(&range.from)) + u32::from(continues);

@@ -1,4 +1,4 @@
-//! Tracks the key ranges that need scanning and issues one scan at a time.
+//! Tracks the key ranges of the reference table that need to be scanned, and issues one scan at a time.
 
 use std::time::{Duration, Instant};
 
@@ -8,10 +8,11 @@ use super::{
 };
 use crate::key::Key;
 
-/// Maximum interval between full scans. A million rows take three seconds of CPU time.
+/// Maximum interval between full scans. Scanning a million rows takes three seconds of CPU time.
 const FULL_SCAN_INTERVAL: Duration = Duration::from_secs(6 * 3600);
 
-/// Maximum number of dirty ranges (under half a megabyte). More cause a full scan.
+/// Maximum number of dirty ranges, which take under half a megabyte. If there are more, the whole keyspace is scanned
+/// instead.
 const MAX_DIRTY_RANGES: usize = 4096;
 
 /// The key ranges that remain to be scanned.
@@ -60,8 +61,11 @@ impl RangeScanner {
         self.scanning
     }
 
-    /// Completes the scan in flight and returns the range that it covered. If more rows follow, that range ends before
-    /// the last row's prefix, unless it began in that prefix. The remainder stays dirty.
+    /// Completes the scan in flight and returns the range that it covered.
+    ///
+    /// If more rows follow, the covered range is cut at the start of the last row's key prefix, so that only whole
+    /// prefixes are counted. If the scan began within that prefix, the range ends after the last row instead. The
+    /// remainder stays dirty.
     pub(super) fn finish(&mut self, scan: u64, last: Option<Key>, ended: bool) -> Option<KeyRange> {
         let (_, range) = self.scanning.take_if(|(id, _)| *id == scan)?;
         let rest = last.as_ref().and_then(|last| {

@@ -1,4 +1,5 @@
-//! A row of the reference table: a chunk's references, its wanted copies, and since when it is unreferenced.
+//! Defines a row of the reference table, which records what references a chunk, how many copies are requested, and
+//! since when the chunk has been unreferenced.
 //!
 //! Rows are derived from the catalogue and the manifests. Each reference records its publication, so adding and
 //! removing are idempotent, and interrupted work can simply be repeated.
@@ -25,12 +26,12 @@ impl LocalTime {
     }
 }
 
-/// Maximum number of references in an encoded row. Further ones *spill*: the row's owner stores each by itself, and
-/// changes such a row with [`ReferenceRow::change_with`].
+/// Maximum number of references in an encoded row. Further references *spill*: the reference table stores each of them
+/// as a separate record, and must change such a row with [`ReferenceRow::change_with`].
 pub const MAX_REFERENCES: usize = 16;
 
-/// The `copies` value that marks a pin, which keeps the chunk on this node but wants no replicas. No publication can
-/// want this many.
+/// The `copies` value that marks a pin, which keeps the chunk on this node but requests no replicas. The value is above
+/// the number of copies that a publication can request.
 pub const PIN: u8 = 0x80;
 
 /// A publication, history or local pin that references a chunk.
@@ -38,7 +39,7 @@ pub const PIN: u8 = 0x80;
 pub struct Referrer {
     /// The eight-byte id of the publication, history or pin.
     pub publication: u64,
-    /// Wanted copies, or [`PIN`] for a pin.
+    /// The requested number of copies, or [`PIN`] for a pin.
     pub copies: u8,
 }
 
@@ -47,29 +48,31 @@ pub struct Referrer {
 pub struct SpanReference {
     /// The epoch in which the history was last rebuilt.
     pub epoch: u32,
-    /// Whether the chunk is needed as a node of the manifests. A file with the same bytes has its own reference.
+    /// Whether the chunk is needed as part of the versions' manifests rather than as content. A file with the same
+    /// bytes has a separate reference.
     pub is_node: bool,
-    /// The versions.
+    /// The range of version numbers that need the chunk.
     pub versions: VersionSpan,
 }
 
-/// A reference as a row holds it. Only a history has a span.
+/// One reference in a row. Only a reference from a history (the versions of one entry) has a span of versions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RowReference {
     by: Referrer,
     span: Option<SpanReference>,
 }
 
-/// Flag bit, in the byte of the copies, of a reference that a span follows.
+/// Flag bit in the `copies` byte of an encoded reference. It is set if a version span follows.
 const HAS_SPAN: u8 = 0x40;
-/// Flag bits of an encoded span. Most spans contain all versions, and then have no numbers.
+/// Flag bits of an encoded span. Most spans contain all versions, in which case the version numbers are omitted.
 const IS_NODE: u8 = 1;
 const HAS_NUMBERS: u8 = 2;
-/// Length of a reference with a span and its numbers.
+/// Maximum length of an encoded reference, reached when it has a span with version numbers.
 const MAX_REFERENCE_BYTES: usize = 30;
 
 impl RowReference {
-    /// Returns the key under which a spilled reference is stored: its copies, its referrer and its role.
+    /// Returns the key under which this reference is stored if it does not fit in its row. The key consists of the
+    /// number of copies, the referrer's id and the kind of reference.
     pub fn place(&self) -> Vec<u8> {
         let role = self.span.map_or(0, |span| 1 + u8::from(span.is_node));
         [&[self.by.copies][..], &self.by.publication.to_be_bytes(), &[role]].concat()
@@ -145,11 +148,12 @@ impl From<&PeerId> for UploaderId {
 pub struct ReferenceRow {
     /// The chunk's CID and length.
     pub entry: ChunkRef,
-    /// Publications and pins. If some have spilled, one of these wants the most copies of all.
+    /// The references from publications and pins that are stored in the row itself. If further references have spilled
+    /// into separate records, this list still includes a reference with the highest number of copies.
     references: Vec<RowReference>,
-    /// Whether a publication's reference has spilled.
+    /// Whether a publication's reference did not fit in the row and is stored separately.
     overflow: bool,
-    /// Whether a pin's reference has spilled.
+    /// Whether a pin's reference did not fit in the row and is stored separately.
     pin_overflow: bool,
     /// Whether the chunk has ever been referenced.
     was_referenced: bool,
@@ -197,7 +201,8 @@ impl ReferenceRow {
         self.insert(RowReference { by, span: None });
     }
 
-    /// Records that these versions of a history need the chunk. The span of another epoch is replaced.
+    /// Records that the versions in `span` need the chunk. An existing span of the same history is extended if it has
+    /// the same epoch, and replaced otherwise.
     pub fn include_versions(&mut self, by: Referrer, mut span: SpanReference) {
         if let Some((_, known)) = self.find_span(by.publication, &span) {
             span.versions = span.versions.including(known);
@@ -205,7 +210,8 @@ impl ReferenceRow {
         self.insert(RowReference { by, span: Some(span) });
     }
 
-    /// Records that these versions of a history do not need the chunk. The span of another epoch is left alone.
+    /// Records that the versions in `span` do not need the chunk. An existing span from another epoch is left
+    /// unchanged.
     pub fn exclude_versions(&mut self, history: u64, span: SpanReference, now: LocalTime) {
         let Some((at, known)) = self.find_span(history, &span) else { return };
         match known.excluding(span.versions) {
@@ -214,7 +220,7 @@ impl ReferenceRow {
         }
     }
 
-    /// Removes a history's references from before its rebuild in `epoch`.
+    /// Removes the references of `history` that are older than its rebuild in `epoch`.
     pub fn sweep(&mut self, history: u64, epoch: u32, now: LocalTime) {
         self.remove_if(now, |known| {
             known.by.publication == history && known.span.is_some_and(|span| span.epoch < epoch)
@@ -226,7 +232,8 @@ impl ReferenceRow {
         self.references.iter().filter_map(|known| Some((known.by.publication, known.span?.epoch)))
     }
 
-    /// Returns the index and versions of a history's reference that has the role and epoch of `like`.
+    /// Returns the index and versions of the reference from `history` that has the same `is_node` flag and epoch as
+    /// `like`.
     fn find_span(&self, history: u64, like: &SpanReference) -> Option<(usize, VersionSpan)> {
         let at = self.references.iter().position(|known| known.identity() == (history, Some(like.is_node)))?;
         self.references[at].span.filter(|span| span.epoch == like.epoch).map(|span| (at, span.versions))
@@ -279,12 +286,12 @@ impl ReferenceRow {
         self.overflow || self.pin_overflow || !self.references.is_empty()
     }
 
-    /// Returns whether the chunk has ever been referenced, unlike the chunks of an unfinished add.
+    /// Returns whether the chunk has ever been referenced. This is `false` for the chunks of an unfinished add.
     pub fn was_referenced(&self) -> bool {
         self.was_referenced
     }
 
-    /// Returns the peer that is charged for a chunk that was never referenced.
+    /// Returns the peer whose upload quota the chunk counts against, as long as the chunk has never been referenced.
     pub fn uploader(&self) -> Option<UploaderId> {
         self.uploader
     }
@@ -305,7 +312,8 @@ impl ReferenceRow {
         self.references.iter().map(|reference| reference.by.publication)
     }
 
-    /// Returns the wanted copies, or 0 if no publication references the chunk.
+    /// Returns the highest number of copies that any referencing publication requests, or 0 if no publication
+    /// references the chunk.
     pub fn copies(&self) -> u8 {
         let publications = self.references.iter().filter(|reference| !reference.is_pin());
         publications.map(|reference| reference.by.copies).max().unwrap_or(0)
@@ -322,24 +330,27 @@ impl ReferenceRow {
         (!self.is_referenced()).then(|| self.unreferenced_at.max(self.renewed_at).plus(grace))
     }
 
-    /// Returns whether references have spilled.
+    /// Returns whether some references did not fit in the row and are stored separately (have *spilled*).
     pub fn has_more(&self) -> bool {
         self.overflow || self.pin_overflow
     }
 
-    /// As [`has_more`](Self::has_more), for an encoded row.
+    /// Like [`has_more`](Self::has_more), but reads the flags directly from an encoded row.
     pub fn spills(bytes: &[u8]) -> bool {
         bytes.get(ENTRY_BYTES + 16).is_some_and(|flags| flags & (OVERFLOW | PIN_OVERFLOW) != 0)
     }
 
-    /// Takes spilled references back. The row may then be too long to be encoded.
+    /// Moves separately stored references back into the row. The row may then have too many references to be encoded.
     pub fn absorb(&mut self, spilled: impl IntoIterator<Item = RowReference>) {
         (self.overflow, self.pin_overflow) = (false, false);
         self.references.extend(spilled);
     }
 
-    /// Changes a row that has spilled, and returns the references that replace `spilled`. Those must include the
-    /// referrer's own, and for each number of copies either all or at least four.
+    /// Applies `change` to a row that has separately stored (spilled) references, and returns the references to store
+    /// in place of `spilled`.
+    ///
+    /// `spilled` need not be complete. It must include all spilled references of the referrer that `change` concerns
+    /// and, for each number of copies, either all spilled references or at least four.
     pub fn change_with(
         &mut self,
         spilled: impl IntoIterator<Item = RowReference>,
@@ -357,12 +368,13 @@ impl ReferenceRow {
         spilled
     }
 
-    /// Applies a change, however many references result. The row must hold all references of the referrer.
+    /// Applies a change without limiting the resulting number of references. The row must hold all references of the
+    /// referrer that the change concerns.
     pub fn change(&mut self, change: &RowChange) {
         match *change {
             RowChange::Renew(_, now) => {
                 self.renew(now);
-                // This node needs the chunk itself, so no peer is charged.
+                // This node needs the chunk itself, so the chunk no longer counts against a peer's upload quota.
                 self.uploader = None;
             }
             RowChange::Upload(_, uploader, now) => self.record_upload(uploader, now),
@@ -437,13 +449,14 @@ pub enum RowChange {
     AddReference(ChunkRef, Referrer, LocalTime),
     /// A publication no longer references the chunk.
     RemoveReference(u64, LocalTime),
-    /// [`ReferenceRow::include_versions`].
+    /// Some versions of a history need the chunk; see [`ReferenceRow::include_versions`].
     Include(ChunkRef, Referrer, SpanReference, LocalTime),
-    /// [`ReferenceRow::exclude_versions`].
+    /// Some versions of a history do not need the chunk; see [`ReferenceRow::exclude_versions`].
     Exclude(Referrer, SpanReference, LocalTime),
-    /// [`ReferenceRow::sweep`].
+    /// Removes a history's references from before its last rebuild; see [`ReferenceRow::sweep`].
     Sweep(u64, u32, LocalTime),
-    /// Takes the references from the result of [`ReferenceRow::change_with`], and keeps a renewal made meanwhile.
+    /// Replaces the row with the result of [`ReferenceRow::change_with`], but keeps the current renewal time, which may
+    /// have advanced in the meantime.
     SetReferences(ReferenceRow),
     /// Deletes the row if it still has these bytes.
     DeleteIfEqual(Vec<u8>),
@@ -534,8 +547,9 @@ pub const MAX_ROW_BYTES: usize = ENTRY_BYTES + 25 + MAX_REFERENCE_BYTES * MAX_RE
 /// Applies the output of [`RowChange::to_bytes`] to the `current` row. A malformed row counts as absent and is rebuilt
 /// by indexing. A malformed change is ignored.
 ///
-/// If the result [spills](ReferenceRow::spills), a change of references was not made: the caller must make it with
-/// [`ReferenceRow::change_with`]. Until then the flag keeps the chunk.
+/// If the resulting row has [spilled](ReferenceRow::spills) references, a change to its references was not applied, and
+/// the caller must apply it with [`ReferenceRow::change_with`]. Until then, the overflow flag protects the chunk from
+/// deletion.
 pub fn merge(current: Option<&[u8]>, change: &[u8]) -> Option<Vec<u8>> {
     let row = current.and_then(ReferenceRow::from_bytes);
     let Some(change) = RowChange::from_bytes(change) else { return row.map(|row| row.to_bytes()) };

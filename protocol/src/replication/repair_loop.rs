@@ -33,23 +33,26 @@ pub const FULL_THRESHOLD: f64 = 0.95;
 const RESUME_THRESHOLD: f64 = 0.85;
 /// Usage fraction from which cached copies are evicted.
 const EVICT_THRESHOLD: f64 = 0.90;
-/// Usage fraction up to which a node stands in for a sleeping laptop. Above it, it would evict each morning.
+/// Usage fraction up to which this node stores chunks in place of a sleeping laptop. Above it, the node would have to
+/// evict those chunks again each time the laptop wakes up.
 const STAND_IN_THRESHOLD: f64 = 0.85;
-/// The copies on running machines with which a chunk waits for a sleeping laptop.
+/// Number of copies that a chunk must have on running machines for repair to wait for a sleeping laptop instead of
+/// replacing its copy.
 const RUNNING_COPIES: usize = 2;
 /// Backoff after the disk refuses a chunk, and after a peer ignores a proof request.
 const REFUSAL_BACKOFF: Duration = Duration::from_secs(600);
 /// Number of audited neighbours, as a multiple of the peers that may share a chunk.
 const NEIGHBOUR_FACTOR: usize = 2;
 
-/// A node that has stopped indexing all keys begins again at so many storing machines. Without the gap, each machine
-/// that is switched on and off at the limit would make all others read every manifest.
+/// Number of storing machines at or below which a node that has stopped indexing the whole keyspace resumes doing so.
+/// Without this hysteresis, a machine that is switched on and off while the network is at the limit would make all
+/// others read every manifest each time.
 const RESUME_INDEXING_ALL: usize = MAX_INDEXING_ALL - 8;
 
 /// The role of a chunk on this node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ChunkRole {
-    /// This node should hold the chunk: it is among the nearest, the chunk is pinned here, or it is an archive.
+    /// This node should hold the chunk, because it is among the nearest peers, has pinned the chunk, or is an archive.
     Assigned,
     /// The chunk is referenced but assigned to other peers.
     Cached,
@@ -62,7 +65,8 @@ pub enum ChunkRole {
 pub struct RepairLoop {
     settings: RepairConfig,
     view: PeerView,
-    /// Set if the key ranges do not depend on the peers: an archive has all, and a node that stores nothing has none.
+    /// Overrides this node's rank if its key ranges do not depend on the peers: an archive covers all keys, and a node
+    /// that stores nothing covers none.
     fixed_rank: Option<PeerRank>,
     /// The rank of a node that is nearest to every key.
     first_rank: PeerRank,
@@ -138,13 +142,14 @@ impl RepairLoop {
         &self.view
     }
 
-    /// Returns the rank from which the indexer takes the key ranges of the rows.
+    /// Returns the rank from which the indexer derives the key ranges that the reference table covers.
     pub fn indexed_rank(&self) -> &PeerRank {
         self.fixed_rank.as_ref().unwrap_or(if self.stands_in_anywhere() { &self.first_rank } else { self.view.rank() })
     }
 
-    /// Returns whether this node indexes all keys in order to stand in beyond rank k + 12. Small networks have no such
-    /// rank.
+    /// Returns whether this node indexes the whole keyspace, so that it can store a chunk in place of full peers even
+    /// if it is not among the k + 12 nearest. This is unnecessary in a small network, where every node is always among
+    /// them.
     pub fn stands_in_anywhere(&self) -> bool {
         self.settings.is_private
             && self.view.is_storing()
@@ -152,17 +157,18 @@ impl RepairLoop {
             && self.view.ranking().len() > 1 + STAND_INS
     }
 
-    /// Returns the ranks beyond k at which a peer may stand in.
+    /// Returns how many peers beyond the k nearest may hold a chunk in place of a nearer peer.
     fn stand_ins(&self) -> usize {
         if self.stands_in_anywhere() { MAX_INDEXING_ALL } else { STAND_INS }
     }
 
-    /// Returns whether a missing chunk is being fetched or waits for its turn, and not for a retry.
+    /// Returns whether a missing chunk is being fetched or is queued for fetching. A chunk in backoff after a failed
+    /// fetch does not count.
     pub fn is_fetching(&self, key: &Key) -> bool {
         self.queue.is_under_way(key)
     }
 
-    /// Returns whether the local store is full, as announced in greetings.
+    /// Returns whether the local store is full, as announced to peers in handshakes.
     pub fn is_full(&self) -> bool {
         self.full
     }
@@ -183,12 +189,13 @@ impl RepairLoop {
         CopyCounter { view, holdings, queue, counts, stand_ins: self.stand_ins() }.count()
     }
 
-    /// Returns the barrier: the time since which every awaited peer has caught up.
+    /// Returns the garbage collection barrier: the time since which every recently seen storing peer has completed a
+    /// catalogue sync with this node.
     pub fn barrier(&self, now: Instant) -> LocalTime {
         self.gc.barrier(now, &self.view)
     }
 
-    /// Returns when the last completed catch-up with a peer began, if that was lately.
+    /// Returns when the last completed catalogue sync with `peer` began, if it is recent enough to be remembered.
     pub fn caught_up_at(&self, peer: &PeerId) -> Option<LocalTime> {
         self.gc.caught_up_at(peer)
     }
@@ -238,7 +245,8 @@ impl RepairLoop {
         if !self.view.is_storing() || self.draining || nearer >= k + self.stand_ins() {
             return false;
         }
-        // The rank nearly always decides. Nearer peers are examined only if this node may have to replace one.
+        // This node's rank nearly always decides the assignment. The nearer peers are examined only if this node may
+        // have to replace one of them.
         if nearer < k || !(self.view.has_unreliable() || self.holdings.contains(key)) {
             return nearer < k;
         }
@@ -280,7 +288,8 @@ impl RepairLoop {
         let count = usize::from(self.max_copies) + EXTRA + 1;
         let most = if self.is_crowded { RESUME_INDEXING_ALL } else { MAX_INDEXING_ALL };
         let was_crowded = std::mem::replace(&mut self.is_crowded, self.view.ranking().len() > most);
-        // A change far from a key matters only where the nearer peers do not hold their share.
+        // A change of a peer that is far from a key matters only if some nearer peers do not hold their assigned
+        // chunks.
         let has_unreliable = self.view.has_unreliable() || self.holdings.lacked_count() > 0;
         let shared_keys = |ranks: usize| {
             let view = &self.view;
@@ -324,7 +333,8 @@ impl RepairLoop {
             }
             match (role, held) {
                 (ChunkRole::Assigned, false) => self.queue_repair(key, row),
-                // A stand-in may have become needless without this node knowing.
+                // Assigned chunks are eviction candidates too: this node may hold the chunk in place of a nearer peer
+                // that has since fetched it, without this node knowing.
                 (ChunkRole::Assigned | ChunkRole::Cached, true) if self.needs_space() && !row.is_pinned() => {
                     self.queue_eviction(now, key, row)
                 }
@@ -341,7 +351,8 @@ impl RepairLoop {
         }
     }
 
-    /// Counts edited rows without the two index reads of a scan, unless there is more to do for them.
+    /// Updates the chunk counts directly from edited rows, which avoids the two index reads of a scan. Rows that need
+    /// more work than counting are marked for a scan instead.
     fn on_edited(&mut self, now: Instant, begun: Instant, edits: Vec<RowEdit>) {
         // A scan that overlapped the edits may have counted them already.
         let is_countable = self.scanner.is_idle() && self.scanned_at < begun && !self.needs_space();
@@ -404,7 +415,8 @@ impl RepairLoop {
         match ready.get(k - 1) {
             None => return,
             Some(at) if *at > now => return self.evictions.schedule(*at),
-            // The scan goes on from here once the batch has room.
+            // The eviction batch is full. The key is marked dirty, so that scanning resumes from it once there is
+            // capacity.
             Some(_) if !self.evictions.has_capacity() => return self.scanner.mark(KeyRange::single(*key)),
             Some(_) => {}
         }
@@ -415,7 +427,8 @@ impl RepairLoop {
         }
     }
 
-    /// Returns when a peer is past its probation and any backoff.
+    /// Returns the time from which a proof by `peer` can allow an eviction: the end of its probation period and of any
+    /// backoff.
     fn may_prove_from(&self, peer: &PeerId) -> Option<Instant> {
         let settled = match self.settings.is_private {
             true => self.view.known_for(peer, self.settings.probation)?,
@@ -424,7 +437,7 @@ impl RepairLoop {
         Some(settled.max(self.evictions.backoff_until(peer).unwrap_or(settled)))
     }
 
-    /// Starts the full scan or the catch-ups that garbage collection needs.
+    /// Starts the full scan or the catalogue syncs that garbage collection needs.
     fn poll_gc(&mut self, now: Instant) {
         match self.gc.take_due(now, &self.view) {
             Some(GcAction::Scan) => self.scanner.start_full_scan(now),
@@ -454,8 +467,8 @@ impl RepairLoop {
         }
     }
 
-    /// Returns whether k nearer peers have just said that they have a chunk. The record of holdings may have no room
-    /// for their answers.
+    /// Returns whether k peers nearer than this node have just reported holding the chunk. This uses their responses
+    /// directly, because `holdings` may have been too full to record them.
     fn has_nearer_copies(&self, chunk: &LocatedChunk) -> bool {
         let k = usize::from(chunk.copies);
         let nearer = self.view.ranking().nearest(&chunk.key, self.view.nearer(&chunk.key).min(k + self.stand_ins()));
@@ -465,8 +478,9 @@ impl RepairLoop {
 
     /// Records that a queried peer lacks a chunk.
     fn on_peer_lacks(&mut self, now: Instant, key: Key, peer: PeerId) {
-        // An archive asks for every chunk, and each is rightly absent from the further peers. Its role does not depend
-        // on that, so it keeps only what the count of copies needs.
+        // An archive queries peers for every chunk, and peers outside a chunk's replica set are expected to lack it.
+        // The archive's assignment does not depend on other peers, so it records only the missing copies that are
+        // needed to count replicas.
         let is_holder = || self.view.ranking().nearest(&key, self.max_copies.into()).contains(&peer);
         if self.settings.is_archive && !self.view.has_unreliable() && !is_holder() {
             return;
@@ -526,7 +540,8 @@ impl RepairLoop {
 
     /// Updates `full` from the usage and from recent refusals by the disk.
     fn update_full(&mut self, now: Instant) {
-        // Strictly less, or an empty store that is too small for any chunk would never count as full.
+        // The usage comparison is strict. Otherwise, an empty store that is too small for any chunk would never count
+        // as full.
         self.refused.take_if(|(until, at)| *until <= now || self.used < *at * (RESUME_THRESHOLD / FULL_THRESHOLD));
         let before = self.full;
         self.full = self.refused.is_some()
@@ -542,8 +557,8 @@ impl RepairLoop {
         }
     }
 
-    /// Forgets departed peers once all rows are scanned and all neighbours have been audited since, because missing
-    /// copies are then known per chunk. Neighbours that never answer are not awaited indefinitely.
+    /// Forgets departed peers once all rows have been scanned and all neighbours have been audited since the departure,
+    /// because missing copies are then known per chunk. Neighbours that never answer are not awaited indefinitely.
     fn prune_departed(&mut self, now: Instant) {
         if self.view.departed().is_empty() || !self.scanner.is_idle() {
             return;
@@ -620,7 +635,7 @@ impl StateMachine for RepairLoop {
             }
             RepairInput::Flags(peer, reported) => {
                 if self.view.is_full(&peer) && !reported.full {
-                    // The peer has space again and refills itself, so its delays restart.
+                    // The peer has space again and will fetch its missing chunks itself, so its repair delays restart.
                     self.holdings.forget_peer(&peer);
                 }
                 let changed = self.view.set_flags(now, peer, reported);

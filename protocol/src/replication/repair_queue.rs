@@ -1,7 +1,8 @@
-//! Repair queue: finds the holders of missing chunks, then fetches them at a limited rate, fewest copies first.
+//! Queues missing chunks for repair: finds their holders, then fetches them at a limited rate, starting with the chunks
+//! that have the fewest copies.
 //!
-//! Among equals a node begins with the keys nearest to its own. Two nodes behind one slow link so fetch different
-//! chunks over it, and find the rest with each other.
+//! Among chunks with equally many copies, a node starts with the keys nearest to its own. Two nodes behind the same
+//! slow link therefore fetch different chunks over that link, and get the remaining chunks from each other.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,7 +16,7 @@ use crate::{ChunkRef, key::Key, rng::SeededRng};
 
 /// Maximum number of queued chunks (under 2 MiB). Scans pause while the queue is full.
 const MAX_QUEUED: usize = 4096;
-/// Maximum number of concurrent fetches. Small chunks that arrive together share a sync.
+/// Maximum number of concurrent fetches. Small chunks that arrive together are written to disk with a single sync.
 const MAX_PULLS: usize = 64;
 /// Bytes in flight at which no further fetch starts: enough to keep a link busy beside user traffic.
 const MAX_PULL_BYTES: u64 = 8 << 20;
@@ -29,7 +30,7 @@ struct QueuedRepair {
     copies: u8,
     pinned: bool,
     is_urgent: bool,
-    /// Number of outstanding holdings responses.
+    /// Number of peers that have not yet answered whether they hold the chunk.
     unanswered: usize,
     holders: Vec<PeerId>,
     tries: u32,
@@ -42,7 +43,7 @@ impl QueuedRepair {
     }
 }
 
-/// The lowest is fetched first.
+/// The sort key of a chunk that is ready to be fetched. The chunk with the lowest key is fetched first.
 #[derive(PartialEq, Eq, PartialOrd, Ord, Debug)]
 struct PullOrder {
     can_wait: bool,
@@ -62,17 +63,17 @@ enum RepairStage {
     Rescanning,
 }
 
-/// A processed response to a holdings query.
+/// A peer's processed response to a query about which chunks it holds.
 #[derive(Debug)]
 pub(super) struct HoldingsResult {
     pub(super) peer: PeerId,
     /// Each queried key and whether the peer has it, or `None` if the peer did not answer.
     pub(super) reported: Vec<(Key, Option<bool>)>,
-    /// Chunks with no more outstanding responses.
+    /// Chunks for which all queried peers have now responded.
     pub(super) located: Vec<LocatedChunk>,
 }
 
-/// A chunk whose holdings queries have all finished.
+/// A missing chunk for which all queries to possible holders have finished.
 #[derive(Debug)]
 pub(super) struct LocatedChunk {
     pub(super) key: Key,
@@ -85,7 +86,7 @@ pub(super) struct LocatedChunk {
 #[derive(Debug)]
 pub(super) struct RepairQueue {
     missing: BTreeMap<Key, QueuedRepair>,
-    /// The [head](Key::head) of this node's key.
+    /// The [first eight bytes](Key::head) of this node's key.
     local: u64,
     ready: BTreeSet<PullOrder>,
     waiting: BTreeSet<(Instant, Key)>,
@@ -100,8 +101,10 @@ pub(super) struct RepairQueue {
     next_pull_at: Instant,
 }
 
-/// Returns how many of the nearest peers a node asks for a missing chunk: also all the `nearer` ones that it could
-/// stand in for, with so many `stand_ins`.
+/// Returns how many of the nearest peers to query for a missing chunk.
+///
+/// This is at least `copies + EXTRA`. It grows to include all `nearer` peers that this node might have to substitute
+/// for, up to `copies + stand_ins`.
 pub(super) fn queried_ranks(copies: u8, nearer: usize, stand_ins: usize) -> usize {
     nearer.clamp(usize::from(copies) + super::EXTRA, usize::from(copies) + stand_ins)
 }
@@ -141,17 +144,17 @@ impl RepairQueue {
         self.missing.get(key).is_some_and(|missing| missing.stage != RepairStage::Querying)
     }
 
-    /// Returns whether `peer` has said that it has a missing chunk.
+    /// Returns whether `peer` has reported holding a chunk that this node is missing.
     pub(super) fn is_holder(&self, key: &Key, peer: &PeerId) -> bool {
         self.missing.get(key).is_some_and(|missing| missing.holders.contains(peer))
     }
 
-    /// Returns whether a chunk is queued, and does not wait for a retry.
+    /// Returns whether a chunk is in the queue and is not in backoff after a failed fetch.
     pub(super) fn is_under_way(&self, key: &Key) -> bool {
         self.missing.get(key).is_some_and(|missing| !matches!(missing.stage, RepairStage::Backoff(_)))
     }
 
-    /// Has a queued chunk fetched before those that are not urgent.
+    /// Marks a queued chunk as urgent, so that it is fetched before all chunks that are not urgent.
     pub(super) fn hurry(&mut self, key: Key) {
         let Some(missing) = self.missing.get_mut(&key) else { return };
         let was_ready = self.ready.remove(&missing.order(key, self.local));
@@ -205,7 +208,7 @@ impl RepairQueue {
         self.unsent.clear();
     }
 
-    /// Returns the next holdings query to send, if any.
+    /// Returns the next query to send, if any: a peer, and the chunks to ask it about.
     pub(super) fn next_request(&mut self, request: u64) -> Option<(PeerId, Vec<ChunkRef>)> {
         let peer = *self.unsent.keys().find(|peer| !self.busy.contains(peer))?;
         let mut keys = self.unsent.remove(&peer)?;
@@ -313,7 +316,8 @@ impl RepairQueue {
         due
     }
 
-    /// Drops the retries in a scanned range that the scan did not queue again, because their rows are gone.
+    /// Drops the chunks in `range` that were waiting for this scan before a retry and that the scan did not queue
+    /// again, because their rows no longer exist.
     pub(super) fn on_scanned(&mut self, range: &KeyRange) {
         self.missing.retain(|key, missing| missing.stage != RepairStage::Rescanning || !range.contains(key));
     }
@@ -333,7 +337,7 @@ mod tests {
     use super::*;
     use crate::{Cid, Codec};
 
-    /// Distinct peers; any 32 bytes are an ed25519 secret key.
+    /// Returns a distinct peer id for each seed. Any 32 bytes are a valid ed25519 secret key.
     fn peer(seed: u8) -> PeerId {
         Keypair::ed25519_from_bytes([seed; 32]).expect("32 bytes").public().to_peer_id()
     }

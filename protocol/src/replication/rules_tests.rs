@@ -1,4 +1,4 @@
-//! Tests each rule of the [module](super) with one node and one chunk.
+//! Tests each assignment, deletion and eviction rule of the [replication module](super), with one node and one chunk.
 
 mod audits;
 mod copies;
@@ -28,7 +28,7 @@ const STORING: PeerFlags =
     PeerFlags { storing: true, full: false, failing: false, draining: false, indexes_all: false };
 const K: u8 = 3;
 
-/// Distinct peers; any 32 bytes are an ed25519 secret key.
+/// Returns `count` distinct peer ids. Any 32 bytes are a valid ed25519 secret key.
 fn peers(count: u8) -> Vec<PeerId> {
     let peer = |seed| Keypair::ed25519_from_bytes([seed; 32]).expect("32 bytes").public().to_peer_id();
     (1..=count).map(peer).collect()
@@ -141,7 +141,7 @@ fn frees(outputs: &[RepairOutput]) -> bool {
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
-    /// Liars are not credible, nor are full peers that are not known to hold the chunk.
+    /// A peer does not count as a holder if it was caught lying, or if it is full and not known to hold the chunk.
     #[test]
     fn chunk_is_assigned_to_the_k_nearest_credible_peers_within_k_plus_twelve(
         count in 1..20_u8, states in vec(prop_oneof![6 => 0..2_u8, 1 => 2..4_u8], 20), name: u64,
@@ -199,7 +199,8 @@ fn peer_that_lacks_a_chunk_is_credible_for_the_repair_delay() {
     assert_eq!(role(&node, HOUR), ChunkRole::Cached);
 }
 
-/// Missing chunks are remembered only for neighbours: a peer that has left the view comes back without that record.
+/// Missing chunks are remembered only for current neighbours. A peer that leaves the view and returns starts without
+/// that record.
 #[test]
 fn returning_neighbour_is_not_assumed_to_be_filling() {
     let (all, chunk, other) = (peers(9), entry("a chunk"), entry("another"));
@@ -265,7 +266,7 @@ fn pinned_chunk_is_fetched_even_if_distant_or_unpublished() {
     for row in [pinned(published(chunk)), pinned(ReferenceRow::new(chunk, LocalTime(0)))] {
         let mut node = LoopFixture::new(&all, order[11]).with(row, false);
         let outputs = node.wait(MINUTE);
-        // The queries were already sent during `with`.
+        // There are no new outputs, because the queries were already sent during the call to `with`.
         assert!(outputs.is_empty(), "{outputs:?}");
         let pulls: Vec<RepairOutput> = (1..=11)
             .flat_map(|request| node.send(RepairInput::Holdings { request, has: Some(vec![request == 1]) }))
@@ -296,7 +297,8 @@ fn pinned_chunk_is_counted_and_never_freed_or_evicted() {
     assert!(proofs(&node.send(RepairInput::Space { used: 92, capacity: 100 })).is_empty());
 }
 
-/// Catch-ups are awaited for at most seven grace periods. An unreadable manifest pauses deletion, also by `gc`.
+/// Deletion waits for catalogue syncs for at most seven grace periods. An unreadable manifest pauses deletion,
+/// including deletion by the `gc` command.
 #[test]
 fn unreferenced_chunk_is_freed_after_grace_and_catalogue_syncs() {
     let (all, chunk) = (peers(3), entry("a chunk"));
@@ -304,20 +306,20 @@ fn unreferenced_chunk_is_freed_after_grace_and_catalogue_syncs() {
     let fresh = || LoopFixture::new(&all, all[0]).with(ReferenceRow::new(chunk, LocalTime(0)), true);
     let catalogue_syncs =
         |node: &mut LoopFixture| all[1..].iter().map(|peer| RepairInput::CaughtUp(*peer, node.now)).collect::<Vec<_>>();
-    // Without catch-ups, the node requests them and keeps the chunk.
+    // While no catalogue sync has completed, the node requests syncs and keeps the chunk.
     let mut node = fresh();
     let outputs = node.wait(grace + HOUR);
     assert!(!frees(&outputs) && outputs.iter().any(|output| matches!(output, RepairOutput::CatalogueSync(_))));
-    // Connected peers that never catch up are awaited no longer than departed peers.
+    // Connected peers that never complete a catalogue sync are awaited no longer than departed peers.
     assert!(!frees(&node.wait(6 * grace - HOUR - MINUTE)));
     assert!(frees(&node.wait(20 * MINUTE)));
-    // Both peers catch up within the grace period.
+    // Both peers complete a catalogue sync within the grace period.
     let mut node = fresh();
     node.wait(2 * MINUTE);
     catalogue_syncs(&mut node).into_iter().for_each(|input| assert!(node.send(input).is_empty()));
     assert!(!frees(&node.wait(grace - 3 * MINUTE)));
     assert!(frees(&node.wait(3 * MINUTE)), "within two minutes");
-    // One catch-up did not begin after the chunk became unreferenced.
+    // One peer's catalogue sync does not count, because it did not begin after the chunk became unreferenced.
     let mut node = fresh();
     node.send(RepairInput::CaughtUp(all[1], node.now));
     node.wait(MINUTE);
@@ -343,7 +345,8 @@ fn unreferenced_chunk_is_freed_after_grace_and_catalogue_syncs() {
 fn catalogue_sync_counts_from_its_start_and_departed_peers_are_awaited() {
     let (all, chunk) = (peers(3), entry("a chunk"));
     let grace = RepairConfig::default().grace;
-    // Both catch-ups begin before the removal and end after it, so their data may be older.
+    // Both catalogue syncs begin before the removal and end after it, so they may have missed a later reference and do
+    // not count.
     let mut node = LoopFixture::new(&all, all[0]);
     node.wait(MINUTE);
     let begun = node.now;
@@ -377,7 +380,7 @@ fn short_grace_period_shortens_the_gc_intervals() {
     let count_catalogue_syncs = |outputs: Vec<RepairOutput>| {
         outputs.iter().filter(|output| matches!(output, RepairOutput::CatalogueSync(_))).count()
     };
-    // Silent peers are asked again after an interval.
+    // Peers that have not completed a catalogue sync are asked again after an interval.
     assert_eq!(count_catalogue_syncs(node.wait(grace * 3 - Duration::from_millis(1))), 2);
     assert_eq!(count_catalogue_syncs(node.wait(grace * 2)), 4);
     all[1..].iter().for_each(|peer| assert!(node.send(RepairInput::CaughtUp(*peer, node.now)).is_empty()));
@@ -410,7 +413,7 @@ fn eviction_needs_low_space_and_proofs_from_k_holders_past_probation() {
     let proved = |at: usize, proved| RepairInput::Proved { request: asked[at].0, proved };
     assert!(node.send(proved(0, Some(vec![true]))).is_empty() && node.send(proved(1, Some(vec![true]))).is_empty());
     assert_eq!(node.send(proved(2, Some(vec![true]))), [RepairOutput::Evict(vec![chunk])]);
-    // The holders joined less than a day ago.
+    // The holders joined less than a day ago, so they are still on probation and are not asked for proofs.
     let mut young = LoopFixture::new(&all, order[8]).with(published(chunk), true);
     young.wait(23 * HOUR);
     assert!(proofs(&young.send(RepairInput::Space { used: 92, capacity: 100 })).is_empty());
@@ -438,7 +441,7 @@ fn copy_stays_after_a_failed_proof_or_with_fewer_than_k_peers() {
     // A full scan runs before an audit can clear the failure.
     node.send(RepairInput::Space { used: 50, capacity: 100 });
     assert!(proofs(&node.send(RepairInput::Space { used: 92, capacity: 100 })).is_empty(), "it is known to lack it");
-    // A non-storing node has only two peers.
+    // This node stores nothing itself and knows only two storing peers, which is fewer than k.
     let mut node = LoopFixture::new(&[], order[8]);
     node.repair = RepairLoop::new(order[8], false, RepairConfig::default(), node.now, LocalTime(0), SeededRng::new(1));
     node.send(RepairInput::MaxCopies(K));

@@ -1,7 +1,9 @@
-//! Settled publications: indexed over the assigned ranges, with no pending work.
+//! Stores *settled* publications compactly. A publication is settled once it is indexed over this node's key ranges and
+//! has no pending work.
 //!
-//! Nearly all publications are settled, and most have the same coverage. Each therefore stores only an index into
-//! shared coverages (about 17 bytes with its id). Listings are not kept; a replay supplies them when needed.
+//! Nearly all publications are settled, and most were indexed over the same ranges (their *coverage*). Each therefore
+//! stores only an index into a list of shared coverages, and takes about 17 bytes including its id. Chunk listings are
+//! not kept; the indexer requests a replay of all live publications when it needs them.
 
 use std::sync::Arc;
 
@@ -11,7 +13,7 @@ use crate::block_map::BlockMap;
 /// The key ranges over which a settled publication was indexed.
 #[derive(Clone, Debug)]
 pub(super) struct IndexCoverage {
-    /// Wanted copies.
+    /// The requested number of copies.
     pub(super) copies: u8,
     /// Indexed ranges that are still assigned.
     pub(super) covered: Arc<KeyRangeSet>,
@@ -27,7 +29,7 @@ pub(super) struct IndexCoverage {
 struct CoverageGroup {
     cover: IndexCoverage,
     members: usize,
-    /// Latest first-seen time among the members.
+    /// The latest time at which any publication in this group was first seen.
     last_seen: u32,
 }
 
@@ -45,8 +47,8 @@ struct SettledSlot {
 #[derive(Debug, Default)]
 pub(super) struct SettledPublications {
     slots: BlockMap<u64, SettledSlot>,
-    /// Coverages, indexed by a slot's `group`. Empty groups are reused. There is one per assigned range set in use when
-    /// a live publication was indexed: a handful.
+    /// The distinct coverages, indexed by a slot's `group`. Empty groups are reused. There are only a few groups: one
+    /// for each set of assigned ranges under which a live publication was indexed.
     groups: Vec<CoverageGroup>,
 }
 
@@ -178,7 +180,7 @@ mod tests {
         }
         settled.put(100, cover(2, &large), 7, 0);
         settled.put(101, cover(3, &small), 7, 0);
-        // No behaviour shows this memory bound.
+        // The memory bound is checked on the private field, because no behaviour reveals it.
         assert_eq!(settled.groups.len(), 3);
         let (found, seen) = settled.take(50).expect("settled");
         assert_eq!((found.copies, &found.covered, &found.touched, seen), (3, &large, &large, 50));
@@ -186,7 +188,7 @@ mod tests {
         // An empty group is reused.
         assert!(settled.take(101).is_some());
         settled.put(102, cover(4, &small), 1, 0);
-        // No behaviour shows this memory bound.
+        // The memory bound is checked on the private field, because no behaviour reveals it.
         assert_eq!(settled.groups.len(), 3);
         assert_eq!(settled.get(102).expect("settled").copies, 4);
         // A second `put` replaces the coverage.

@@ -1,9 +1,11 @@
-//! This node's view of the possible holders: storing peers that are connected or only briefly away.
+//! Maintains this node's *view*: the storing peers that count for placement because they are connected or only briefly
+//! offline.
 //!
-//! A peer stays in view for the repair delay, so a restart moves nothing. Absence counts from when the peer was last
-//! seen, but never from before this node's start, so a node back from a power cut does not consider itself alone. If
-//! over a third of the peers are away, this node is probably the one cut off, and the delay is eight times as long.
-//! After that delay a laptop is *asleep*, and stays in view until the sleep delay has passed.
+//! A disconnected peer stays in view for the repair delay, so a restart moves no chunks. Its absence counts from when
+//! it was last seen, but never from before this node's start, so a node that recovers from a power cut does not
+//! consider itself alone. If over a third of the peers are offline, this node has probably been cut off itself, and the
+//! delay is eight times as long. After the repair delay, a laptop is considered *asleep*, and stays in view until the
+//! sleep delay has passed.
 
 use std::{
     collections::BTreeMap,
@@ -15,9 +17,9 @@ use libp2p_identity::PeerId;
 use super::peer_rank::PeerRank;
 use crate::{key::Key, placement::KeyedPeer, ranking::Ranking};
 
-/// Multiplier for the repair delay while over a third of the peers are away.
+/// Multiplier for the repair delay while over a third of the peers are offline.
 const CAUTION_FACTOR: u32 = 8;
-/// Maximum number of tracked peers. The peer that has been away longest is dropped first.
+/// Maximum number of tracked peers. The peer that has been offline longest is dropped first.
 pub(super) const MAX_PEERS: usize = 8192;
 
 /// The storage state that a peer announces.
@@ -27,11 +29,12 @@ pub struct PeerFlags {
     pub storing: bool,
     /// Whether the peer's store is full, with hysteresis.
     pub full: bool,
-    /// Whether its disk hangs or returns errors. Only `full` affects placement.
+    /// Whether the peer's disk hangs or returns errors. This flag does not affect placement; only `full` does.
     pub failing: bool,
     /// Whether the peer is draining. Its chunks can be fetched but do not count as replicas.
     pub draining: bool,
-    /// Whether the peer has indexed all keys, and so can stand in at any rank.
+    /// Whether the peer's reference table covers the whole keyspace, so that it can store any chunk in place of nearer
+    /// peers, however distant the key.
     pub indexes_all: bool,
 }
 
@@ -44,10 +47,11 @@ struct ViewEntry {
     last_seen: Instant,
     /// When the peer last entered the view.
     since: Instant,
-    /// When this run first heard of the peer, and for how long earlier runs had known it then.
+    /// When this node first heard of the peer in the current run. `known_before` is how long earlier runs had already
+    /// known the peer at that time.
     met: Instant,
     known_before: Duration,
-    /// For a laptop, the end of its present or last sleep.
+    /// If the peer is a laptop, when the sleep delay of its current or last absence ends.
     sleep_ends: Option<Instant>,
     is_asleep: bool,
     /// Time until which the peer's copies do not count, because it was caught lying.
@@ -71,9 +75,10 @@ pub struct PeerView {
     version: u64,
     /// This node's rank among the peers in view.
     rank: PeerRank,
-    /// Whether over a third of the peers in view are away.
+    /// Whether over a third of the peers in view are offline.
     cautious: bool,
-    /// Next expiry of an absence or of distrust. Recomputed with the other cached fields when a peer changes.
+    /// The next time at which an offline peer leaves the view or a peer stops being distrusted. Recomputed with the
+    /// other cached fields when a peer changes.
     deadline: Option<Instant>,
     /// Whether any peer is full, asleep or was caught lying.
     has_unreliable: bool,
@@ -103,7 +108,7 @@ impl PeerView {
         }
     }
 
-    /// Lets laptops be away for so long.
+    /// Sets how long an offline laptop stays in view.
     #[must_use]
     pub fn with_sleep_delay(self, sleep_delay: Duration) -> Self {
         Self { sleep_delay, ..self }
@@ -146,21 +151,25 @@ impl PeerView {
         })
     }
 
-    /// Records that an earlier run first met a peer so long `ago`.
+    /// Records that this node first met `peer` in an earlier run, the duration `ago` before `now`.
     pub fn on_met(&mut self, now: Instant, peer: PeerId, ago: Duration) {
         let entry = self.entry(now, peer);
         entry.known_before = ago.saturating_sub(now.saturating_duration_since(entry.met));
         self.enforce_limit();
     }
 
-    /// Records whether a storing peer is a laptop, and if so for how long it has been `away`. That may reach back
-    /// before this node's start: a desktop that is switched off each night would otherwise wait for ever.
+    /// Records that a storing peer is a laptop that has been offline for the duration `away`, or with `None` that it is
+    /// not a laptop.
+    ///
+    /// The duration may reach back before this node's start. Otherwise, a node that is switched off every night would
+    /// restart the sleep delay each day and wait for the laptop for ever.
     pub fn set_sleeper(&mut self, now: Instant, peer: PeerId, away: Option<Duration>) -> Vec<Key> {
         let left = away.and_then(|away| self.sleep_delay.checked_sub(away)).filter(|left| !left.is_zero());
         if let Some(left) = left {
             let entry = self.entry(now, peer);
             entry.sleep_ends = Some(now + left);
-            // This run may not have been greeted by it.
+            // A disconnected laptop is assumed to be storing, because it may not have completed a handshake since this
+            // node started.
             entry.flags.storing |= !entry.connected;
             self.enforce_limit();
         } else if let Some(entry) = self.peers.get_mut(&peer) {
@@ -192,7 +201,7 @@ impl PeerView {
         self.refresh(now)
     }
 
-    /// Drops a peer that has left the network. Neither repair nor the barrier waits for it.
+    /// Removes a peer that has left the network. Neither repair nor garbage collection waits for it any longer.
     pub fn remove(&mut self, now: Instant, peer: PeerId) -> Vec<Key> {
         let changed = self.set_flags(now, peer, PeerFlags::default());
         self.peers.remove(&peer);
@@ -204,7 +213,7 @@ impl PeerView {
         self.peers.len()
     }
 
-    /// Returns what a peer has last announced.
+    /// Returns the flags that `peer` last announced.
     pub fn flags(&self, peer: &PeerId) -> PeerFlags {
         self.peers.get(peer).map(|peer| peer.flags).unwrap_or_default()
     }
@@ -287,17 +296,17 @@ impl PeerView {
             self.peers.values().any(|peer| peer.flags.full || peer.is_asleep || peer.distrusted_until.is_some());
     }
 
-    /// Returns how long a peer may currently be away before it leaves the view.
+    /// Returns how long a peer may currently be offline before it leaves the view.
     pub fn delay(&self) -> Duration {
         if self.cautious { self.delay * CAUTION_FACTOR } else { self.delay }
     }
 
-    /// Returns whether over a third of the peers in view are away.
+    /// Returns whether over a third of the peers in view are offline.
     pub fn is_cautious(&self) -> bool {
         self.cautious
     }
 
-    /// Yields the peers in view, each with the time at which it leaves the view if it is away from `now` on.
+    /// Yields the peers in view, each with the time at which it would leave the view if it were offline from `now` on.
     pub fn expiries(&self, now: Instant) -> impl Iterator<Item = (PeerId, Instant)> + '_ {
         let viewed = self.peers.iter().filter(|(_, peer)| peer.in_view);
         viewed.map(move |(id, peer)| {
@@ -344,7 +353,7 @@ impl PeerView {
         &self.ranking
     }
 
-    /// Returns a counter that changes whenever a peer enters or leaves the view, or its room ends or returns.
+    /// Returns a counter that changes whenever a peer enters or leaves the view, becomes full, or stops being full.
     pub fn version(&self) -> u64 {
         self.version
     }
@@ -380,7 +389,7 @@ impl PeerView {
         self.peers.get(peer).is_some_and(|peer| peer.flags.full)
     }
 
-    /// Returns whether `peer` is a laptop that has been away for longer than the repair delay, and is still awaited.
+    /// Returns whether `peer` is a laptop that has been offline for longer than the repair delay but is still in view.
     pub fn is_asleep(&self, peer: &PeerId) -> bool {
         self.peers.get(peer).is_some_and(|peer| peer.is_asleep)
     }
@@ -390,7 +399,8 @@ impl PeerView {
         self.has_unreliable && self.peers.values().any(|peer| peer.is_asleep)
     }
 
-    /// Returns when `peer` will have been known for `time`. A time that has passed may be given as a later one.
+    /// Returns the time at which `peer` will have been known for the duration `time`. If that was before this run first
+    /// heard of the peer, the result is the time at which this run did so.
     pub(super) fn known_for(&self, peer: &PeerId, time: Duration) -> Option<Instant> {
         self.peers.get(peer).map(|peer| peer.met + time.saturating_sub(peer.known_before))
     }
@@ -442,7 +452,7 @@ mod tests {
     const STORING: PeerFlags =
         PeerFlags { storing: true, full: false, failing: false, draining: false, indexes_all: false };
 
-    /// Distinct peers; any 32 bytes are an ed25519 secret key.
+    /// Returns a distinct peer id for each seed. Any 32 bytes are a valid ed25519 secret key.
     fn peer(seed: u8) -> PeerId {
         Keypair::ed25519_from_bytes([seed; 32]).expect("32 bytes").public().to_peer_id()
     }
@@ -480,7 +490,7 @@ mod tests {
         view.on_seen(start, peer(1), false);
         assert_eq!(view.set_flags(start, peer(1), STORING), [Key::from(&peer(1))]);
         assert!(view.since(&peer(1)).is_some() && !view.is_connected(&peer(1)));
-        // The only peer is away, so the longer delay applies.
+        // The only peer is offline, so the longer delay applies.
         assert!(view.update(at(799)).is_empty());
         assert_eq!(view.update(at(800)), [Key::from(&peer(1))]);
     }
@@ -490,7 +500,7 @@ mod tests {
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         let mut view = view(at(100), 9);
-        // The timestamp is from an earlier run.
+        // The reported last-seen time is from before this node started, so it is ignored.
         assert!(view.on_left(at(130), &peer(1), at(20)).is_empty(), "it has been there until now");
         assert!(view.update(at(199)).is_empty());
         assert_eq!(view.update(at(200)), [Key::from(&peer(1))]);

@@ -1,4 +1,5 @@
-//! The blocks of a state, in postcard's wire format. A change rewrites only the blocks that it touches.
+//! Serialises a two-way sync state into blocks, in postcard's wire format. A change rewrites only the blocks that it
+//! affects.
 
 use std::sync::Arc;
 
@@ -12,13 +13,13 @@ use crate::{
     dag::{ChildLink, check_new_name},
 };
 
-/// Files above which a directory gets twice as many blocks. That is 32 KiB with usual names, and a fifth of a chunk
-/// with the longest.
+/// Maximum average number of files per block, above which a directory's number of blocks doubles. Such a block takes 32
+/// KiB with typical file names, and a fifth of a chunk with the longest names.
 const PART_FILES: usize = 256;
-/// Writers per block of the vector, about 5 KiB.
+/// Number of writers per block of the version vector. A full block takes about 5 KiB.
 const BLOCK_WRITERS: usize = 256;
 
-/// Why a state is not merged.
+/// Why a stored state is invalid and cannot be merged.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[allow(missing_docs)] // The messages document the variants.
 pub enum InvalidState {
@@ -35,13 +36,13 @@ pub enum InvalidState {
 /// One block of a directory.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct StatePart {
-    /// The directory itself. Only the first block has it, so that a move rewrites no other.
+    /// The directory's own metadata. Only the first block has it, so that moving the directory rewrites no other block.
     pub head: Option<DirectoryHead>,
     /// The files whose names [select](part_of) this block.
     pub files: Vec<Arc<StateFile>>,
 }
 
-/// Returns which of a directory's `parts` blocks has the entries of `name`.
+/// Returns the index of the block that holds the entries called `name`, in a directory with `parts` blocks.
 pub fn part_of(name: &str, parts: usize) -> usize {
     if parts <= 1 {
         return 0;
@@ -51,12 +52,12 @@ pub fn part_of(name: &str, parts: usize) -> usize {
 }
 
 impl StatePart {
-    /// Returns its bytes.
+    /// Encodes the block.
     pub fn encode(&self) -> Vec<u8> {
         encode(self)
     }
 
-    /// Decodes a block, whose names can then be used as components of a path.
+    /// Decodes a block, and validates its names so that they are safe to use as path components.
     pub fn decode(bytes: &[u8]) -> Result<Self, InvalidState> {
         let part: Self = decode(bytes)?;
         let check = |name: &str| check_new_name(name).map_err(|_| InvalidState::Name(name.chars().take(255).collect()));
@@ -73,7 +74,7 @@ impl StatePart {
 }
 
 impl StateDirectory {
-    /// Splits it into its blocks.
+    /// Splits the directory into blocks for storage.
     pub fn to_parts(&self) -> Vec<StatePart> {
         let count = self.file_count().div_ceil(PART_FILES).next_power_of_two();
         let mut parts = vec![StatePart { head: None, files: Vec::new() }; count];
@@ -84,7 +85,8 @@ impl StateDirectory {
         parts
     }
 
-    /// Joins the blocks of a directory whose state has `seen` these writes.
+    /// Reassembles a directory from its blocks. `seen` is the version vector of the directory's state, and must cover
+    /// the dots of all entries.
     pub fn from_parts(parts: Vec<StatePart>, seen: &VersionVector) -> Result<Self, InvalidState> {
         let head = parts.first().and_then(|first| first.head.clone()).ok_or(InvalidState::Encoding)?;
         let mut files: Vec<_> = parts.into_iter().flat_map(|part| part.files).collect();
@@ -99,14 +101,14 @@ impl StateDirectory {
 }
 
 impl VersionVector {
-    /// Returns its blocks, oldest writers first, so that a commit rewrites only the last.
+    /// Encodes the version vector as blocks, oldest writers first, so that a commit rewrites only the last block.
     pub fn to_blocks(&self) -> Vec<Vec<u8>> {
         let mut writers: Vec<_> = self.0.iter().map(|(id, (count, label))| (count, id, label)).collect();
         writers.sort_unstable();
         writers.chunks(BLOCK_WRITERS).map(|block| encode(&block)).collect()
     }
 
-    /// Adds the writers of a block.
+    /// Decodes a block from `to_blocks` and adds its writers to this vector.
     pub fn add_block(&mut self, bytes: &[u8]) -> Result<(), InvalidState> {
         let writers: Vec<(u64, WriterId, String)> = decode(bytes)?;
         self.0.extend(writers.into_iter().map(|(count, id, label)| (id, (count, label))));
@@ -115,7 +117,8 @@ impl VersionVector {
 }
 
 impl TwoWayState {
-    /// Joins the directories of a state.
+    /// Assembles a state from its version vector and directories, checking that the ids are unique and that every
+    /// parent exists.
     pub fn from_directories(seen: VersionVector, all: Vec<Arc<StateDirectory>>) -> Result<Self, InvalidState> {
         let count = all.len();
         let state = Self { seen, directories: all.into_iter().map(|one| (one.head.id, one)).collect() };
@@ -129,7 +132,7 @@ impl TwoWayState {
 }
 
 fn encode(value: &impl Serialize) -> Vec<u8> {
-    // Only a sequence of unknown length fails.
+    // Serialisation fails only for a sequence of unknown length, which these types do not contain.
     postcard::to_allocvec(value).unwrap_or_default()
 }
 

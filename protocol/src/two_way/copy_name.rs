@@ -1,14 +1,16 @@
-//! Names conflict copies. Every machine computes the same name, because the state has all that goes into it.
+//! Generates the file names of conflict copies. Every machine computes the same name, because all inputs are part of
+//! the replicated state.
 
 use super::{DatabaseLog, StateFile, WriteTime};
 
-/// The longest name that common file systems take.
+/// Maximum length of a file name on common file systems, in bytes.
 const MAX_BYTES: usize = 255;
-/// A longer ending is a part of the title rather than a file type.
+/// Maximum length of a file extension in bytes. A longer suffix is treated as part of the file's stem.
 const MAX_EXTENSION_BYTES: usize = 16;
 const MAX_LABEL_BYTES: usize = 64;
 
-/// Returns `notes (conflict, desk, 2026-05-03 14.07).txt`, with `number` after the time from 2 on.
+/// Returns the name of a conflict copy of `file`, such as `notes (conflict, desk, 2026-05-03 14.07).txt`. If `number`
+/// is 2 or more, it is appended after the time.
 pub(super) fn copy_name(file: &StateFile, label: &str, number: u64) -> String {
     let name = &file.name;
     let dot = name.rfind('.').filter(|at| *at > 0 && name.len() - at <= MAX_EXTENSION_BYTES);

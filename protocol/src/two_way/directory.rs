@@ -1,4 +1,5 @@
-//! A directory of a state. Its entries stay encoded, at about 85 bytes and a name each, until they are looked at.
+//! The compact in-memory form of a directory in a two-way sync state. Entries stay encoded until they are accessed, and
+//! take about 85 bytes each plus their name.
 
 use std::{collections::HashMap, io, sync::Arc};
 
@@ -10,22 +11,22 @@ use super::{
 };
 use crate::dag::ChildLink;
 
-/// A directory of a state.
+/// A directory in a two-way sync state, with its file entries in encoded form.
 #[derive(PartialEq, Eq, Debug)]
 pub struct StateDirectory {
-    /// Its id and place.
+    /// The directory's id, location and other metadata.
     pub head: DirectoryHead,
     file_count: usize,
-    /// The union of the [bits of its names](hidden_name_bit).
+    /// A Bloom-style filter of the names that start with a dot: the union of their [bits](hidden_name_bit).
     hidden_names: u64,
-    /// Where each entry begins, and then the entries and their common fields in postcard's format, in which equal ones
-    /// have equal bytes.
+    /// A table of the entries' offsets, followed by the entries and their shared fields in postcard's format. In that
+    /// format, equal values have equal bytes.
     packed: PackedBytes,
 }
 
 type EntryStart = [u8; 8];
 
-/// What the files of one commit usually have in common. A directory has each value once.
+/// The fields that the files of one commit usually share. A directory stores each distinct combination only once.
 #[derive(Serialize, Deserialize)]
 struct CommonFileFields {
     count: u64,
@@ -36,7 +37,8 @@ struct CommonFileFields {
     mode: Option<u32>,
 }
 
-/// The rest of a [`StateFile`]. The name comes first, so that a search decodes nothing else.
+/// The fields of a [`StateFile`] that are not in `CommonFileFields`. The name comes first, so that a search decodes
+/// nothing else.
 #[derive(Serialize, Deserialize)]
 struct PackedFile<'a> {
     name: &'a str,
@@ -52,8 +54,10 @@ fn append(encoded: Vec<u8>, value: &impl Serialize) -> Vec<u8> {
     postcard::to_extend(value, encoded).expect("only a sequence of unknown length fails")
 }
 
-/// Returns one of 64 bits for a name with a leading dot, and else none. Each round asks all directories for their
-/// pattern files, which must not fetch them from their shelf.
+/// Hashes a name that starts with a dot to one of 64 bits, and returns 0 for any other name.
+///
+/// Every sync round looks for ignore-pattern files in all directories. This filter answers most of those lookups
+/// without loading entries that were moved out of memory.
 fn hidden_name_bit(name: &str) -> u64 {
     let sum = |name: &str| name.bytes().fold(0_u32, |sum, byte| (sum * 31 + u32::from(byte)) % 61);
     name.strip_prefix('.').map_or(0, |rest| 1 << sum(rest))
@@ -66,7 +70,8 @@ impl Default for StateDirectory {
 }
 
 impl StateDirectory {
-    /// Makes a directory. Lookups need its `files` sorted by name, and then by falling dot.
+    /// Creates a directory. `files` must be sorted by name and then by descending dot, because lookups use binary
+    /// search.
     pub fn new(head: DirectoryHead, files: &[Arc<StateFile>]) -> Self {
         let mut encoded = vec![0; files.len() * size_of::<EntryStart>()];
         let mut common_starts = HashMap::new();
@@ -86,7 +91,7 @@ impl StateDirectory {
         Self { head, file_count: files.len(), hidden_names, packed: PackedBytes::new(&encoded) }
     }
 
-    /// Returns the number of its entries.
+    /// Returns the number of file entries in the directory.
     pub fn file_count(&self) -> usize {
         self.file_count
     }
@@ -114,20 +119,21 @@ impl StateDirectory {
         starts.map(|start| open.file_at(start)).collect()
     }
 
-    /// Returns whether it has the entry with the dot of `file`.
+    /// Returns whether the directory has an entry with the same name and dot as `file`.
     pub fn has(&self, file: &StateFile) -> bool {
         self.named(&file.name).iter().any(|own| own.dot == file.dot)
     }
 
-    /// Returns what its entries take, in memory or on a shelf.
+    /// Returns the size of the encoded entries in bytes, whether they are in memory or on an `EntryShelf`.
     pub fn packed_bytes(&self) -> usize {
         self.packed.length()
     }
 
-    /// Leaves the entries to `shelf` alone, unless they were looked at since the last `pass`, whose numbers rise.
+    /// Moves the encoded entries out of memory onto `shelf`, unless they were accessed since the previous pass. `pass`
+    /// numbers the caller's periodic passes and must increase.
     ///
     /// # Errors
-    /// Fails if the shelf does. The entries are then where they were.
+    /// Fails if the shelf cannot store the entries. They then stay where they were.
     pub fn shelve(&self, shelf: &Arc<dyn EntryShelf>, pass: u64) -> io::Result<()> {
         self.packed.shelve(shelf, pass)
     }

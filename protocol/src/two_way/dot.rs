@@ -1,30 +1,32 @@
-//! The tags of writes, and the vector of those that a state has seen.
+//! Defines dots, which uniquely identify writes, and the version vector, which records the dots that a state has seen.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-/// One run of one writer. It is random, so that a machine from a backup never uses a dot twice.
+/// Identifies one writer for the duration of one run. The id is random, so that a machine restored from a backup never
+/// reuses a dot.
 pub type WriterId = u64;
 
-/// The unique tag of a write. A write has a higher dot than all that its writer had seen, except at a first contact.
+/// The unique identifier of a write. A write's dot is higher than every dot that its writer had seen, except in a
+/// commit that must lose its conflicts, such as a folder's first sync.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug, Serialize, Deserialize)]
 pub struct Dot {
     /// The number of the commit.
     pub count: u64,
-    /// Its writer.
+    /// The writer that made the commit.
     pub writer: WriterId,
     /// The number of the write within the commit.
     pub index: u32,
 }
 
 impl Dot {
-    /// The id of the top directory, which no write has made.
+    /// The id of the root directory, which is not created by any write.
     pub const TOP: Self = Self { count: 0, writer: 0, index: 0 };
 }
 
-/// For each writer, the highest count seen and its machine's label. It is the only trace of a deletion, so no writer
-/// is ever dropped.
+/// Maps each writer to the highest commit count seen from it, and to the label of its machine. There are no tombstones,
+/// so this vector is the only record of deletions, and writers are never removed from it.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct VersionVector(pub(super) BTreeMap<WriterId, (u64, String)>);
 
@@ -34,24 +36,24 @@ impl VersionVector {
         self.count_of(dot.writer) >= dot.count
     }
 
-    /// Returns whether all that `other` has seen was seen.
+    /// Returns whether this vector has seen every write that `other` has seen.
     pub fn covers(&self, other: &Self) -> bool {
         other.0.iter().all(|(writer, (count, _))| self.count_of(*writer) >= *count)
     }
 
-    /// Returns whether both have seen writes, but of no common writer.
+    /// Returns whether both vectors are non-empty and have no writer in common.
     pub fn is_unrelated_to(&self, other: &Self) -> bool {
         !self.0.is_empty() && !other.0.is_empty() && self.0.keys().all(|writer| !other.0.contains_key(writer))
     }
 
-    /// Returns the writers of which `other` has seen less.
+    /// Returns the entries of this vector that are ahead of `other`.
     #[must_use]
     pub fn beyond(&self, other: &Self) -> Self {
         let ahead = self.0.iter().filter(|(writer, (count, _))| other.count_of(**writer) < *count);
         Self(ahead.map(|(writer, seen)| (*writer, seen.clone())).collect())
     }
 
-    /// Adds what `other` has seen.
+    /// Merges `other` into this vector, keeping the higher count for each writer.
     pub fn join(&mut self, other: &Self) {
         let ahead = other.beyond(self);
         self.0.extend(ahead.0);

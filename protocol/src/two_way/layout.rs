@@ -1,5 +1,7 @@
-//! The tree that a state shows. Conflict copies are computed here, and never written into a state: otherwise each
-//! machine would make its own, and deleted ones would return.
+//! Derives the visible directory tree from a two-way sync state.
+//!
+//! Conflict copies are computed here and never written into a state. Otherwise, each machine would create its own
+//! conflict copies, and deleted copies would reappear.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -10,16 +12,16 @@ use super::{
     DirectoryHead, Dot, EntryContent, StateDirectory, StateFile, TwoWayState, copy_name::copy_name, state::sort_files,
 };
 
-/// The directories of a state that have the same path.
+/// A directory of the visible tree. It combines all directories in the state that have the same path.
 #[derive(Clone, Default, Debug)]
 pub struct ShownDirectory {
-    /// The number of the directory above. The top has its own.
+    /// Index of the parent directory in `StateLayout::directories`. The root directory is its own parent.
     pub parent: usize,
     /// The last component of the path.
     pub name: String,
-    /// Sorted by id. Only the top can have none.
+    /// The state's directories that have this path, sorted by id. Only the root directory can have none.
     pub parts: Vec<Arc<StateDirectory>>,
-    /// The numbers of the directories in it.
+    /// The subdirectories by name, as indexes into `StateLayout::directories`.
     pub children: BTreeMap<String, usize>,
 }
 
@@ -29,33 +31,35 @@ impl ShownDirectory {
         self.parts.first().map_or(Dot::TOP, |first| first.head.id)
     }
 
-    /// Returns its parts without their files.
+    /// Yields the metadata of each directory in `parts`.
     pub fn heads(&self) -> impl Iterator<Item = &DirectoryHead> {
         self.parts.iter().map(|part| &part.head)
     }
 
-    /// Returns its permission bits, if a writer has set any.
+    /// Returns the directory's permission bits, if any writer has set them.
     pub fn mode(&self) -> Option<u32> {
         self.heads().filter_map(|head| head.mode).max().map(|(_, mode)| mode)
     }
 
-    /// Returns whether `other`, of another state, has the same mode and [files](StateLayout::files).
+    /// Returns whether `other`, a directory from another state, has the same permissions and
+    /// [files](StateLayout::files).
     pub fn has_same_files(&self, other: &Self) -> bool {
         self.parts == other.parts && self.children.keys().eq(other.children.keys())
     }
 }
 
-/// The entries that have the same path and the same content, highest dot first. There is at least one.
+/// A file of the visible tree: one or more entries that have the same path and the same content, highest dot first.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ShownFile(Vec<Arc<StateFile>>);
 
 impl ShownFile {
-    /// Returns the entry that the tree has. The file is a conflict copy if it is shown under another name.
+    /// Returns the entry that represents the file in the tree, which is the entry with the highest dot. The file is a
+    /// conflict copy if it is shown under a name other than this entry's.
     pub fn entry(&self) -> &StateFile {
         &self.0[0]
     }
 
-    /// Returns the content of that entry.
+    /// Returns the content of the entry that represents the file in the tree.
     pub fn content(&self) -> &EntryContent {
         &self.0[0].content
     }
@@ -71,7 +75,7 @@ impl ShownFile {
 pub struct StateLayout {
     /// The state.
     pub state: Arc<TwoWayState>,
-    /// The top is number 0, and each comes after the one above it.
+    /// The directories of the tree. The root has index 0, and every other directory comes after its parent.
     pub directories: Vec<ShownDirectory>,
     numbers: HashMap<Dot, usize>,
 }
@@ -83,7 +87,7 @@ impl Default for StateLayout {
 }
 
 impl StateLayout {
-    /// Arranges a state, in a time that grows with its directories and not with its files.
+    /// Computes the layout of a state. The cost depends on the number of directories, not on the number of files.
     pub fn of(state: Arc<TwoWayState>) -> Self {
         let lifted = cycle_cuts(&state);
         let mut below = HashMap::<_, Vec<_>>::new();
@@ -111,17 +115,17 @@ impl StateLayout {
         Self { state, directories, numbers }
     }
 
-    /// Returns the number of the directory that shows `id`.
+    /// Returns the index of the visible directory that contains the state's directory `id`.
     pub fn number_of(&self, id: Dot) -> Option<usize> {
         self.numbers.get(&id).copied()
     }
 
-    /// Returns the number of the directory at `path`.
+    /// Returns the index of the directory at `path`.
     pub fn find(&self, path: &[String]) -> Option<usize> {
         path.iter().try_fold(0, |number: usize, name| self.directories[number].children.get(name).copied())
     }
 
-    /// Returns the path of a directory.
+    /// Returns the path of the directory with index `number`.
     pub fn path(&self, mut number: usize) -> Vec<String> {
         let mut path = Vec::new();
         while number != 0 {
@@ -132,8 +136,10 @@ impl StateLayout {
         path
     }
 
-    /// Returns the files of a directory by the names that they are shown under. A directory keeps its name against a
-    /// file, and among files the highest dot does.
+    /// Returns the files of the directory with index `number`, by their visible names.
+    ///
+    /// If names collide, a subdirectory takes precedence over a file, and among files the highest dot does. The other
+    /// files are shown as conflict copies.
     pub fn files(&self, number: usize) -> BTreeMap<String, ShownFile> {
         let directory = &self.directories[number];
         let mut entries: Vec<_> = directory.parts.iter().flat_map(|part| part.files()).collect();
@@ -154,7 +160,8 @@ impl StateLayout {
         };
         let files = entries.chunk_by(|a, b| a.name == b.name).flat_map(by_content);
         let copies: Vec<_> = files.filter(|file| !show(file.entry().name.clone(), file)).collect();
-        // Starting after the last number keeps many copies of one minute from taking quadratic time.
+        // The search for a free name resumes after the last number used. Otherwise, many conflict copies from the same
+        // minute would take quadratic time.
         let mut last_numbers = HashMap::new();
         for copy in copies {
             let name = |number| copy_name(copy.entry(), self.state.seen.label(copy.entry().dot.writer), number);
@@ -166,7 +173,7 @@ impl StateLayout {
     }
 }
 
-/// Groups the sorted entries of one name.
+/// Groups the sorted entries of one name by their content, and returns the groups with the highest dot first.
 fn by_content(entries: &[Arc<StateFile>]) -> Vec<ShownFile> {
     if let [only] = entries {
         return vec![ShownFile(vec![only.clone()])];
@@ -179,7 +186,8 @@ fn by_content(entries: &[Arc<StateFile>]) -> Vec<ShownFile> {
     files
 }
 
-/// Returns the directory that was moved last of each cycle that concurrent moves have made. It is shown at the top.
+/// Finds the cycles that concurrent directory moves have created, and returns the most recently moved directory of each
+/// cycle. The layout breaks the cycle by placing that directory in the root.
 fn cycle_cuts(state: &TwoWayState) -> HashSet<Dot> {
     let mut visited = HashSet::from([Dot::TOP]);
     let mut cuts = HashSet::new();

@@ -1,4 +1,4 @@
-//! Merges two states, without a clock or a common ancestor.
+//! Merges two states of a two-way synced folder, without using a clock or a common ancestor.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -8,8 +8,8 @@ use std::{
 use super::{DirectoryHead, Dot, StateDirectory, StateFile, StateWrite, TwoWayState, state::sort_files};
 
 impl TwoWayState {
-    /// Returns the merge: an entry stays if both have it, or if the other has never seen its dot. An entry that both
-    /// have under different keys is taken from `self`.
+    /// Returns the merge of two states. An entry is kept if both states have it, or if the state that lacks it has
+    /// never seen its dot. If both have an entry but under different encryption keys, it is taken from `self`.
     #[must_use]
     pub fn merge(&self, other: &Self) -> Self {
         let mut merged = self.clone();
@@ -41,7 +41,8 @@ impl TwoWayState {
         StateDirectory::new(DirectoryHead { id, place, dots, mode: ours.head.mode.max(theirs.head.mode) }, &files)
     }
 
-    /// Returns the directories that this state moved while `other` deleted them, and those below them.
+    /// Returns the directories that this state moved while `other` concurrently deleted them, along with their
+    /// subdirectories.
     fn moved_while_deleted(&self, other: &Self) -> Vec<&StateDirectory> {
         let is_deleted = |id: &Dot| other.directories.get(id).is_none_or(|theirs| theirs.head.dots.is_empty());
         let is_moved = |head: &DirectoryHead| {
@@ -65,8 +66,11 @@ impl TwoWayState {
 }
 
 impl StateWrite {
-    /// Writes the files again that the merge has dropped because `mover` moved their directory while `deleter` deleted
-    /// it. Moving a folder out of `Downloads` must save it from a clean-up elsewhere. Returns the new entries.
+    /// Re-adds the files that the merge dropped because `mover` moved their directory while `deleter` concurrently
+    /// deleted it. Returns the new entries.
+    ///
+    /// The move wins over the deletion, so that a folder moved out of `Downloads`, for example, survives a clean-up of
+    /// `Downloads` on another machine.
     pub fn rescue(&mut self, mover: &TwoWayState, deleter: &TwoWayState) -> Vec<Arc<StateFile>> {
         let mut rescued = Vec::new();
         for directory in mover.moved_while_deleted(deleter) {

@@ -1,37 +1,39 @@
-//! The encoded entries of a directory, which are in memory or on a shelf that the node provides.
+//! Holds the encoded entries of a directory, either in memory or swapped out to external storage (an `EntryShelf`) that
+//! the node provides.
 
 use std::{
     fmt, io,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-/// A place outside of memory for bytes with a BLAKE3 `hash`.
+/// Storage outside memory to which encoded directory entries can be swapped out. Each byte string comes with its BLAKE3
+/// hash.
 pub trait EntryShelf: fmt::Debug + Send + Sync {
-    /// Keeps `bytes` for as long as the shelf lives, and returns their place.
+    /// Stores `bytes` for the lifetime of the shelf, and returns their position for use with `get`.
     ///
     /// # Errors
-    /// Fails if they cannot be kept.
+    /// Fails if the bytes cannot be stored.
     fn put(&self, bytes: &[u8], hash: &blake3::Hash) -> io::Result<u64>;
 
-    /// Returns the bytes that were put at `place`.
+    /// Returns the bytes that `put` stored at `place`.
     ///
     /// # Panics
-    /// Panics if they are lost. It never returns others.
+    /// Panics if the bytes are lost or damaged. It never returns incorrect bytes.
     fn get(&self, place: u64, length: usize, hash: &blake3::Hash) -> Vec<u8>;
 }
 
-/// Bytes that never change. They are compared without being fetched.
+/// An immutable byte string that may be swapped out of memory. Values are compared by hash, without loading the bytes.
 pub(super) struct PackedBytes {
     hash: blake3::Hash,
     length: usize,
     copies: Mutex<PackedCopies>,
 }
 
-/// At least one of the two is there.
+/// Where the bytes currently are. At least one of `in_memory` and `shelved` is set.
 struct PackedCopies {
     in_memory: Option<Arc<[u8]>>,
     shelved: Option<(Arc<dyn EntryShelf>, u64)>,
-    /// The first pass after the last use.
+    /// Number of the first `shelve` pass since the bytes were last accessed.
     idle_since: Option<u64>,
 }
 
@@ -59,7 +61,8 @@ impl PackedBytes {
         self.length
     }
 
-    /// Returns the bytes, which then stay in memory for a while.
+    /// Returns the bytes, loading them from the shelf if necessary. They then stay in memory until they have been idle
+    /// for a whole `shelve` pass.
     pub(super) fn bytes(&self) -> Arc<[u8]> {
         let mut copies = self.copies();
         copies.idle_since = None;
@@ -88,7 +91,7 @@ impl PackedBytes {
     }
 
     fn copies(&self) -> MutexGuard<'_, PackedCopies> {
-        // A shelf that panics leaves them as they were.
+        // Poisoning can be ignored, because a panic in the shelf leaves the protected fields consistent.
         self.copies.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,4 +1,5 @@
-//! What a state consists of: directories with ids, and entries with dots.
+//! Defines the data types of a two-way sync state: directories with stable ids, and file entries tagged with the dot of
+//! the write that created them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,21 +11,22 @@ use serde::{Deserialize, Serialize};
 use super::{Dot, StateDirectory, VersionVector};
 use crate::dag::ChildLink;
 
-/// Equal for equal bytes under one key and chunker, whatever their times and modes.
+/// Identifies a file's content. Files with equal bytes have equal ids, regardless of their modification times and
+/// permissions, provided that they use the same encryption key and chunker.
 pub type ContentId = [u8; 32];
 
-/// What an entry is.
+/// The type of an entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum StateKind {
-    /// A file. If it is a database, its logs belong to it.
+    /// A regular file. If it is an SQLite database, the entry includes its journal and write-ahead log.
     File,
     /// A symbolic link.
     Link,
-    /// A git repository, which a merge file by file would corrupt.
+    /// A git repository. It is treated as a single entry, because merging it file by file would corrupt it.
     Repository,
 }
 
-/// A file that makes sense only beside its SQLite database.
+/// An auxiliary file of an SQLite database, which is valid only together with that database.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum DatabaseLog {
     /// The rollback journal.
@@ -34,10 +36,10 @@ pub enum DatabaseLog {
 }
 
 impl DatabaseLog {
-    /// Both, in the order of their names.
+    /// Both kinds of log, in the order of their file names.
     pub const ALL: [Self; 2] = [Self::Journal, Self::WriteAhead];
 
-    /// Returns what its name has beyond the database's.
+    /// Returns the suffix that this log's file name adds to the database's file name.
     pub fn ending(self) -> &'static str {
         match self {
             Self::Journal => "-journal",
@@ -45,7 +47,7 @@ impl DatabaseLog {
         }
     }
 
-    /// Returns its name beside `database`.
+    /// Returns the file name of this log for the database file named `database`.
     pub fn beside(self, database: &str) -> String {
         [database, self.ending()].concat()
     }
@@ -54,77 +56,81 @@ impl DatabaseLog {
 /// The stored content of an entry.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct EntryContent {
-    /// What it is.
+    /// Whether the entry is a file, a symbolic link or a git repository.
     pub kind: StateKind,
-    /// Entries of one name with the same id are shown as one.
+    /// Identifies the content. Entries with the same name and the same id are shown as one file.
     pub id: ContentId,
-    /// The bytes of a file without its logs; otherwise 0.
+    /// The size of a file in bytes, excluding any database logs, or 0 for other kinds of entry.
     pub size: u64,
-    /// The nine permission bits, if its writer had any.
+    /// The nine Unix permission bits, if the writing machine recorded any.
     pub mode: Option<u32>,
-    /// Its root in the tree, which also has its time.
+    /// The link to the entry's root node in the DAG. That node also holds the modification time.
     pub node: ChildLink,
-    /// The roots of its logs, in order.
+    /// The links to the root nodes of a database's log files, sorted by kind.
     pub logs: Vec<(DatabaseLog, ChildLink)>,
 }
 
 impl EntryContent {
-    /// Returns the entries of a tree's directory that show it as `name`.
+    /// Returns the directory links that represent this entry in the DAG under `name`: one for the entry itself, and one
+    /// for each database log.
     pub fn links<'a>(&'a self, name: &'a str) -> impl Iterator<Item = (String, ChildLink)> + 'a {
         let logs = self.logs.iter().map(|(log, link)| (log.beside(name), *link));
         std::iter::once((name.to_owned(), self.node)).chain(logs)
     }
 }
 
-/// The time of a write by its machine's clock. It only names conflict copies, and decides nothing.
+/// The time of a write according to the writing machine's clock. It is used only to name conflict copies, and never
+/// affects the merge.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct WriteTime {
     /// Unix seconds.
     pub seconds: u64,
-    /// How far the machine's time zone was ahead of UTC.
+    /// The offset of the machine's time zone from UTC in minutes, positive if ahead of UTC.
     pub offset_minutes: i16,
 }
 
-/// A file, link or repository. Only a new key changes it; an edit replaces it with one of a new dot.
+/// An entry for a file, symbolic link or git repository. An entry is modified only when it is re-encrypted with a new
+/// key; an edit replaces it with an entry that has a new dot.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct StateFile {
-    /// The write that made it.
+    /// The write that created the entry.
     pub dot: Dot,
-    /// The id of its directory, which its block gives.
+    /// The id of the containing directory. It is not serialised, because the block that holds the entry implies it.
     #[serde(skip)]
     pub directory: Dot,
-    /// Its name, in composed Unicode form.
+    /// The file name, in composed Unicode form (NFC).
     pub name: String,
-    /// When it was written.
+    /// When the entry was written.
     pub time: WriteTime,
-    /// Its number among the conflict copies of one machine and minute. It is stored, so that deleting one of them
-    /// renames no other.
+    /// The number that distinguishes conflict copies written by the same machine in the same minute. It is stored
+    /// rather than computed, so that deleting one conflict copy does not rename the others.
     pub serial: u32,
-    /// What it holds.
+    /// The entry's content.
     pub content: EntryContent,
 }
 
-/// Where a directory is. The higher dot wins a merge.
+/// The location of a directory: its parent and its name. When states are merged, the location with the higher dot wins.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Default, Debug, Serialize, Deserialize)]
 pub struct DirectoryPlace {
-    /// The write that made or moved it.
+    /// The write that created the directory or moved it to this location.
     pub dot: Dot,
-    /// The id of the directory above.
+    /// The id of the parent directory.
     pub parent: Dot,
-    /// Its name, in composed Unicode form.
+    /// The directory's name, in composed Unicode form (NFC).
     pub name: String,
 }
 
-/// A directory without its files.
+/// The metadata of a directory, without its files.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct DirectoryHead {
-    /// The dot of the write that made it.
+    /// The directory's id, which is the dot of the write that created it.
     pub id: Dot,
-    /// Where it is.
+    /// The directory's parent and name.
     pub place: DirectoryPlace,
-    /// The writes that made or moved it, ascending, unless a deletion has seen them. They keep it while it is empty.
+    /// The dots of the writes that created or moved the directory, in ascending order. A deletion removes the dots that
+    /// it has seen. An empty directory exists as long as it has at least one dot.
     pub dots: Vec<Dot>,
-    /// The last write of its permission bits, and these.
+    /// The dot of the last write that set the directory's permission bits, and the bits themselves.
     pub mode: Option<(Dot, u32)>,
 }
 
@@ -132,22 +138,25 @@ pub(super) fn sort_files(files: &mut [Arc<StateFile>]) {
     files.sort_by(|a, b| a.name.cmp(&b.name).then(b.dot.cmp(&a.dot)));
 }
 
-/// All that is needed to merge a version with any other. States share their unchanged directories in memory.
+/// The CRDT state of a two-way synced folder, which is all that is needed to merge one version with any other. States
+/// share their unchanged directories in memory.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct TwoWayState {
-    /// The writes that it has seen, among them all of its own.
+    /// The writes that this state has seen, which include the dots of all its entries.
     pub seen: VersionVector,
-    /// By id. Every parent is among them, except for a top directory without files.
+    /// The directories by id. The parent of every directory is present, except that the root directory may be omitted
+    /// if it has no files.
     pub directories: BTreeMap<Dot, Arc<StateDirectory>>,
 }
 
 impl TwoWayState {
-    /// Returns whether it has the entry with the dot of `file`.
+    /// Returns whether the state contains the entry `file`, identified by its dot.
     pub fn has(&self, file: &StateFile) -> bool {
         self.directories.get(&file.directory).is_some_and(|directory| directory.has(file))
     }
 
-    /// Drops the directories that have no dot, and nothing below them.
+    /// Removes the directories that were deleted, and so have no dot, unless they still contain a file or a live
+    /// subdirectory.
     pub(super) fn trim(&mut self) {
         let mut needed = BTreeSet::new();
         for directory in self.directories.values() {
@@ -161,7 +170,8 @@ impl TwoWayState {
     }
 }
 
-/// Returns whether every directory of this name is one entry: git's own, or a conflict copy of that.
+/// Returns whether a directory with this name is synced as a single repository entry. This applies to `.git` and its
+/// conflict copies.
 pub fn is_repository_name(name: &str) -> bool {
     name == ".git" || name.starts_with(".git (conflict, ")
 }
@@ -175,8 +185,10 @@ pub fn is_git_object(path: &str) -> bool {
     is_pack || directory.len() == 2 && name.bytes().all(|digit| digit.is_ascii_hexdigit())
 }
 
-/// Returns the id of an entry from those of its files. A repository's have their paths; a file has the empty path, and
-/// its logs their endings. git's indexes do not count, because `git status` rewrites them on every machine.
+/// Computes the content id of an entry that consists of several files, from each file's path and id.
+///
+/// For a git repository, `members` holds the path of each file. For a database, the main file has the empty path and
+/// each log has its suffix. git's index files are ignored, because `git status` rewrites them on every machine.
 pub fn group_id<'a>(members: impl IntoIterator<Item = (&'a str, ContentId)>) -> ContentId {
     let is_index = |path: &str| {
         let is_nested = path.starts_with("modules/") || path.starts_with("worktrees/");

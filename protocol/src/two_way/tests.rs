@@ -1,4 +1,4 @@
-//! The laws of the merge, its worked examples, and the bytes of a state.
+//! Tests the algebraic properties of the merge, worked examples of it, and the encoding of a state.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -12,7 +12,7 @@ const TIME: WriteTime = WriteTime { seconds: 1_777_810_020, offset_minutes: 120 
 const DESK: WriterId = 0;
 const LAPTOP: WriterId = 1;
 
-/// The size tells contents apart in the expectations.
+/// Returns file content that is determined by `size`, so that assertions can identify content by its size.
 fn content(size: u64) -> EntryContent {
     let cid = Cid::of(Codec::Raw, &size.to_be_bytes());
     let node = ChildLink { cid, tsize: size };
@@ -24,7 +24,7 @@ fn begin(state: &TwoWayState, id: WriterId) -> StateWrite {
     StateWrite::new(state.clone().into(), StateWriter { id, label, time: TIME })
 }
 
-/// Runs steps such as `put d/f 1; mkdir e; mv d e/d; rm e`. One that is impossible does nothing.
+/// Applies steps such as `put d/f 1; mkdir e; mv d e/d; rm e` to a state. An impossible step is skipped.
 fn run(state: &TwoWayState, writer: WriterId, steps: &str) -> TwoWayState {
     steps.split("; ").fold(state.clone(), |state, text| step(&state, writer, text).unwrap_or(state))
 }
@@ -158,7 +158,7 @@ fn one_change_in_a_large_directory_rewrites_one_block() {
     assert_eq!((old.len(), old.iter().zip(&new).filter(|(old, new)| old != new).count()), (16, 1));
 }
 
-/// The input of the fuzz target.
+/// Encodes a state as length-prefixed blocks, the input format of the fuzz target.
 fn framed(state: &TwoWayState) -> Vec<u8> {
     let parts = state.directories.values().flat_map(|directory| directory.to_parts()).map(|part| part.encode());
     let blocks = state.seen.to_blocks().into_iter().chain(parts);
@@ -181,7 +181,7 @@ fn blocks_match_the_golden_vector() {
     assert_eq!(framed(&state), expected.concat());
 }
 
-/// Returns the states that three machines go through, which change things and merge with each other.
+/// Generates the sequence of states of three machines that make random changes and merge with each other.
 fn histories() -> impl Strategy<Value = Vec<TwoWayState>> {
     let path = || prop::sample::select(vec!["a", "b", "a/a", "a/b", "b/a", "a/b/a"]);
     prop::collection::vec((0..3_usize, 0..8_usize, path(), path()), 3..40).prop_map(|steps| {
@@ -209,8 +209,8 @@ fn dots(state: &TwoWayState) -> BTreeSet<Dot> {
 }
 
 proptest! {
-    /// Only the place of a directory that was moved, deleted and written to at once can depend on the order. The two
-    /// results then agree in one more merge.
+    /// The order of merges can affect only the location of a directory that was concurrently moved, deleted and written
+    /// to. The differing results then converge after one more merge.
     #[test]
     fn any_order_and_repetition_keep_the_same_entries(states in histories().prop_shuffle()) {
         let forward = states.iter().fold(TwoWayState::default(), |merged, next| merged.merge(next));

@@ -1,4 +1,5 @@
-//! One commit's changes of a state. A change replaces the dots that its author saw, and no others.
+//! Applies the changes of one commit to a two-way sync state. A change replaces only the entries whose dots its author
+//! had seen, so concurrent writes survive.
 
 use std::{
     collections::{BTreeMap, HashSet},
@@ -13,9 +14,9 @@ use super::{
 /// The author of a commit.
 #[derive(Clone, Debug)]
 pub struct StateWriter {
-    /// The base must have seen all earlier commits with this id.
+    /// The writer's id. The state to which the commit is applied must have seen all earlier commits with this id.
     pub id: WriterId,
-    /// Its machine's label.
+    /// The label of the writer's machine.
     pub label: String,
     /// The time of the commit.
     pub time: WriteTime,
@@ -24,7 +25,7 @@ pub struct StateWriter {
 #[derive(Default, Debug)]
 struct DirectoryInWrite {
     head: DirectoryHead,
-    /// They are not sorted, and include the removed ones.
+    /// The directory's entries, unsorted and still including those that this commit removes.
     files: Vec<Arc<StateFile>>,
 }
 
@@ -45,10 +46,11 @@ impl StateWrite {
         Self { base, writer, next, edited: BTreeMap::new(), removed: HashSet::new() }
     }
 
-    /// Gives a commit that is still empty a new writer and dots below all that the base has seen, so that its files
-    /// lose every conflict. It must not move a directory.
+    /// Makes this commit's files lose every conflict, by giving the commit a new writer id and dots below all those
+    /// that the base has seen. The commit must still be empty, and must not move any directory.
     pub fn yield_to_base(&mut self, random: u64) {
-        /// Keeps concurrent first contacts apart, and leaves room for a million in a row.
+        /// Range of the random step between the writer ids of such commits. It makes collisions between concurrent
+        /// commits unlikely, and leaves enough ids for a million commits in a row.
         const ID_STEP: u64 = 1 << 44;
         let lowest = self.base.seen.0.iter().find(|(_, (count, _))| *count == 1).map_or(WriterId::MAX, |(id, _)| *id);
         self.next = Dot { count: 1, writer: lowest.wrapping_sub(1 + random % ID_STEP), index: 0 };
@@ -59,8 +61,9 @@ impl StateWrite {
         &self.base
     }
 
-    /// Makes a directory usable that its author still has, although the base may have dropped it. Call it for the
-    /// directories above too. It returns only if something is put below it.
+    /// Allows writes to a directory that the commit's author still has, but that may have been deleted from the base.
+    /// Call this for the directory's ancestors too. The directory reappears in the state only if something is added
+    /// below it.
     pub fn revive(&mut self, head: &DirectoryHead) {
         if !self.base.directories.contains_key(&head.id) {
             let head = DirectoryHead { dots: Vec::new(), ..head.clone() };
@@ -68,7 +71,7 @@ impl StateWrite {
         }
     }
 
-    /// Adds an entry to a directory of the base, or to one that was made or revived.
+    /// Adds an entry to `directory`, which must exist in the base or have been created or revived in this commit.
     pub fn add_file(&mut self, directory: Dot, name: &str, content: EntryContent) -> Arc<StateFile> {
         let dot = self.dot();
         let file =
@@ -77,7 +80,8 @@ impl StateWrite {
         file
     }
 
-    /// Removes an entry of `directory`, or a dot of its own, if the base still has that.
+    /// Removes the entry with `dot` from `directory`, or removes `dot` from the directory's own dots. Does nothing if
+    /// the base no longer has that dot.
     pub fn remove(&mut self, directory: Dot, dot: Dot) {
         if self.base.directories.contains_key(&directory) {
             self.edit(directory);
@@ -85,12 +89,13 @@ impl StateWrite {
         }
     }
 
-    /// Removes the dots that keep a directory while it is empty.
+    /// Deletes a directory by removing the dots that the author has `seen` for it. The directory remains if it still
+    /// has contents or other dots.
     pub fn remove_directory(&mut self, seen: &DirectoryHead) {
         seen.dots.iter().for_each(|dot| self.remove(seen.id, *dot));
     }
 
-    /// Makes a directory.
+    /// Creates a directory and returns its metadata.
     pub fn add_directory(&mut self, parent: Dot, name: &str, mode: Option<u32>) -> DirectoryHead {
         let id = self.dot();
         let place = DirectoryPlace { dot: id, parent, name: name.to_owned() };
@@ -99,7 +104,8 @@ impl StateWrite {
         head
     }
 
-    /// Moves a directory. Nothing in it is touched, so edits that are made elsewhere follow it.
+    /// Moves a directory. Its entries refer to it by id and stay unchanged, so concurrent edits inside the directory
+    /// follow it to the new location.
     pub fn move_directory(&mut self, seen: &mut DirectoryHead, parent: Dot, name: &str) {
         self.revive(seen);
         self.remove_directory(seen);
@@ -123,7 +129,8 @@ impl StateWrite {
         let mut state = TwoWayState::clone(&self.base);
         let edited: HashSet<_> = self.edited.keys().copied().collect();
         for (id, mut directory) in self.edited {
-            // A revived directory that a cycle had lifted to the top can have a parent that its author never had.
+            // If the parent is unknown, the directory is placed in the root. This can happen when a revived directory
+            // was part of a move cycle: it was shown in the root, so its author never had its real parent.
             let parent = &mut directory.head.place.parent;
             if !edited.contains(parent) && !self.base.directories.contains_key(parent) {
                 *parent = Dot::TOP;

@@ -1,11 +1,16 @@
-//! Finds the versions that keep a publisher's floor from passing a timeline that leaves the trash.
+//! Finds and relocates the versions that prevent an expired timeline from being deleted from the trash.
+//!
+//! A publisher deletes versions by raising its entry's floor, which drops every lower version. Versions of an active
+//! timeline that have lower numbers than the expired versions would be dropped too. They are called *buried*, and must
+//! be preserved first.
 
 use super::{SharedName, Timeline};
 use crate::{Cid, PeerId, catalogue::Publication};
 
 impl SharedName {
-    /// Returns the *buried* versions of `local`, lowest first: those of active timelines that lie below one of its
-    /// versions in the `ended` timelines. There are none while a lower timeline still waits in the trash.
+    /// Returns the *buried* versions of `local`, lowest first: its versions in active timelines that have a lower
+    /// number than one of its versions in the `ended` timelines. Returns nothing while a timeline with lower version
+    /// numbers is still waiting in the trash.
     pub fn buried(&self, local: PeerId, ended: impl Fn(&Timeline) -> bool) -> Vec<&Publication> {
         let (ended, staying): (Vec<_>, Vec<_>) = self.timelines.iter().partition(|line| ended(line));
         let top = ended.iter().flat_map(|line| line.by(local)).filter(|own| !own.removed).map(|own| own.version).max();
@@ -19,8 +24,11 @@ impl SharedName {
         buried
     }
 
-    /// Returns a version that repeats a head above the buried versions, if one of these is a head, or if no later
-    /// version of `local` is left for its snapshots to count under. It changes no content.
+    /// Returns a new version that repeats a head's content with a number above the buried versions, so that they can be
+    /// dropped.
+    ///
+    /// The new version is needed if a buried version is itself a head, or if `local` would have no version left in the
+    /// timeline to which its snapshots could belong. Otherwise returns `None`.
     pub fn lift(&self, local: PeerId, ended: impl Fn(&Timeline) -> bool) -> Option<Publication> {
         let buried = self.buried(local, ended);
         buried.iter().filter(|version| version.is_content()).find_map(|version| {
@@ -30,7 +38,8 @@ impl SharedName {
                 None if buried.contains(&line.newest_by(&local)?) => line.current(),
                 None => return None,
             };
-            // Another machine's claim on the name must stand. The trash then waits.
+            // Another machine's exclusive write claim on the name must not be overridden, so emptying the trash has to
+            // wait.
             if head.publisher != local && head.lineage.writer.is_some() {
                 return None;
             }
@@ -42,8 +51,10 @@ impl SharedName {
         })
     }
 
-    /// Returns the name without the buried versions of `local`, or `None` if one is a head or has content that neither
-    /// another version has nor `is_saved` accepts.
+    /// Returns the name as it would be without the buried versions of `local`.
+    ///
+    /// Returns `None` if dropping them would lose data: if a buried version is a head, or has content that no remaining
+    /// version has and for which `is_saved` returns `false`.
     pub fn without_buried(
         &self,
         local: PeerId,

@@ -1,6 +1,8 @@
-//! Derives the version that a machine publishes next: its number, its lineage and its floor.
+//! Computes the next version that a machine publishes for a shared name: its number, its lineage and its floor (the
+//! lowest version to keep).
 //!
-//! Each function takes the new content as a publication of that machine, and returns `None` if no number is left.
+//! The functions take the new content in the form of a publication by that machine, and return `None` if the version
+//! numbers are exhausted.
 
 use std::{cmp::Reverse, collections::BTreeSet};
 
@@ -10,47 +12,52 @@ use crate::{
     catalogue::{BaseVersion, Lineage, Publication, ShortPublisher, TimelineOrigin, lineage::MAX_LINEAGE_BYTES},
 };
 
-/// Maximum numbers of origins and spared heads in a new lineage. Together they fit even with the longest numbers.
+/// Maximum number of origins, and of heads listed as not replaced (`Lineage::spares`), in a new lineage. Both lists fit
+/// in the encoded lineage even if all their numbers have the longest encoding.
 const MAX_ORIGINS: usize = 16;
 const MAX_SPARES: usize = 8;
-/// The publishers with the lowest numbers that a shortened lineage keeps.
+/// When a lineage must be shortened to fit, this many publishers with the lowest version numbers are kept in preference
+/// to the others.
 const KEPT_OLDEST: usize = 8;
 
-/// What the content of an add came from.
+/// The version or versions from which newly added content was derived.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub enum VersionParent {
-    /// Nothing is known, so the add carries on from its publisher's last version.
+    /// The parent is unknown, so the new version follows its publisher's last version.
     #[default]
     Unknown,
-    /// A folder or file that was last in step with this version.
+    /// The content is a local folder or file that was last synchronised with this version.
     Folder(BaseVersion),
     /// An edit of exactly this version.
     Edit(Box<Publication>),
-    /// The changes of the publisher's own version, made again on a head that lacked them.
+    /// The content results from reapplying the changes of the publisher's own version to a head that lacked them.
     Rebase {
-        /// The head.
+        /// The head to which the changes were reapplied.
         onto: Box<Publication>,
-        /// The version that had the changes.
+        /// The publisher's version that originally had the changes.
         own: Box<Publication>,
     },
-    /// The merge of these versions of a two-way name. All other heads stay, and it yields to none.
+    /// The content is the merge of these versions of a two-way synced name. The new version replaces no other head, and
+    /// does not set the `yields` flag.
     Merge(Vec<Publication>),
-    /// The user wants it to replace every head.
+    /// The user wants the new version to replace every head.
     Everything,
 }
 
 /// The outcome of an add.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum NextVersion {
-    /// This retained version of the same publisher says the same.
+    /// Nothing needs to be published, because this retained version of the same publisher is equivalent.
     Unchanged(Publication),
     /// This version is to be published.
     New(Publication),
 }
 
 impl SharedName {
-    /// Returns the version for an add that keeps `keep` of the versions it continues, itself included (0: all). The
-    /// [own part](Lineage::own_part) of the content's lineage stays.
+    /// Returns the version to publish for newly added `content`.
+    ///
+    /// `keep` is the number of versions to retain, counting the new version and the versions that it replaces, or 0 to
+    /// retain all. The [own part](Lineage::own_part) of the content's lineage is preserved.
     pub fn add(&self, content: Publication, parent: &VersionParent, keep: u64) -> Option<NextVersion> {
         let local = content.publisher;
         let mut base = self.starting_point(&content, parent);
@@ -65,15 +72,19 @@ impl SharedName {
         let related: Vec<_> = self.timelines.iter().filter(|line| !line.origins.is_disjoint(&base.origins)).collect();
         let trusted = related.iter().flat_map(|line| line.versions()).filter(|other| self.trust.covers(other));
 
-        // A version with the same content adds nothing that the folder lacks: a restore, or an unchanged add elsewhere.
+        // The new version also replaces versions that have the same root as the base or the new content, because they
+        // contain nothing that the folder lacks. They result from a restore, or from adding unchanged content on
+        // another machine.
         let same_as_base = trusted.filter(|other| other.root == base.root && !base.versions.is_empty());
         let same_as_new = related.iter().flat_map(|line| line.heads()).filter(|head| head.root == content.root);
         same_as_base.chain(same_as_new).collect::<Vec<_>>().into_iter().for_each(|same| base.join(same));
 
-        // Unnamed content that is added again comes out of the trash.
+        // The new version replaces all versions of related removed timelines, so unnamed content that is added again
+        // comes out of the trash.
         related.iter().filter(|line| !line.is_active()).flat_map(|line| line.versions()).for_each(|old| base.join(old));
 
-        // An add replaces its publisher's own heads, unless that would hide work of other machines. An edit does not.
+        // Adding a whole tree replaces the publisher's own heads, unless that would hide changes from other machines.
+        // An edit does not replace heads other than the edited version.
         let is_edit = matches!(parent, VersionParent::Edit(_) | VersionParent::Rebase { .. });
         let is_rebased =
             |head: &Publication| matches!(parent, VersionParent::Rebase { own, .. } if own.root == head.root);
@@ -94,7 +105,8 @@ impl SharedName {
                 }
             }
         }
-        // What this publisher's marks and replaced versions continue must stay continued once they are dropped.
+        // The new version inherits the lineage of this publisher's trash markers and replaced versions. Otherwise, the
+        // versions that only they replace would become heads again once they are dropped.
         for line in self.timelines.iter().filter(|line| !line.origins.is_disjoint(&base.origins)).collect::<Vec<_>>() {
             for old in line.by(local).filter(|old| !spares.contains(&old.place())) {
                 let carries = |new: &Publication| new.continues(old) && BaseVersion::of(new).has_past_of(old);
@@ -114,7 +126,8 @@ impl SharedName {
             && last.has_same_content(&next)
             && next.lineage.terms.is_none_or(|terms| is_behind || terms.policy == line.policy().unwrap_or_default())
             && (is_behind || line.current().root == next.root)
-            // The release of a restored repository differs from the restoration by its terms alone.
+            // An edit that gives up the write claim on a restored restic repository differs from the restored version
+            // only in having terms. It must still be published.
             && (last.lineage.terms.is_some() || !next.terms().is_edit)
             && line.heads().all(|head| head.root == next.root || !next.continues(head))
             && self.lowest_by(local) >= Some(self.floor_for(last, keep))
@@ -124,7 +137,8 @@ impl SharedName {
         Some(NextVersion::New(self.keeping(next, keep)))
     }
 
-    /// Returns the retained version that an add by `local` is a change of, or else the nearest to it.
+    /// Returns the retained version that content added by `local` is based on, or the closest substitute if that
+    /// version is not retained.
     pub fn previous(&self, local: &PeerId, parent: &VersionParent) -> Option<&Publication> {
         let own = || self.timeline_by(local)?.newest_by(local);
         match parent {
@@ -137,7 +151,8 @@ impl SharedName {
                 None => own(),
             },
             VersionParent::Edit(edited) | VersionParent::Rebase { onto: edited, .. } => {
-                // Its floor and its number of copies may have changed since it was read.
+                // The version is looked up again because its floor and number of copies may have changed since the
+                // caller read it.
                 self.versions().find(|version| version.place() == edited.place() && version.root == edited.root)
             }
             VersionParent::Merge(merged) => self.timeline_of(merged.first()?).map(Timeline::current),
@@ -145,8 +160,8 @@ impl SharedName {
         }
     }
 
-    /// Returns a version that continues all of the `selected` timelines and drops nothing: a mark if `trash` is set,
-    /// otherwise a restoration.
+    /// Returns a version that replaces all versions of the `selected` timelines without dropping any from the
+    /// catalogue. It is a trash marker if `trash` is set, and otherwise restores `content`.
     pub fn supersede(
         &self,
         content: Publication,
@@ -158,7 +173,8 @@ impl SharedName {
         self.numbered(content, base, Lineage { trash, ..Lineage::default() })
     }
 
-    /// Returns a version that repeats `head` for `local`, so that it outlasts the exclusion of its publisher.
+    /// Returns a copy of `head` published by `local`, so that the content survives when the original publisher is
+    /// locked out.
     pub fn adopt(&self, local: PeerId, head: &Publication) -> Option<Publication> {
         let line = self.timeline_of(head)?;
         let own_heads = line.heads().filter(|other| other.publisher == local);
@@ -171,8 +187,8 @@ impl SharedName {
         self.numbered(Publication { publisher: local, ..head.clone() }, BaseVersion::of(head), flags)
     }
 
-    /// Returns the removal that withdraws the publisher's entry, and goes on continuing the `ended` timelines. Returns
-    /// `None` if another timeline needs the entry.
+    /// Returns the removal that deletes the publisher's entry. The removal still replaces the versions of the `ended`
+    /// timelines, so that they do not become heads again. Returns `None` if another timeline still needs the entry.
     pub fn withdraw(&self, content: Publication, ended: impl Fn(&Timeline) -> bool) -> Option<Publication> {
         if self.lowest_needed(content.publisher, &ended).is_some() {
             return None;
@@ -181,9 +197,11 @@ impl SharedName {
         Some(Publication { removed: true, floor: mark.version, ..mark })
     }
 
-    /// Returns the highest version of `local` with its floor raised over the `ended` timelines, if that drops any.
+    /// Returns the highest version of `local` with its floor raised so that the versions in the `ended` timelines are
+    /// dropped. Returns `None` if no version would be dropped.
     pub fn trim(&self, local: PeerId, ended: impl Fn(&Timeline) -> bool) -> Option<Publication> {
-        // Without its mark, the versions of a machine that is away would be heads again.
+        // The trash marker is kept while other publishers still have content in the timeline. Without the marker, the
+        // versions of an offline machine would become heads again.
         let is_awaited = |line: &&Timeline| line.versions.iter().any(|old| old.is_content() && old.publisher != local);
         let awaited = self.timelines.iter().filter(|line| ended(line)).filter(is_awaited);
         let marks = awaited.filter_map(|line| line.by(local).find(|own| own.lineage.trash));
@@ -192,21 +210,23 @@ impl SharedName {
         (self.lowest_by(local)? < floor).then(|| self.with_floor(highest.clone(), floor))
     }
 
-    /// Returns the lowest version of `local` in a timeline that has content and has not `ended`.
+    /// Returns the lowest version number of `local` in any timeline that still has content and has not `ended`.
     pub fn lowest_needed(&self, local: PeerId, ended: impl Fn(&Timeline) -> bool) -> Option<u64> {
         let staying = self.timelines.iter().filter(|line| !ended(line) && (line.is_active() || line.is_in_trash()));
         staying.flat_map(|line| line.by(local)).map(|own| own.version).min()
     }
 
-    /// Returns the highest version of `local` with the floor that keeps `keep` versions, if that drops any.
+    /// Returns the highest version of `local` with its floor raised to retain only `keep` versions. Returns `None` if
+    /// no version would be dropped.
     pub fn prune(&self, local: PeerId, keep: u64) -> Option<Publication> {
         let highest = self.by(local).max_by_key(|own| own.version).filter(|own| own.is_content())?;
         let pruned = self.keeping(highest.clone(), keep);
         (self.lowest_by(local)? < pruned.floor).then_some(pruned)
     }
 
-    /// Returns the version with which `local` drops its versions of `line` that have a number under `below`, if it has
-    /// any. Heads stay, and so does what other timelines need.
+    /// Returns the publication with which `local` drops its versions in the timeline `line` that are numbered lower
+    /// than `below`, or `None` if there is nothing to drop. Heads are kept, and so are the versions that other
+    /// timelines need.
     pub fn forget(&self, local: PeerId, line: &Timeline, below: u64) -> Option<Publication> {
         let highest = self.by(local).max_by_key(|own| own.version).filter(|own| !own.removed)?;
         let heads = line.heads().filter(|head| head.publisher == local).map(|head| head.version);
@@ -214,14 +234,14 @@ impl SharedName {
         if needed <= highest.version {
             return (self.lowest_by(local)? < needed).then(|| self.with_floor(highest.clone(), needed));
         }
-        // No floor passes the last version. Its removal replaces nothing more than it did, and counts as a snapshot's,
-        // which nothing shows.
+        // A floor cannot exceed the last version, so dropping that version takes a removal. The removal keeps the
+        // lineage, so it replaces nothing new, and is flagged as a snapshot so that listings do not show it.
         let lineage = Lineage { snapshot_of: Some(highest.version), trash: false, ..highest.lineage.clone() };
         let version = highest.version.checked_add(1)?;
         Some(Publication { version, floor: version, removed: true, lineage, ..highest.clone() })
     }
 
-    /// Returns what an add continues for certain.
+    /// Returns the versions that newly added `content` replaces in any case, given its `parent`.
     fn starting_point(&self, content: &Publication, parent: &VersionParent) -> BaseVersion {
         let local = content.publisher;
         let mut base = match parent {
@@ -247,7 +267,8 @@ impl SharedName {
                 last.map_or_else(|| BaseVersion::empty(content.root, [TimelineOrigin::first(&local)]), BaseVersion::of)
             }
         };
-        // A copied data directory may have given the base's number to content that the folder never had.
+        // A copy of the data directory may have reused the base's version number for content that this folder never
+        // had. The new version must not replace that content.
         if let Some((publisher, number)) = base.versions.iter_mut().max_by_key(|(_, number)| **number)
             && self.versions().any(|other| {
                 other.version == *number && *publisher == (&other.publisher).into() && other.root != base.root
@@ -260,10 +281,12 @@ impl SharedName {
             if is_same {
                 return base;
             }
-            // A synced folder also spares what was added after its name was removed.
+            // The base's timeline was removed and has a successor. The `spares` are kept, because a synced folder also
+            // must not replace versions that were added after its name was removed.
             return BaseVersion { spares: base.spares, ..BaseVersion::empty(base.root, line.current().origins()) };
         }
-        // A name that is added anew leaves the old one in the trash. Unnamed content is the same, so it comes back.
+        // Adding a name again starts a new timeline and leaves the old timeline in the trash. Unnamed content is
+        // identical to the removed content, so it is restored instead.
         let related = || self.timelines.iter().filter(|line| line.shares_founder(&base.origins));
         if content.name.is_none() || !related().any(Timeline::is_in_trash) {
             return base;
@@ -273,12 +296,14 @@ impl SharedName {
         BaseVersion::empty(base.root, origins().map(|origin| TimelineOrigin { generation, ..*origin }))
     }
 
-    /// Gives `content` the next number, the entry's present floor, and as much of `base` as fits into `lineage`.
+    /// Builds a new version from `content`, with the next version number and the entry's current floor. Its lineage is
+    /// `lineage`, extended by as much of `base` as fits the size limit.
     fn numbered(&self, content: Publication, base: BaseVersion, mut lineage: Lineage) -> Option<Publication> {
         let local = content.publisher;
         let version = self.by(local).map(|own| own.version).fold(self.trust.highest, u64::max).checked_add(1)?;
         if base.origins != [TimelineOrigin::first(&local)].into() {
-            // One origin of each timeline comes first, which is enough to join it.
+            // The number of origins is limited, so one origin of each timeline is added first. A single origin is
+            // enough to join a timeline.
             let firsts = self.timelines.iter().filter_map(|line| line.origins.intersection(&base.origins).next());
             for origin in firsts.chain(&base.origins) {
                 if lineage.origins.len() < MAX_ORIGINS {
@@ -286,7 +311,8 @@ impl SharedName {
                 }
             }
         }
-        // A spared version that is not retained here may still be on its way.
+        // An entry inherited from `base.spares` can be omitted only if its version is known not to be a head. A version
+        // that is not retained here may simply not have arrived yet.
         let is_settled = |spared: &(ShortPublisher, u64)| {
             self.versions().any(|old| old.place() == *spared || old.place().0 == spared.0 && old.floor > spared.1)
                 && !self.active().flat_map(Timeline::heads).any(|head| head.place() == *spared)
@@ -297,7 +323,8 @@ impl SharedName {
         lineage.continues = base.versions;
         lineage.continues.remove(&(&local).into());
         lineage.continues.values_mut().for_each(|number| *number = (*number).min(version - 1));
-        // The attributes belong to the content. The terms give way to them, and to the heads.
+        // The attribute tree is part of the content, so it has priority. If space is short, the terms are omitted in
+        // favour of the attribute tree and the replaced heads.
         lineage.attributes = content.lineage.attributes;
         lineage.has_state = content.lineage.has_state;
         let terms = lineage.terms.take();
@@ -312,9 +339,15 @@ impl SharedName {
         Some(Publication { version, floor, lineage, removed: false, ..content })
     }
 
-    /// Leaves out publishers without content first, then the lowest numbers, and heads last. Other retained versions
-    /// continue those that are no heads. The very oldest stay, so that the links to a lasting machine's version can be
-    /// dropped. Without room for its terms, a head would keep the versions from which it inherits them.
+    /// Removes publishers from `lineage.continues` until the lineage fits its size limit.
+    ///
+    /// Publishers without content are removed first, then those with the lowest version numbers, and publishers with
+    /// heads last. Omitting a version that is not a head is safe, because other retained versions replace it. The very
+    /// oldest entries are kept, so that the intermediate versions that replace a long-lived machine's version can be
+    /// dropped.
+    ///
+    /// `terms_bytes` are reserved for the terms where possible. A head without terms would have to keep the older
+    /// versions from which it inherits them.
     fn shorten(&self, lineage: &mut Lineage, terms_bytes: usize) {
         let with_heads = BTreeSet::from_iter(self.active().flat_map(Timeline::heads).map(|head| head.place().0));
         let with_content = BTreeSet::from_iter(self.versions().filter(|old| old.is_content()).map(|old| old.place().0));
@@ -333,7 +366,7 @@ impl SharedName {
         }
     }
 
-    /// Returns `top` with the floor that keeps `keep` versions.
+    /// Returns `top` with its floor set to retain `keep` versions.
     fn keeping(&self, top: Publication, keep: u64) -> Publication {
         let floor = self.floor_for(&top, keep);
         debug_assert!(
@@ -347,7 +380,7 @@ impl SharedName {
         self.with_floor(top, floor)
     }
 
-    /// Returns `top` with a `floor` that drops its publisher's lower versions.
+    /// Returns `top` with the given `floor`, which drops all of its publisher's versions below that number.
     fn with_floor(&self, top: Publication, floor: u64) -> Publication {
         debug_assert!(
             self.active().all(|line| {
@@ -359,7 +392,8 @@ impl SharedName {
         Publication { floor, ..top }
     }
 
-    /// Returns the floor with which `top` keeps `keep` versions. It passes no head and nothing in the trash.
+    /// Returns the floor that retains `keep` versions up to `top`. The floor is lowered where necessary so that no head
+    /// and no version in the trash is dropped.
     fn floor_for(&self, top: &Publication, keep: u64) -> u64 {
         let (own, foreign): (Vec<_>, Vec<_>) = self.timelines.iter().partition(|line| line.includes(top));
         let continued =

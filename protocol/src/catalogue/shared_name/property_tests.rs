@@ -1,4 +1,5 @@
-//! The laws of shared names, on seeded runs of machines that act on what they have heard so far.
+//! Property tests of shared names, using seeded runs in which each machine acts on the versions that it has received so
+//! far.
 
 use super::{
     tests::{NameReplica, content, from, peer},
@@ -16,7 +17,8 @@ struct ModelMachine {
     folder: VersionParent,
 }
 
-/// Returns all that was published in a run. With `faults`, machines also lie, lose their disk or go back to an old one.
+/// Runs one simulation and returns all versions published in it. With `faults`, machines also publish false lineages,
+/// lose their disks or are restored from old backups.
 fn run(rng: &mut SeededRng, faults: bool) -> Vec<Publication> {
     let mut machines = vec![ModelMachine::default(); MACHINES];
     let (mut backups, mut sides, mut log) = (machines.clone(), [0; MACHINES], Vec::new());
@@ -35,7 +37,7 @@ fn run(rng: &mut SeededRng, faults: bool) -> Vec<Publication> {
                 match event {
                     6..=8 => machine.folder = name.active().next().map(|line| from(line.current())).unwrap_or_default(),
                     9 => sides[at] = rng.below(2),
-                    // Gossip loses and reorders messages, and a catch-up does not.
+                    // Gossip loses and reorders messages, whereas a catalogue sync delivers all of them.
                     10 => heard.iter().filter(|_| rng.below(2) == 0).for_each(|new| drop(machine.node.merge(new))),
                     18 => backups[at] = machine.clone(),
                     19 => *machine = backups[at].clone(),
@@ -49,7 +51,7 @@ fn run(rng: &mut SeededRng, faults: bool) -> Vec<Publication> {
     log
 }
 
-/// Adds new content, and checks that it is a head, and that the trash and the other heads are still stored.
+/// Adds new content. Checks that the new version is a head, and that the trash and the other heads are still retained.
 fn add(machine: &mut ModelMachine, content: Publication, rng: &mut SeededRng) -> Publication {
     let before = machine.node.name();
     let parent = match rng.below(10) {
@@ -81,7 +83,7 @@ fn add(machine: &mut ModelMachine, content: Publication, rng: &mut SeededRng) ->
     added
 }
 
-/// Empties a machine's trash, and checks that no version outside it goes.
+/// Empties a machine's trash, and checks that no version outside the trash is dropped.
 fn expire(node: &mut NameReplica, machine: u8) -> Option<Publication> {
     let (before, published) = (node.name(), node.expire(machine));
     let left: BTreeSet<_> = node.all().iter().map(Publication::version_key).collect();
@@ -89,7 +91,8 @@ fn expire(node: &mut NameReplica, machine: u8) -> Option<Publication> {
     published
 }
 
-/// Returns a version that claims to continue numbers which may not exist, and may tie with another.
+/// Returns a dishonest version: it claims to replace version numbers that may not exist, and its own number may equal
+/// that of another version.
 fn lie(line: &Timeline, content: Publication, rng: &mut SeededRng) -> Publication {
     let lineage = Lineage {
         origins: line.origins.clone(),
@@ -140,7 +143,8 @@ fn a_replaced_or_removed_version_never_comes_back() {
         let log = run(&mut SeededRng::new(seed), false);
         let name = replay(&log).name();
         for (line, head) in name.active().flat_map(|line| line.heads().map(move |head| (line, head))) {
-            // A removal that another change cancelled need not hide anything.
+            // A removal that was cancelled by a concurrent change is not required to hide the versions that it
+            // replaced.
             let mut binding = log.iter().filter(|new| new.is_content() || line.heads().all(|head| new.continues(head)));
             let replaced_by = binding.find(|new| new.continues(head) && !new.origins().is_disjoint(&head.origins()));
             assert_eq!(replaced_by, None, "seed {seed}: {head:?}");

@@ -1,4 +1,4 @@
-//! The rules of shared names, one story each.
+//! Tests the rules of shared names, with one scenario per rule.
 
 use super::*;
 use crate::{
@@ -19,7 +19,8 @@ pub(super) fn peer(machine: u8) -> PeerId {
     keypair(machine).public().to_peer_id()
 }
 
-/// Returns content that its size identifies.
+/// Returns a publication by `machine` whose content is determined by `size`, so that tests can identify content by its
+/// size.
 pub(super) fn content(machine: u8, size: u64) -> Publication {
     let root = Cid::of(Codec::Raw, &size.to_be_bytes());
     let listing = ChunkListing::Inline(vec![ChunkRef { cid: root, length: 8 }]);
@@ -62,7 +63,7 @@ impl NameReplica {
         self.merge(&next.expect("a number is left"))
     }
 
-    /// Withdraws what a machine has in the trash.
+    /// Deletes the versions that `machine` has in the trash, as when the trash period expires.
     pub(super) fn expire(&mut self, machine: u8) -> Option<Publication> {
         let name = self.name();
         let ended = |line: &Timeline| line.is_in_trash() && line.keepers().contains(&peer(machine));
@@ -83,7 +84,8 @@ fn heads(name: &SharedName) -> Vec<Vec<u64>> {
     name.offered().iter().map(|line| line.heads().map(|head| head.size).collect()).collect()
 }
 
-/// Content 1 was added on the laptop, and changed into 2 on the NAS.
+/// Returns a name whose first version (content 1) was added on the laptop and then changed to content 2 on the NAS,
+/// along with both versions.
 fn shared() -> (NameReplica, Publication, Publication) {
     let mut node = NameReplica::default();
     let first = node.add(LAPTOP, 1, VersionParent::Unknown);

@@ -145,7 +145,7 @@ fn removal_on_behalf_matches_the_specification() {
     let signed = SignedPublication::sign_on_behalf(&keypair(2), "main", sealed.clone()).expect("it is valid");
     assert_eq!(SignedPublication::decode("main", signed.bytes()).expect("it is valid").publication(), &sealed);
 
-    // Only removals can be signed on behalf, and the signer cannot be altered.
+    // Only removals can be signed on another publisher's behalf, and the signer cannot be altered.
     let forged = SignedPublication::sign_on_behalf(&keypair(2), "main", publication(1));
     assert_eq!(forged.expect_err("no removal"), InvalidPublication::Flags(2));
     for at in [1, signed.bytes().len() - SIGNATURE_BYTES - 1] {
@@ -478,7 +478,7 @@ proptest! {
         publication in any_publication(),
         extension in prop::collection::vec(any::<u8>(), 0..=MAX_EXTENSION_BYTES),
     ) {
-        // Random bytes can form a lineage, which is no unknown extension.
+        // Skip random bytes that happen to encode a lineage, because a lineage is not an unknown extension.
         prop_assume!(crate::catalogue::Lineage::decode(&extension).is_none());
         let signed = SignedPublication::sign_extended(&keypair(9), "main", publication.clone(), &extension);
         let signed = signed.expect("it is valid");

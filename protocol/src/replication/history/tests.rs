@@ -1,4 +1,5 @@
-//! Runs histories against encoded rows. A version is a bit mask of chunks, which stands in its manifest's entry count.
+//! Tests history updates against encoded rows. A version's chunks are modelled as a bit mask, which is stored in the
+//! entry count of its `ManifestRef`.
 
 use super::*;
 use crate::{
@@ -45,7 +46,8 @@ impl MaskTable {
         (0..CHUNKS).filter(|at| row(at).is_some_and(|row| row.copies() == BY.copies)).map(|at| 1 << at).sum()
     }
 
-    /// Returns whether the update completed. An incomplete step changes half of the rows.
+    /// Updates the rows to the `live` versions, and returns whether the update completed. An incomplete step changes
+    /// only half of the rows.
     fn update(&mut self, live: &HistoryVersions, mut outcome: impl FnMut() -> StepOutcome) -> bool {
         let (mut update, needed) =
             (HistoryUpdate::new(self.indexed.take(), live.clone()), self.referenced() & listed(live));
@@ -159,7 +161,7 @@ fn a_file_with_the_bytes_of_a_manifest_node_outlives_that_node() {
     row.include_versions(BY, node);
     row.exclude_versions(BY.publication, node, NOW);
     assert!(row.is_referenced());
-    // The vector of `SPEC.md`.
+    // These bytes are the test vector in `SPEC.md`.
     assert_eq!(row.to_bytes()[57..], [0, 0, 0, 0, 0, 0, 0, 7, 0x43, 0, 0, 0, 0, 1]);
     row.exclude_versions(BY.publication, file, NOW);
     assert!(!row.is_referenced());

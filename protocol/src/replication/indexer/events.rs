@@ -13,22 +13,23 @@ use crate::{
 /// A publication, [history](crate::replication::history) or pin to index.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct IndexerSource {
-    /// Its eight-byte id in the reference table.
+    /// The eight-byte id by which the reference table refers to this source.
     pub publication: u64,
-    /// Its inline entries or manifest root.
+    /// The source's chunk list: either inline entries or the root of a manifest.
     pub listing: ChunkListing,
-    /// Number of distinct chunks in its DAG.
+    /// Number of distinct chunks in the source's DAG.
     pub chunks: u64,
-    /// Wanted copies, or [`PIN`](crate::replication::PIN) for a pin.
+    /// The requested number of copies, or [`PIN`](crate::replication::PIN) for a pin.
     pub copies: u8,
     /// The publisher, if known, which can be asked for the manifest.
     pub publisher: Option<PeerId>,
-    /// The entry that it belongs to. A history without one has `listing` as its only version.
+    /// The catalogue entry that the source belongs to. If a history has no entry, `listing` is its only version.
     pub entry: Option<EntryKey>,
 }
 
 impl IndexerSource {
-    /// Returns whether this is a history, whose content changes under one id.
+    /// Returns whether this is a history: the versions of one entry, which share a single id, so that the content can
+    /// change.
     pub fn is_history(&self) -> bool {
         matches!(self.listing, ChunkListing::PrefixTree(_))
     }
@@ -55,13 +56,13 @@ pub enum IndexerInput {
     Gone {
         /// Id of the publication.
         publication: u64,
-        /// Its listing, if known.
+        /// The publication and its chunk listing, if still known.
         source: Option<IndexerSource>,
     },
-    /// The manifests which could not be read may be in reach now, as when a peer has connected.
+    /// Manifests that could not be read may have become available, for example because a peer has connected.
     SourceArrived,
-    /// The user has given up all that the last read of this publication lacked. It is still read again, but pauses
-    /// garbage collection no longer, until a read fails anew.
+    /// The user has accepted the loss of the manifest parts that the last read of this publication could not fetch.
+    /// Reads are still retried, but the publication no longer pauses garbage collection unless another read fails.
     GivenUp(u64),
     /// A replay of all live publications starts.
     ReplayStart,
@@ -69,7 +70,7 @@ pub enum IndexerInput {
     ReplayEnd,
     /// Requests the ids of all live publications.
     ListLive,
-    /// Rows contain these ids. Any that are not live must be purged.
+    /// These publication ids were found in the reference table. The references of any that are not live must be purged.
     Stale(Vec<u64>),
     /// Requests that the rows of these publications be checked against their listings.
     Verify(Vec<u64>),
@@ -94,16 +95,17 @@ pub enum IndexerInput {
 /// An action that the manifest indexer requests from its driver.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum IndexerOutput {
-    /// Add or remove references for a listing and its manifest's own chunks, within `ranges` and for stored chunks
-    /// outside them. Then save the coverage.
+    /// Add or remove the references to the chunks in a listing, and to the chunks of the manifest itself. This applies
+    /// to all chunks within `ranges`, and to locally stored chunks outside them. Then save the coverage.
     Read {
         /// The publication or pin.
         source: IndexerSource,
-        /// The key ranges to read. For a history that is added, the ranges that call for a rebuild, usually none.
+        /// The key ranges to read. When a history's references are added, these are only the ranges that require a full
+        /// rebuild, and are usually empty.
         ranges: Arc<KeyRangeSet>,
         /// Whether references are added or removed.
         add: bool,
-        /// The coverage after the read.
+        /// The key ranges over which the source will have been indexed after this read.
         covers: Arc<KeyRangeSet>,
     },
     /// Remove these publications' references by a full scan, because their manifests are unavailable.
@@ -117,7 +119,7 @@ pub enum IndexerOutput {
     Drifted,
     /// The assigned ranges shrank. Rows outside them are needed only for stored chunks.
     Narrowed {
-        /// The wanted copies to which the ranges apply.
+        /// The requested number of copies to which the ranges apply.
         copies: u8,
         /// The remaining ranges.
         ranges: Arc<KeyRangeSet>,

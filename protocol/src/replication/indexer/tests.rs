@@ -307,7 +307,7 @@ fn range_change_requests_one_replay_for_settled_publications() {
     indexer.handle(now, IndexerInput::RankChanged(rank(100)));
     (1..=100).for_each(|publication| indexer.handle(now, live(publication)));
     assert_eq!(settle(&mut indexer, now).len(), 100);
-    // No behaviour shows this memory bound.
+    // The memory bound is checked on the private field, because no behaviour reveals it.
     assert!(indexer.tasks.is_empty(), "settled listings are dropped");
     // A repeated replay, as after a lagged channel, causes no work.
     replay(&mut indexer, now, 1..=100);
@@ -360,7 +360,7 @@ fn settled_publications_are_removed_by_listing_or_by_batched_purge() {
     assert!(scans <= MAX_SLOW_READS, "{scans} full scans");
     indexer.handle(now, IndexerInput::Done { publication: 1, complete: true });
     assert!(indexer.is_idle());
-    // No behaviour shows this memory bound.
+    // The memory bound is checked on the private field, because no behaviour reveals it.
     assert!(indexer.tasks.is_empty());
 }
 
@@ -412,7 +412,7 @@ fn large_catalogue_is_fully_indexed_with_bounded_memory() {
         indexer.handle(now, IndexerInput::ReplayEnd);
     };
     replay_all(&mut indexer);
-    // No behaviour shows this memory bound.
+    // The memory bound is checked on the private field, because no behaviour reveals it.
     assert!(indexer.tasks.len() <= MAX_PENDING, "{} listings are kept", indexer.tasks.len());
     let paused = outputs(&mut indexer).pop();
     assert!(
@@ -473,7 +473,7 @@ fn publication_omitted_from_a_replay_is_gone() {
         })
         .collect();
     assert!(!purged.is_empty() && purged.iter().all(|id| [0, 1, 2, 5, 6, 7, 8, 9].contains(id)), "{purged:?}");
-    // An aborted replay does not end the publications that it did not reach.
+    // Publications that an aborted replay did not reach stay live.
     indexer.handle(now, IndexerInput::ReplayStart);
     indexer.handle(now, live(3));
     indexer.handle(now, IndexerInput::ReplayStart);
@@ -534,7 +534,7 @@ fn only_publications_that_differ_from_the_checkpoint_are_read() {
     assert!(more.is_idle());
     assert_eq!(more.digest().differing(again(0..23, &saved).digest()), 0);
 
-    // An ended publication may have left stale references.
+    // A publication that is no longer live may have left stale references.
     let mut fewer = again(1..20, &saved);
     fewer.handle(now, IndexerInput::RankChanged(rank(100)));
     let emitted = outputs(&mut fewer);

@@ -15,7 +15,8 @@ fn row() -> ReferenceRow {
 }
 
 proptest! {
-    /// Compares a row with a map of references, repeating some steps. 17 copies stand for a pin.
+    /// Compares a row with a model map of references, repeating some steps to test idempotence. A generated value of 17
+    /// copies represents a pin.
     #[test]
     fn a_row_is_a_set_of_references(
         steps in vec((0..16_u64, 0..=17_u8, any::<bool>()), 0..60),

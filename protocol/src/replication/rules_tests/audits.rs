@@ -26,7 +26,7 @@ fn peer_that_lacks_a_chunk_is_audited_within_the_repair_delay() {
     node.wait(48 * HOUR);
     node.audited.clear();
     let asked = node.now;
-    // No peer has the chunk yet, as after `add --local`. Each fetches it without announcing that.
+    // No peer has the chunk yet, as after `add --local`. Each peer later fetches the chunk without notifying this node.
     node = node.with(published(chunk), false);
     for request in 1..all.len() as u64 {
         node.send(RepairInput::Holdings { request, has: Some(vec![false]) });

@@ -29,7 +29,8 @@ fn under_replicated(node: &LoopFixture) -> u64 {
     node.repair.copy_counts().under_replicated
 }
 
-/// Returns the nearest of nine nodes, a chunk that it holds, and all nine by distance.
+/// Sets up nine nodes and one chunk. Returns the node nearest to the chunk, which holds it, the chunk, and all nine
+/// peers ordered by distance.
 fn nearest_of_nine() -> (LoopFixture, ChunkRef, Vec<PeerId>) {
     let (all, chunk) = (peers(9), entry("a chunk"));
     let order = nearest(&all, chunk);

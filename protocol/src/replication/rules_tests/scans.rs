@@ -1,5 +1,5 @@
-//! Tests where a range scan ends, and when edited rows need none. Rows are counted by key prefix, so a scan should cover
-//! whole prefixes.
+//! Tests where a range scan ends, and when edited rows need no scan. Rows are counted by key prefix, so a scan should
+//! cover whole prefixes.
 
 use super::*;
 use crate::replication::range_scan::RangeScanner;

@@ -35,7 +35,7 @@ fn full_store_frees_only_what_it_saw_withdrawn_and_only_after_a_week() {
     let outputs = node.wait(2 * HOUR);
     assert!(frees(&outputs));
     assert!(outputs.iter().all(|output| *output == RepairOutput::Free(vec![entry("removed")])), "{outputs:?}");
-    // The fixture deletes nothing, so each scan frees the chunk again.
+    // The fixture never deletes chunks, so each scan requests the deletion of the same chunk again.
     assert!(outputs.len() <= 2, "the chunk that stays causes scans");
 
     let later = withdrawn("later", node.repair.local_time(node.now));

@@ -1,4 +1,5 @@
-//! Tests histories that are reported again while they are settled, being read, in backoff or parked.
+//! Tests how the indexer handles a new version of a history that is fully indexed, being read, in backoff, or waiting
+//! for a replay.
 
 use super::*;
 
@@ -33,7 +34,7 @@ fn rebuilds(outputs: &[IndexerOutput]) -> Vec<bool> {
     outputs.iter().filter_map(rebuild).collect()
 }
 
-/// Returns an indexer whose history is settled.
+/// Returns an indexer with one fully indexed history.
 fn indexed() -> (Instant, ManifestIndexer) {
     let (now, mut indexer) = (Instant::now(), ManifestIndexer::new(GRACE, BTreeMap::new()));
     indexer.handle(now, IndexerInput::RankChanged(rank(100)));
