@@ -45,7 +45,8 @@ pub fn group_id(name: &str) -> Option<u32> {
     name.parse().ok().or_else(|| find_by_name("/etc/group", name)?.get(2)?.parse().ok())
 }
 
-/// Whether `/etc/group` lists the user in the group. Login sessions older than that entry lack the group.
+/// Returns whether `/etc/group` lists the user as a member of the group. A login session that started before the user
+/// was added does not have the group yet.
 pub fn is_group_member(uid: u32, gid: u32) -> bool {
     let user = user_name(uid);
     let members = find_by_id("/etc/group", gid).and_then(|fields| fields.into_iter().nth(3));

@@ -1,4 +1,4 @@
-//! The commands on backups outside the network, with what they report.
+//! Implements the `backup` commands, which manage restic repositories outside the network, and builds their reports.
 
 use std::{fmt, path::PathBuf, sync::Arc, time::Duration};
 
@@ -20,18 +20,18 @@ use crate::{
     },
 };
 
-/// A repository as a user gives it.
+/// The location and credentials of a backup repository, as entered by the user.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupLocation {
     /// A directory, `rest:URL` or `rclone:REMOTE`.
     pub target: String,
-    /// What a relative path refers to.
+    /// The directory against which a relative `target` is resolved.
     pub directory: PathBuf,
-    /// The user and password for a server whose address has none.
+    /// The user name and password for a server whose URL does not include them.
     pub login: Option<(String, String)>,
     /// The repository's password.
     pub password: Option<String>,
-    /// The certificates that a server's must be, or be signed by, in PEM.
+    /// Trusted certificates in PEM format. The server's certificate must be one of them, or be signed by one of them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificates: Option<String>,
 }
@@ -49,18 +49,18 @@ impl BackupLocation {
     }
 }
 
-/// The choices of `backup add`.
+/// The options of `backup add`.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct BackupChoices {
     /// The time between two runs.
     pub every: Option<Duration>,
-    /// The time without a complete run after which it is behind.
+    /// How long the backup may go without a complete run before it is reported as behind.
     pub warn_after: Option<Duration>,
-    /// The stored names that it is to have, or none for everything.
+    /// The stored names to back up. An empty list selects everything.
     pub only: Vec<String>,
 }
 
-/// A node's backups.
+/// A handle for running the `backup` commands on a node.
 #[derive(Clone, Copy, Debug)]
 pub struct NodeBackups<'a> {
     pub(crate) node: &'a LocalNode,
@@ -68,12 +68,12 @@ pub struct NodeBackups<'a> {
 }
 
 impl NodeBackups<'_> {
-    /// Returns the backups of all machines, this one's first. It causes no traffic.
+    /// Returns the backups of all machines, starting with this machine's. Causes no network traffic.
     pub fn list(&self) -> Vec<BackupLine> {
         backup_lines(self.node)
     }
 
-    /// Makes or takes over a repository, and begins to write it.
+    /// Creates a repository or takes over an existing one, and starts backing up to it.
     #[boxed]
     pub async fn add(&self, name: String, location: BackupLocation, choices: BackupChoices) -> Result<BackupAccess> {
         let target = location.parse()?;
@@ -115,7 +115,7 @@ impl NodeBackups<'_> {
         let folders = self.node.status().scan_folders(|_| true).await;
         let mut unsaved = known_gaps(self.node.fs(), &folders, None);
         let outcome = self.service.run(name, progress).await?;
-        // Only the run finds what the chosen folders are called now.
+        // Read the selection after the run, because only a run detects that a selected folder was renamed.
         let standing = self.service.standings().into_iter().find(|standing| standing.name == *name);
         let only = standing.map(|standing| standing.only).unwrap_or_default();
         unsaved.retain(|gap| is_missed(gap) && (only.is_empty() || only.contains(&gap.name)));
@@ -144,7 +144,7 @@ impl NodeBackups<'_> {
         })
     }
 
-    /// Reads all of a backup back, and fails unless it is whole.
+    /// Reads a whole backup back from its target, and fails if any of it is missing or damaged.
     #[boxed]
     pub async fn verify(&self, name: &str, progress: &Sender<JobProgress>) -> Result<BackupVerifyReport> {
         let name = self.own(name)?.name;
@@ -154,7 +154,8 @@ impl NodeBackups<'_> {
         Ok(BackupVerifyReport { name, snapshots, bytes, compared_files, warnings })
     }
 
-    /// Frees the space of old snapshots and of what is no longer stored, or only says what would go.
+    /// Frees the space used by old snapshots and by names that are no longer stored. With `dry_run`, only reports what
+    /// would be deleted.
     #[boxed]
     pub async fn prune(&self, name: &str, dry_run: bool) -> Result<BackupPruneReport> {
         let name = self.own(name)?.name;
@@ -165,7 +166,7 @@ impl NodeBackups<'_> {
         Ok(BackupPruneReport { name, snapshots, names, kept, awaited, lost, freed_bytes, dry_run })
     }
 
-    /// Stops writing a backup, and leaves its target as it is.
+    /// Stops updating a backup. The repository on its target is not changed.
     #[boxed]
     pub async fn remove(&self, name: &str) -> Result<BackupAccess> {
         let BackupLine { name, target, .. } = self.own(name)?;
@@ -173,7 +174,7 @@ impl NodeBackups<'_> {
         Ok(BackupAccess { name, target: target.unwrap_or_default(), password, ..BackupAccess::default() })
     }
 
-    /// Stores the names of a repository in this network, as they were `at` a time in Unix seconds.
+    /// Restores the names in a repository into this network, as they were at the time `at` (Unix seconds).
     #[boxed]
     pub async fn restore(
         &self,
@@ -190,7 +191,7 @@ impl NodeBackups<'_> {
         Ok(restored.into_iter().map(restore_line).collect())
     }
 
-    /// Returns a backup that this machine writes, or says which other machine does.
+    /// Returns the backup `name` if this machine writes it. If another machine writes it, the error names that machine.
     fn own(&self, name: &str) -> Result<BackupLine> {
         match self.list().into_iter().find(|line| line.name == composed(name.trim())) {
             Some(line) if line.peer_id == self.node.fs().local().to_string() => Ok(line),
@@ -201,7 +202,8 @@ impl NodeBackups<'_> {
     }
 }
 
-/// Returns whether a run cannot see these changes. It reads this machine's versions, and publishes the journal first.
+/// Returns whether a backup run would miss the unsaved changes in `gap`. A run publishes the journal first and then
+/// reads this machine's versions, so it does include journalled and unacknowledged changes.
 fn is_missed(gap: &SaveGap) -> bool {
     match gap.kind {
         GapKind::Changed | GapKind::Sending | GapKind::Blocked | GapKind::StuckJournal => true,
@@ -209,7 +211,8 @@ fn is_missed(gap: &SaveGap) -> bool {
     }
 }
 
-/// Returns [`BackupDeps::unsaved`](p2p_node_backup::BackupDeps::unsaved).
+/// Builds the [`BackupDeps::unsaved`](p2p_node_backup::BackupDeps::unsaved) callback, which lists the names whose
+/// changes a run would miss, each with the time since which it has been unsaved.
 pub(crate) fn unsaved_dates(
     services: &Services,
     monitor: Arc<Monitor>,
@@ -220,7 +223,7 @@ pub(crate) fn unsaved_dates(
         let folders = Vec::from_iter(sync.list().into_iter().map(|folder| sync_line(&fs, folder, 1)));
         let dates = monitor.dates().folders;
         let dated = |gap: SaveGap| {
-            // The monitor dates a folder within seconds, and remembers that through a restart.
+            // The monitor records within seconds when a folder fell behind, and keeps that time across restarts.
             let since = dates.get(&gap.name).copied().unwrap_or_else(|| monitor.now());
             (gap.name, since)
         };
@@ -228,7 +231,7 @@ pub(crate) fn unsaved_dates(
     })
 }
 
-/// Adds the next step for the writer of the backup `name`.
+/// Converts `why` into a user-facing error, with a hint on what to run on the machine that writes the backup `name`.
 fn advise(why: BackupError, name: &str) -> Error {
     let name = shlex::try_quote(name).unwrap_or(name.into());
     let hint = match why {
@@ -258,7 +261,7 @@ fn vanished_warning(spares: &[PathBuf]) -> Option<String> {
     ))
 }
 
-/// `ls` prints a slash after a folder.
+/// Strips trailing slashes, because users may copy names from `ls`, which prints a slash after each folder.
 fn as_names(typed: &[String]) -> Vec<String> {
     typed.iter().map(|name| name.trim_end_matches('/').to_owned()).collect()
 }

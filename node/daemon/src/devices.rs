@@ -1,4 +1,5 @@
-//! The room that a device's login may take: its quota, and never the last of the store.
+//! Enforces the storage limits of device logins: each login's quota, and a reserve of free space that limited logins
+//! cannot use.
 
 use std::sync::Arc;
 
@@ -15,7 +16,8 @@ use crate::{
     settings::units::{human_duration, human_size},
 };
 
-/// A limited login leaves one part in so many of the room to the members, and so many bytes at most.
+/// Limited logins must leave `1 / RESERVE_DIVISOR` of the total space free for the network's members, up to
+/// `MAX_RESERVE_BYTES`.
 const RESERVE_DIVISOR: u64 = 10;
 const MAX_RESERVE_BYTES: u64 = 10 << 30;
 
@@ -26,7 +28,8 @@ pub(crate) struct DeviceAccount {
 }
 
 impl DeviceAccount {
-    /// Replaced files take room for the trash period, and for a day at least.
+    /// Returns the quota period in seconds. Replaced files keep using space for the trash period, and for at least a
+    /// day.
     fn period(&self) -> u64 {
         self.node.fs().trash_period().as_secs().max(DAY)
     }
@@ -35,7 +38,7 @@ impl DeviceAccount {
         self.node.logins().with_meter(&self.login.id, visit).unwrap_or_default()
     }
 
-    /// Returns what is left of its quota.
+    /// Returns the bytes remaining in the login's quota.
     fn allowance(&self, meter: &LoginMeter) -> u64 {
         self.login.scope.quota.map_or(u64::MAX, |quota| quota.saturating_sub(meter.used(unix_seconds(), self.period())))
     }
@@ -45,8 +48,8 @@ impl DeviceAccount {
         if self.is_limited() { free_bytes.saturating_sub(reserve) } else { free_bytes }
     }
 
-    /// Returns the room on this machine, and then that in the network. Either will do: one small disk that is full must
-    /// not stop the phones.
+    /// Returns the bytes available to the login on this machine, and then in the whole network. Space in either is
+    /// enough, so that one small, full disk does not block uploads from phones.
     fn spare_bytes(&self) -> impl Iterator<Item = u64> {
         let store = &self.node.services().store;
         let usage = store.usage();
@@ -60,12 +63,13 @@ impl DeviceAccount {
     fn save_if(&self, is_due: bool) {
         if is_due {
             let logins = Arc::clone(self.node.logins());
-            // The thread that reads an upload may have no runtime.
+            // Use a plain thread, because the thread that reads an upload may not be inside a tokio runtime.
             let _saved_later = std::thread::Builder::new().spawn(move || logins.save_or_warn());
         }
     }
 
-    /// A person in a browser sees for themselves that a folder is gone.
+    /// Returns a folder that the login is limited to and that is now in the trash. Browser logins are skipped, because
+    /// their users can see that the folder is missing.
     fn removed_name(&self) -> Option<String> {
         if self.login.kind == LoginKind::Browser {
             return None;
@@ -73,7 +77,10 @@ impl DeviceAccount {
         self.login.scope.only.iter().find(|name| self.node.fs().is_in_trash(name)).cloned()
     }
 
-    /// An app may be meant only to read a one-way folder. So that counts only for one that uploads, and has no other.
+    /// Returns a name that the login cannot write to because another writer has claimed it.
+    ///
+    /// An app may be intended only to read a one-way folder. Unless the login has tried to write there, a one-way
+    /// folder therefore counts only if the login is used for uploads and has no other folder to write to.
     fn claimed_name(&self) -> Option<ClaimedName> {
         let LoginLine { kind, scope, last_sent, .. } = &self.login;
         if *kind == LoginKind::Browser || scope.read_only {
@@ -91,14 +98,16 @@ impl DeviceAccount {
         claimed.into_iter().find(|claimed| claimed.is_by_drive || is_stranded)
     }
 
-    /// Returns a name beyond its limits that it keeps trying to write. A file manager's own folders do not count.
+    /// Returns a name outside the login's scope that the device keeps trying to write to. Folders that file managers
+    /// create for themselves are ignored.
     fn outside_name(&self) -> Option<String> {
         let tried = self.meter(|meter| meter.claimed(unix_seconds()));
         let is_meant = |name: &str| !name.starts_with('.') && !p2p_node_content::scanner::is_litter(name);
         tried.into_iter().find(|name| is_meant(name) && !self.login.scope.sees(name))
     }
 
-    /// Returns why its writes have been refused for a day, if the last one would still be.
+    /// Returns why the login's writes have been refused for at least a day, or `None` if the last refused write would
+    /// now succeed.
     fn shortage(&self) -> Option<DeviceShortage> {
         let now = unix_seconds();
         let refused = self.meter(|meter| meter.refused(now)).filter(|it| now.saturating_sub(it.since) >= DAY)?;
@@ -153,7 +162,8 @@ impl LoginAccount for DeviceAccount {
 }
 
 impl LocalNode {
-    /// Returns what a limited login has sent lately and may still send, and for any other this machine's space.
+    /// For a limited login, returns the bytes that it has uploaded in the quota period and the bytes that it may still
+    /// upload. For any other login, returns this machine's space.
     pub fn space_for(&self, login: Option<&LoginLine>) -> Option<StoreSpace> {
         let Some(login) = login.filter(|login| !login.scope.sees_all()) else { return self.status().space() };
         let account = DeviceAccount { node: self.clone(), login: login.clone() };

@@ -112,10 +112,10 @@ impl std::error::Error for Error {}
 /// The result of a command.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// A refusal that a terminal or the dashboard turns into a question.
+/// A refusal that the command line or the dashboard presents to the user as a question.
 ///
-/// [`Error`] is part of the stable library and cannot get a field for this. Each variant therefore has a hint of its
-/// own, which only this type knows.
+/// [`Error`] is part of the stable library API, so no field can be added to mark such refusals. Instead, each variant
+/// has a unique hint text, by which this type recognises the error.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FollowUp {

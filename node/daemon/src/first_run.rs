@@ -1,6 +1,8 @@
-//! What `open` asks on a new machine. The network is chosen before any node runs, and the rest on the dashboard, where
-//! the network's folders are known. A file says that this rest is still open, so it outlasts a closed tab and a
-//! restart.
+//! Implements the first-run setup that `open` shows on a new machine.
+//!
+//! The user chooses the network before any node runs, and answers the remaining questions on the dashboard, once the
+//! network's folders are known. A marker file records that setup is unfinished, so setup resumes after a closed tab or
+//! a restart.
 
 use std::{collections::BTreeMap, fs, io, path::Path};
 
@@ -21,47 +23,49 @@ use crate::{
     system_service::has_node,
 };
 
-/// In the data directory. It is empty.
+/// An empty marker file in the data directory, which exists while setup is unfinished.
 const OPEN_QUESTIONS_FILE: &str = "first-run";
-/// More than a person chooses from. The others can be synced later.
+/// The maximum number of folders offered during setup. This is more than a user would choose from, and the rest can be
+/// synced later.
 const MAX_OFFERED: usize = 200;
 
-/// What a person needs to know for the remaining questions.
+/// The information that the user needs to answer the remaining setup questions.
 #[derive(Serialize)]
 pub struct FirstRunFacts {
-    /// Whether this machine has made the network.
+    /// Whether this machine created the network.
     pub founded: bool,
     /// The network's recovery code, while it is on this machine.
     pub recovery_code: Option<String>,
-    /// Whether another machine has told this one all names.
+    /// Whether this machine has received the full list of names from another machine.
     pub has_met: bool,
-    /// The stored folders that can be synced both ways, with their bytes.
+    /// The stored folders that can be synced both ways, with their sizes in bytes.
     pub folders: BTreeMap<String, u64>,
-    /// The names that one other machine writes, so that no folder here can have them.
+    /// The names that have a single writer (a one-way folder or restic), so that no local folder can be synced with
+    /// them.
     pub backups: Vec<String>,
     /// Why no other machine is connected, if that is known.
     pub alone: Option<String>,
-    /// The role in effect.
+    /// This machine's current role.
     pub role: MachineRole,
-    /// The role that suits this machine.
+    /// The role recommended for this machine.
     pub suggested_role: MachineRole,
-    /// The other machines that keep copies.
+    /// The number of other machines that store copies.
     pub keepers: usize,
-    /// This machine's share of the current files, if it keeps copies.
+    /// The bytes of the current files that this machine would store if it kept copies.
     pub share_bytes: u64,
-    /// The free space on its disk.
+    /// The free space on this machine's disk, in bytes.
     pub free_bytes: u64,
 }
 
-/// Returns whether a daemon with these settings would found a network.
+/// Returns whether a daemon with these settings would create a new network.
 pub fn is_new(settings: &Settings) -> bool {
     settings.network.is_none() && !has_node(&settings.data_dir) && !settings.data_dir.join(network::FILE).exists()
 }
 
-/// Reads a join code as it is pasted: alone, or with the command or the message around it.
+/// Parses a pasted join code, which may be surrounded by the command or message that it was copied from.
 ///
 /// # Errors
-/// Says what is wrong with it, and where to get it.
+/// Fails if the text contains no valid join code. The error says what is wrong and where to get the code.
 pub fn pasted_network(pasted: &str) -> Result<SavedNetwork> {
     let mut words = pasted.split(|letter: char| !letter.is_ascii_alphanumeric());
     let after_option = pasted.rsplit("--join").next().unwrap_or(pasted);
@@ -75,10 +79,10 @@ pub fn pasted_network(pasted: &str) -> Result<SavedNetwork> {
     Ok(SavedNetwork { admission: Admission::Invited(code), founded: false })
 }
 
-/// Saves the first answer: a network to join, or none, so that the daemon founds one.
+/// Saves the answer to the first setup question: the network to join, or `None` to let the daemon create one.
 ///
 /// # Errors
-/// Fails if the data directory has got a network meanwhile, or cannot be written.
+/// Fails if the data directory already belongs to a network, or cannot be written.
 #[boxed]
 pub async fn choose_network(settings: &Settings, joined: Option<SavedNetwork>) -> Result<()> {
     if !is_new(settings) {
@@ -87,7 +91,8 @@ pub async fn choose_network(settings: &Settings, joined: Option<SavedNetwork>) -
     let file = settings.data_dir.join(OPEN_QUESTIONS_FILE);
     fs::write(&file, "").map_err(|why| unwritable(&file, &why))?;
     let Some(network) = joined else { return Ok(()) };
-    // Until its user agrees, it fetches no copies, and no other machine counts on it.
+    // Join as a light machine. Until the user agrees to store copies, it fetches none, and no other machine relies on
+    // it.
     if settings.archive != Some(true) {
         save_setting(&settings.data_dir.join(CONFIG_FILE), "role", &[MachineRole::Light.to_string()])?;
     }
@@ -105,18 +110,18 @@ fn remove(file: &Path) -> Result<()> {
     }
 }
 
-/// A node whose remaining questions are open.
+/// A node whose first-run setup is unfinished.
 pub struct FirstRun<'a>(&'a LocalNode);
 
 impl LocalNode {
-    /// Returns the first run, unless it is finished.
+    /// Returns a handle to the first-run setup, or `None` if setup is finished.
     pub fn first_run(&self) -> Option<FirstRun<'_>> {
         self.data_dir().join(OPEN_QUESTIONS_FILE).exists().then_some(FirstRun(self))
     }
 }
 
 impl FirstRun<'_> {
-    /// Returns what is known so far.
+    /// Returns the information for the setup questions, as far as it is known yet.
     ///
     /// # Errors
     /// Fails if the data directory cannot be read.
@@ -143,7 +148,7 @@ impl FirstRun<'_> {
         }
         let free_bytes = node.status().disk().free_bytes;
         let is_needed = keepers < node.services().replicas.into();
-        // A synced folder takes the same room again.
+        // Require twice the machine's share to be free, because a synced folder needs the same space again.
         let suits = keepers == 0 || share_bytes <= free_bytes / 2 && (is_needed || !has_battery());
         let recovery = fs::read_to_string(node.data_dir().join(RECOVERY_FILE)).unwrap_or_default();
         Ok(FirstRunFacts {
@@ -161,15 +166,15 @@ impl FirstRun<'_> {
         })
     }
 
-    /// Has the node start again with another join code.
+    /// Asks the node to restart in the network of another join code.
     ///
     /// # Errors
-    /// Fails if the code is none, or the node has content of its present network.
+    /// Fails if `pasted` contains no valid join code, or the node already holds content of its current network.
     pub fn join_instead(&self, pasted: &str) -> Result<()> {
         Ok(self.0.request_network(pasted_network(pasted)?)?)
     }
 
-    /// Deletes the recovery code from this machine, where a thief would find it.
+    /// Deletes the recovery code from this machine, so that it cannot be stolen with the machine.
     ///
     /// # Errors
     /// Fails if the data directory cannot be written.
@@ -177,7 +182,7 @@ impl FirstRun<'_> {
         remove(&self.0.data_dir().join(RECOVERY_FILE))
     }
 
-    /// Ends the questions.
+    /// Marks the setup as finished.
     ///
     /// # Errors
     /// Fails if the data directory cannot be written.

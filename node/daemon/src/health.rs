@@ -1,4 +1,4 @@
-//! Whether the data is safe, and what to do if it is not (`docs/dev/monitor.md`).
+//! Assesses whether the stored data is safe, and advises the user if it is not (`docs/dev/monitor.md`).
 //!
 //! [`status`] collects facts from the running services, [`verdict`] turns them into findings without any I/O, and
 //! [`monitor`] does both in the background and raises alerts. The exports below are the whole interface. Settings,

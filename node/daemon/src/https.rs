@@ -1,4 +1,5 @@
-//! The certificate with which the dashboard's listener speaks HTTPS: a [`pair`] of files, or the machine's [`own`].
+//! Manages the TLS certificate of the dashboard's listener: either a [`pair`] of files from the user, or the machine's
+//! [`own`] generated certificate.
 
 mod own;
 mod pair;
@@ -42,25 +43,26 @@ enum CertificateSource {
     Files { chain: PathBuf, key: PathBuf },
 }
 
-/// What a person must see to.
+/// A problem with the certificate that needs the user's attention.
 pub(crate) struct CertificateFault {
     pub(crate) why: String,
     pub(crate) is_own: bool,
 }
 
-/// The certificate in use. A pair that cannot be used never replaces one that can.
+/// The HTTPS certificate in use. An unusable certificate or key never replaces a usable pair.
 #[derive(Debug)]
 pub struct HttpsCertificate {
     source: CertificateSource,
     current: Mutex<Option<Arc<CertificatePair>>>,
-    /// As of the last reading.
+    /// The problem found when the files were last read, if any.
     problem: Mutex<Option<String>>,
     /// Held while the files are read or written.
     files: Mutex<()>,
 }
 
 impl HttpsCertificate {
-    /// Loads it and watches its files, if HTTPS is on. Without a usable pair the node runs all the same.
+    /// Loads the certificate and starts watching its files, if HTTPS is enabled. The node runs even if there is no
+    /// usable certificate.
     pub(crate) async fn start(settings: &Settings, options: &NodeOptions, tasks: &TaskGroup) -> Option<Arc<Self>> {
         let source = match options.https_files.clone() {
             _ if !options.https => return None,
@@ -93,7 +95,7 @@ impl HttpsCertificate {
         Some(https)
     }
 
-    /// Blocks.
+    /// Rereads the certificate files, and logs any new problem. Performs blocking I/O.
     fn reload(&self) {
         let _in_order = lock(&self.files);
         let problem = self.take_files().err();
@@ -103,7 +105,8 @@ impl HttpsCertificate {
         }
     }
 
-    /// It may have taken them in spite of a problem.
+    /// Loads the certificate from its files. An error describes a problem, but the certificate may have been put into
+    /// use regardless.
     fn take_files(&self) -> Result<(), String> {
         let now = unix_seconds();
         let (pair, subject) = match &self.source {
@@ -114,7 +117,8 @@ impl HttpsCertificate {
             }
         };
         let fault = pair.date_fault(now).or_else(|| self.own()?.address_fault(&pair));
-        // With nothing better even an expired one is shown: this machine's clock may be wrong, and clients say why.
+        // Serve even an expired certificate if there is no valid one. This machine's clock may be wrong, and clients
+        // then show a clear error.
         if pair.life.contains(&now) || self.pair().is_none_or(|old| !old.life.contains(&now)) {
             *lock(&self.current) = Some(Arc::new(pair));
         }
@@ -133,17 +137,17 @@ impl HttpsCertificate {
         Some(CertificateFault { why: lock(&self.problem).clone()?, is_own: self.is_own() })
     }
 
-    /// Returns whether this machine has made it, so that no device trusts it unasked.
+    /// Returns whether this machine generated the certificate, in which case no device trusts it by default.
     pub fn is_own(&self) -> bool {
         self.own().is_some()
     }
 
-    /// Returns whether a handshake can succeed.
+    /// Returns whether a certificate is loaded, so that a TLS handshake can succeed.
     pub fn is_usable(&self) -> bool {
         self.pair().is_some()
     }
 
-    /// Returns whether it has exactly this host name, which is in lower case.
+    /// Returns whether the certificate lists exactly `host`, which must be in lower case.
     pub fn names(&self, host: &str) -> bool {
         self.pair().is_some_and(|pair| pair.hosts.iter().any(|own| own == host))
     }
@@ -153,12 +157,12 @@ impl HttpsCertificate {
         Some(self.own().and(self.pair())?.fingerprint())
     }
 
-    /// Returns the authority of the machine's own certificate, in DER.
+    /// Returns the CA certificate that signed the machine's own certificate, in DER format.
     pub fn authority(&self) -> Option<Vec<u8>> {
         Some(self.pair()?.authority.as_ref()?.to_vec())
     }
 
-    /// Returns the origin under which clients accept it from a listener at `address`.
+    /// Returns the HTTPS origin under which clients will accept the certificate from a listener at `address`.
     pub fn origin(&self, address: SocketAddr) -> String {
         let pair = self.pair().filter(|pair| !self.is_own() && !pair.addresses.contains(&address.ip()));
         match pair.iter().flat_map(|pair| &pair.hosts).find(|host| !host.contains('*')) {
@@ -167,10 +171,12 @@ impl HttpsCertificate {
         }
     }
 
-    /// Returns the settings of a server that always shows the current pair. Windows 10 and old phones need TLS 1.2.
+    /// Returns a TLS server configuration that always serves the current certificate. TLS 1.2 is enabled for Windows 10
+    /// and old phones.
     pub fn server_config(self: &Arc<Self>) -> ServerConfig {
         let mut provider = default_provider();
-        // OpenSSL asks for AES-256 first, and a NAS without AES instructions is several times as fast with ChaCha20.
+        // Choose the cipher on the server. OpenSSL clients prefer AES-256, but a NAS without AES instructions is
+        // several times faster with ChaCha20.
         let fastest = if has_aes() { TLS13_AES_128_GCM_SHA256 } else { TLS13_CHACHA20_POLY1305_SHA256 };
         provider.cipher_suites.sort_by_key(|suite| *suite != fastest);
         let builder = ServerConfig::builder_with_provider(provider.into());
@@ -180,10 +186,10 @@ impl HttpsCertificate {
         config
     }
 
-    /// Reads the files now, and describes the certificate in use. Blocks.
+    /// Rereads the files, and describes the certificate in use. Performs blocking I/O.
     ///
     /// # Errors
-    /// Fails if there is none.
+    /// Fails if there is no usable certificate.
     pub fn report(&self) -> Result<CertificateReport> {
         self.reload();
         let problem = lock(&self.problem).clone();
@@ -203,10 +209,10 @@ impl HttpsCertificate {
         })
     }
 
-    /// Replaces the machine's own certificate and its authority. Blocks.
+    /// Regenerates the machine's own certificate and its CA. Performs blocking I/O.
     ///
     /// # Errors
-    /// Fails if the certificate comes from files, or cannot be stored.
+    /// Fails if the certificate comes from the user's files, or cannot be stored.
     pub fn replace(&self) -> Result<CertificateReport> {
         let own = self.own().ok_or_else(|| {
             Error::refused("The certificate comes from --https-cert").hint("renew it with the program that created it")

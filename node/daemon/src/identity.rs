@@ -1,5 +1,5 @@
-//! The node's identity and [`network`] membership. The identity is a permanent ed25519 key, generated at the first
-//! start and readable only by its owner.
+//! Stores the node's identity and its [`network`] membership. The identity is a permanent ed25519 key, generated at the
+//! first start and readable only by its owner.
 //!
 //! The file uses libp2p's protobuf encoding (libp2p peer-ids spec), so other libp2p tools can read it.
 
@@ -37,13 +37,13 @@ pub enum IdentityError {
         /// Its permissions.
         mode: u32,
     },
-    /// The data directory cannot be that of an ephemeral machine.
+    /// The data directory cannot be used for an ephemeral machine.
     #[error("this machine cannot be ephemeral, because {0}")]
     NotEphemeral(&'static str),
     /// The file contains no valid key.
     #[error("the identity key {} is damaged", .0.display())]
     Damaged(PathBuf),
-    /// The dashboard's file is invalid.
+    /// The dashboard's access file is invalid.
     #[error("the dashboard's access file {} is damaged", .0.display())]
     DamagedDashboard(PathBuf),
     /// The network file is invalid.
@@ -166,8 +166,8 @@ fn load(path: &Path) -> Result<Option<Keypair>> {
     Keypair::from_protobuf_encoding(&bytes).map(Some).map_err(|_| IdentityError::Damaged(path.to_owned()))
 }
 
-/// Reads a secret file, or returns `None` if it is absent. A group-readable file only causes a warning: another user
-/// owns it, or its file system has no modes.
+/// Reads a secret file, or returns `None` if it is absent. A group-readable file causes only a warning, because its
+/// mode could not be fixed at startup: another user owns it, or its file system has no modes.
 pub(crate) fn read_secret(path: &Path) -> Result<Option<Zeroizing<Vec<u8>>>> {
     let bytes = match fs::read(path) {
         Ok(bytes) => Zeroizing::new(bytes),

@@ -1,4 +1,4 @@
-//! This node: its settings and identity, the start and stop of all layers below, and what it reports of itself.
+//! Runs one node: manages its settings and identity, starts and stops all lower layers, and reports on its health.
 
 pub mod accounts;
 pub mod backups;

@@ -33,7 +33,8 @@ const READ_ONLY: &str = "check the system log: a failing disk is often remounted
 /// Hint for a read that fails because the index is out of space.
 const FREE_SPACE: &str = "free some space on the disk of the data directory to make its content readable again";
 
-/// Returns the advice that puts a reference back into the synced `folder`, which is on `machine` if it is not known.
+/// Returns a hint with the command that restores `reference` into the synced `folder`. If the folder's path is not
+/// known here, the hint tells the user to run it on `machine`.
 fn get_into_folder(reference: &str, folder: Option<&std::path::Path>, machine: &str) -> String {
     let quote = p2p_node_platform::shell::quote;
     let reference = quote(reference.as_ref());
@@ -592,7 +593,7 @@ impl From<NetError> for Error {
     }
 }
 
-/// Returns "a", "a and b", "a, b and c", or the first five "and others".
+/// Joins names as "a", "a and b" or "a, b and c". Longer lists show the first five names, followed by "and others".
 pub(crate) fn listed(mut names: Vec<String>) -> String {
     const MAX_NAMED: usize = 5;
     if names.len() > MAX_NAMED {

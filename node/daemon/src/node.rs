@@ -1,4 +1,4 @@
-//! The node: starts the services bottom-up and stops them top-down.
+//! Starts a node's services bottom-up, and stops them top-down.
 //!
 //! [`Services`] holds everything above the network handle and the store, so a simulated network with an in-memory store
 //! runs the same code as a daemon. [`LocalNode`] adds the data directory, the identity and the swarm.
@@ -58,7 +58,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-// Version 0.1.0 used this name in the signatures of the library.
+// Kept for compatibility: the library's public API used this name in version 0.1.0.
 #[doc(hidden)]
 pub use self::ReadyInfo as Ready;
 use self::{
@@ -122,7 +122,7 @@ pub enum NodeError {
         /// Description of the requested network.
         wanted: String,
     },
-    /// The data directory was in a network, and no longer says in which.
+    /// The data directory has been in a network, but its network file no longer identifies which one.
     #[error(
         "This machine cannot identify its network, because {} {why}. Its files are untouched",
         path.join(identity::network::FILE).display()
@@ -133,7 +133,8 @@ pub enum NodeError {
         /// What is wrong with the network's file.
         why: String,
     },
-    /// Content of an unknown network is to be migrated, and only that network's key opens this name.
+    /// Content is to be migrated out of an unknown network, but this encrypted name can be read only with that
+    /// network's key.
     #[error(
         "{0} is encrypted, and could never be read again if this machine left its network without that network's key"
     )]
@@ -162,7 +163,7 @@ pub enum NodeError {
     /// The network's key could not be changed.
     #[error("the network key was not changed: {0}")]
     Rotation(InvalidRotation),
-    /// The machine is an archive, and is to hold no copies.
+    /// The machine is an archive, but its settings say that it should store no copies.
     #[error("An archive cannot be a light machine")]
     LightArchive,
     /// The store's last writes took too long.
@@ -188,11 +189,11 @@ type Result<T, E = NodeError> = std::result::Result<T, E>;
 #[derive(Clone, Debug)]
 pub struct LocalNode {
     inner: Arc<NodeInner>,
-    /// Set in the handle that serves a device.
+    /// The file system as seen by a device's login. Set only in a handle that serves such a login.
     login_fs: Option<Fs>,
 }
 
-/// The handle for a node's own tasks, which must not keep it alive.
+/// A weak handle to the node, used by the node's own tasks so that they do not keep it alive.
 #[derive(Clone, Debug)]
 pub(crate) struct WeakNode(Weak<NodeInner>);
 
@@ -225,7 +226,7 @@ struct NodeInner {
     data_dir: PathBuf,
     network_id: String,
     founded: bool,
-    /// Whether the settings name the network, so that a restart would return to it.
+    /// Whether the settings specify the network, so that a restart would return to it.
     is_network_set: bool,
     /// The network that this machine is to join next.
     requested: watch::Sender<Option<SavedNetwork>>,
@@ -290,8 +291,8 @@ impl LocalNode {
             .await
     }
 
-    /// Starts a whole node on a simulated network and the given store. The data directory must exist, and holds the
-    /// rest, such as the identity.
+    /// Starts a complete node on a simulated network and the given store. The data directory must exist, and holds all
+    /// other state, such as the identity.
     #[cfg(feature = "simulated")]
     #[boxed]
     pub async fn start_simulated(
@@ -361,7 +362,7 @@ impl LocalNode {
         let ResolvedNetwork { saved: SavedNetwork { admission, founded }, membership, founded_now, .. } = network_state;
         let lock_outs = lock_out::LockOutState::open(&settings.data_dir, &membership).await;
         let keyring = Keyring::from(membership.clone());
-        // The subscription precedes the network's start, because the first connection may deliver a new key.
+        // Subscribe before the network starts, because the first connection may deliver a new key.
         let key_changes = keyring.changes();
         // Admitted members are trusted at once.
         let newcomer = if membership.is_private() { Duration::ZERO } else { settings.duty.newcomer };
@@ -440,7 +441,8 @@ impl LocalNode {
         services.locate.restore_peers(storing);
         services.locate.restore_labels(labels);
         peer_cache::fill_member_list(services.catalogue.member_list(), &known);
-        // The cards say which machines are watched, so they come before anything lets the roster expire.
+        // Load the monitor before anything expires entries of the member list, because its saved status reports say
+        // which machines are monitored and must be kept.
         let monitor = Monitor::open(settings, &membership, &services);
         services.leaving.start(&services.top_tasks).await?;
         upgrade::republish(&services, &keypair, &settings.data_dir).await?;
@@ -527,7 +529,8 @@ impl LocalNode {
                 driver: Mutex::new(Some(driver)),
             }),
         };
-        // The last run may have ended between saving a new key and a new token. No front serves yet.
+        // The last run may have stopped after saving a new key but before saving the new token. Finish that now, before
+        // any frontend serves requests.
         node.apply_lock_outs().await;
         lock_out::follow_keys(&node);
         health::start(&node).await?;
@@ -553,7 +556,7 @@ impl LocalNode {
         &self.inner.logins
     }
 
-    /// Returns what watches over the network, and has its alerts.
+    /// Returns the monitor, which watches the network's health and holds the alerts.
     pub fn monitor(&self) -> &Arc<Monitor> {
         &self.inner.monitor
     }
@@ -599,7 +602,7 @@ impl LocalNode {
         }
     }
 
-    /// Returns the options that it was started with.
+    /// Returns the options with which the node was started.
     pub fn options(&self) -> NodeOptions {
         NodeOptions { ephemeral: self.services().store.is_ephemeral(), ..self.inner.options.clone() }
     }
@@ -609,12 +612,13 @@ impl LocalNode {
         &self.inner.services
     }
 
-    /// Returns the file system, through which the fronts read and change names.
+    /// Returns the file system, through which the frontends read and change names.
     pub fn fs(&self) -> &Fs {
         self.login_fs.as_ref().unwrap_or(&self.inner.services.fs)
     }
 
-    /// Returns the handle with which a front serves a request, which may come from a device's own `login`.
+    /// Returns the handle that a frontend uses to serve a request. If the request comes from a device's `login`, the
+    /// handle enforces that login's limits.
     #[must_use]
     pub fn for_login(&self, login: Option<&LoginLine>) -> Self {
         let node = Self { inner: self.inner.clone(), login_fs: None };
@@ -622,7 +626,7 @@ impl LocalNode {
         Self { login_fs: account.map(|account| node.fs().for_login(Arc::new(account))), ..node }
     }
 
-    /// Returns the backups outside the network.
+    /// Returns a handle to the backups, which are stored outside the network.
     pub fn backups(&self) -> NodeBackups<'_> {
         NodeBackups { node: self, service: &self.inner.backups }
     }
@@ -653,7 +657,7 @@ impl LocalNode {
         self.inner.expected_peers.as_ref()
     }
 
-    /// Subscribes to the detected error of this machine's clock.
+    /// Subscribes to reports that this machine's clock is wrong.
     pub fn wrong_clock(&self) -> watch::Receiver<Option<WrongClock>> {
         self.inner.wrong_clock.clone()
     }
@@ -762,18 +766,19 @@ fn open(settings: &Settings, store: Store) -> Result<OpenedDataDir> {
     let known = peer_cache::load(&store, network_state.saved.admission.membership().id())?;
     let is_used = !known.is_empty() || store.usage().bytes > 0;
     if member_list::was_ephemeral(&store, &keypair.public().to_peer_id())? {
-        // A restart without the option must not give a container copies to keep.
+        // Stay ephemeral even if restarted without `--ephemeral`, so that a container is never given copies to store.
         tracing::info!("This data directory belongs to an ephemeral machine, which holds no copies.");
         store.make_ephemeral();
     } else if store.is_ephemeral() && is_used && network_state.membership.is_private() {
-        // Its folders, copies and alerts would no longer be missed.
+        // A permanent member must not become ephemeral, because its peers would no longer notice the loss of its
+        // folders, copies and alerts.
         return Err(IdentityError::NotEphemeral("it is a permanent member of its network").into());
     }
     let port = PORT.get_readable(&store, PORT.prefix())?;
     Ok(OpenedDataDir { store, keypair, network_state, known, port })
 }
 
-/// Returns whether this machine is an archive. A refused setting is not remembered.
+/// Returns whether this machine is an archive, and saves that setting. A setting that is refused is not saved.
 async fn resolve_archive(settings: &Settings, store: &Store) -> Result<bool> {
     let is_wanted = match settings.archive {
         Some(is_wanted) => is_wanted,
@@ -811,12 +816,13 @@ async fn remember_port(store: &Store, network: &Network, before: Option<u16>) {
         return;
     };
     if let Err(error) = PORT.put(store, PORT.prefix(), &port).await {
-        // The next start takes any free port again.
+        // This is not fatal: the next start just picks a free port again.
         tracing::warn!(%error, port, "cannot save the port for the next start");
     }
 }
 
-/// Most tests give all their daemons one join code, so that there is no founder whose folders they could wait for.
+/// Returns whether this daemon runs in a test without a founder. Most tests give all daemons the same join code, so
+/// there is no founder whose folders they could wait for.
 fn is_founderless_test() -> bool {
     let [founderless, used] = ["P2P_TEST_FOUNDERLESS", "P2P_NODE_JOIN"].map(std::env::var_os);
     cfg!(feature = "simulated") && founderless.is_some() && founderless == used

@@ -1,4 +1,4 @@
-//! Law 22 for the whole node: all formats of local records, and the command that gives the unreadable ones up.
+//! Lists the formats of all of a node's local records, and implements the command that sets unreadable records aside.
 
 use p2p_node_store::{StoredFormat, UnreadableGroup};
 use p2p_node_util::boxed;
@@ -45,7 +45,7 @@ impl From<UnreadableGroup> for UnreadableLine {
 }
 
 impl LocalNode {
-    /// Moves the unreadable records into files in the data directory, and goes on without them.
+    /// Moves the unreadable records into files in the data directory, so that the node continues without them.
     ///
     /// # Errors
     /// Fails if the data directory cannot be written.
@@ -55,7 +55,7 @@ impl LocalNode {
         for (group, file) in self.services().store.set_aside_unreadable(self.data_dir()).await? {
             lines.push(UnreadableLine { moved_to: Some(file.display().to_string()), ..group.into() });
         }
-        // What has changed while an unreadable file was in the way is only in memory.
+        // Save the state now. Changes made while an unreadable file blocked saving exist only in memory.
         let node = self.clone();
         let save = move || {
             node.logins().save_or_warn();

@@ -1,4 +1,4 @@
-//! The JSON output of the commands, and the options of `add`.
+//! Defines the JSON output of the commands, and the options of `add`.
 //!
 //! The daemon sends these objects and `--json` prints them. Sizes are in bytes, durations in seconds, times in RFC 3339
 //! UTC, peer ids in base58, and CIDs are CIDv1 in base32. Fields may be added but are never renamed.
@@ -20,7 +20,7 @@ use std::collections::BTreeMap;
 pub use p2p_node_store::{DiskState, DiskStatus};
 use serde::{Deserialize, Serialize};
 
-// Version 0.1.0 used this name in the signatures of the library.
+// Kept for compatibility: the library's public API used this name in version 0.1.0.
 #[doc(hidden)]
 pub use self::ConfirmedCopies as Copies;
 pub(crate) use self::time::rfc3339_ago;
@@ -135,16 +135,18 @@ pub struct AddOptions {
     /// Allow empty content as the next version of a name that has content.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub allow_empty: bool,
-    /// Become the next version of the name, whatever other machines have added.
+    /// Publish as the next version of the name, even if other machines have added versions of it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub replace: bool,
     /// Put the content into this folder, `NAME` or `NAME/path`, under its file name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub into: Option<String>,
-    /// With `into`, number a file whose name is taken by other content, instead of replacing that.
+    /// With `into`: if the file name is already used by different content, add a number to it instead of replacing that
+    /// content.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub keep_both: bool,
-    /// With `into`, only store the content. The command line then makes one version of several such adds.
+    /// With `into`: store the content without publishing it. The command line then combines several staged adds into
+    /// one version.
     #[doc(hidden)]
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub stage: bool,
@@ -185,19 +187,20 @@ pub struct Added {
     /// Error message, present if some machines did not confirm their copy (exit code 5).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub short: Option<String>,
-    /// Unreadable paths (exit code 7). A named entry keeps them from its previous version. Omitted if empty.
+    /// Paths that could not be read (exit code 7). When adding under a name, these keep their content from the previous
+    /// version. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub skipped: Vec<SkippedFile>,
-    /// Notes, such as on paths that were left out automatically. Omitted if empty.
+    /// Informational messages, for example about paths that were excluded automatically. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
-    /// A reference to the content in its folder. Present only with `--into`.
+    /// Reference to the content in the stored folder that it was added to. Present only with `--into`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stored_as: Option<String>,
-    /// The exclude patterns that match nothing. Omitted if empty.
+    /// Exclude patterns that matched nothing. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unmatched: Vec<String>,
-    /// CID of the owners, hard links and extended attributes. Present only with `--into` and `--preserve`.
+    /// CID of the stored owners, hard links and extended attributes. Present only with `--into` and `--preserve`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub attributes: Option<String>,
 }
@@ -205,9 +208,9 @@ pub struct Added {
 /// A path that `add` could not read, or that `get` could not write unchanged.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct SkippedFile {
-    /// The path, as the caller would type it.
+    /// The path, in the form that you would type it.
     pub path: String,
-    /// Human-readable cause.
+    /// Human-readable reason.
     pub reason: String,
 }
 
@@ -268,16 +271,16 @@ pub struct Got {
     /// Machine labels, by peer id. Omitted if empty.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
-    /// Paths that could not be written, or only under another name (exit code 7). Omitted if empty.
+    /// Paths that could not be written, or had to be written under another name (exit code 7). Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub skipped: Vec<SkippedFile>,
     /// Path to which replaced files were moved. Omitted if there were none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub aside: Option<String>,
-    /// Notes on what the destination did not take, such as owners. Omitted if empty.
+    /// Notes about what could not be restored at the destination, such as file owners. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
-    /// Versions of the name that other machines changed apart from this one. Omitted if empty.
+    /// Conflicting versions that other machines saved independently of this version. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub others: Vec<OtherVersion>,
 }
@@ -293,7 +296,7 @@ pub struct VerifyReport {
     pub damaged: u64,
     /// Number of damaged chunks that were fetched again or are not needed here.
     pub repaired: u64,
-    /// Number of chunks that this machine should hold and still lacks.
+    /// Number of chunks that this machine should store but does not have yet.
     pub missing: u64,
     /// Elapsed time in seconds.
     pub seconds: f64,
@@ -302,7 +305,8 @@ pub struct VerifyReport {
     pub dag: Option<VerifyDagReport>,
 }
 
-/// Additional fields of `verify REF --json`. There, `missing` counts chunks that no reachable machine has.
+/// Additional fields for `verify REF --json`. With a reference, `missing` counts the chunks that no reachable machine
+/// has.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct VerifyDagReport {
     /// CID of the content.
@@ -311,21 +315,22 @@ pub struct VerifyDagReport {
     pub under_replicated: u64,
     /// Number of copies requested.
     pub wanted: u8,
-    /// Number of chunks held, by peer id, including this machine.
+    /// Number of chunks that each machine holds, by peer id. Includes this machine.
     pub holders: BTreeMap<String, u64>,
     /// Machine labels, by peer id. Omitted if empty.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
     /// Whether the published list of chunks matches the content.
     pub manifest: ManifestCheck,
-    /// Number of the content's chunks that a published list omits.
+    /// Number of the content's chunks that are missing from the published list.
     pub unlisted: u64,
-    /// Number of chunks in a published list that are not part of the content.
+    /// Number of chunks in the published list that are not part of the content.
     pub surplus: u64,
     /// Number of files that cannot be read. A folder whose list of files is lost counts as one.
     #[serde(default)]
     pub lost_files: u64,
-    /// The first 512 KiB of their paths inside the content, which itself is `.`. Omitted if empty.
+    /// Paths of the unreadable files, relative to the content; `.` means the content itself. Limited to 512 KiB in
+    /// total. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lost: Vec<String>,
 }
@@ -334,7 +339,7 @@ pub struct VerifyDagReport {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ManifestCheck {
-    /// This CID is not published as an entry of its own.
+    /// There is no list, because this CID is not published as a separate entry.
     None,
     /// The list matches the content.
     Equal,
@@ -344,7 +349,7 @@ pub enum ManifestCheck {
     Unreadable,
 }
 
-/// Output of `stat REF --json`: the current state in the network.
+/// Output of `stat REF --json`: where the content is currently stored in the network.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct StatReport {
     /// CID of the content.
@@ -357,10 +362,10 @@ pub struct StatReport {
     pub chunks: u64,
     /// Numbers of copies, not counting cached copies.
     pub replicas: StatCopies,
-    /// Versions of the name that other machines changed apart from this one. Omitted if empty.
+    /// Conflicting versions that other machines saved independently of this version. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub others: Vec<OtherVersion>,
-    /// Number of chunks held as replicas, by peer id.
+    /// Number of chunks that each machine stores as copies, by peer id.
     pub holders: BTreeMap<String, u64>,
     /// Machine labels, by peer id. Omitted if empty.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -388,7 +393,7 @@ pub struct PlacementLine {
     pub cid: String,
     /// Chunk size in bytes.
     pub size: u64,
-    /// Peer ids of the machines that hold a replica.
+    /// Peer ids of the machines that store a copy.
     pub holders: Vec<String>,
     /// Peer ids of the machines that have a cached copy.
     pub cached: Vec<String>,
@@ -401,7 +406,7 @@ pub struct LocalChunk {
     pub cid: String,
     /// Chunk size in bytes.
     pub size: u64,
-    /// `replica`, `cache` or `pending`.
+    /// Why this machine has the chunk: `replica`, `cache` or `pending`.
     pub role: String,
     /// Number of copies requested.
     pub wanted: u8,
@@ -451,7 +456,7 @@ pub struct CatalogueLine {
     /// How the entry is pinned. Present only for `ls --pinned`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pinned: Option<PinnedBy>,
-    /// Versions of the name that other machines changed apart from this one. Omitted if empty.
+    /// Conflicting versions that other machines saved independently of this version. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub others: Vec<OtherVersion>,
 }
@@ -477,7 +482,7 @@ pub struct PinReport {
     pub pinned: PinnedBy,
     /// Content size in bytes.
     pub size: u64,
-    /// Number of the content's chunks on this machine, including its manifest.
+    /// Number of the content's chunks on this machine, including those that store its list of chunks.
     pub chunks: u64,
     /// Total size of these chunks in bytes.
     pub bytes: u64,
@@ -505,7 +510,7 @@ pub struct DirectoryLine {
     pub kind: EntryKind,
     /// Content size in bytes.
     pub size: u64,
-    /// Versions of the name that other machines changed apart from this one. Omitted if empty.
+    /// Conflicting versions that other machines saved independently of this version. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub others: Vec<OtherVersion>,
 }
@@ -543,7 +548,7 @@ pub struct Changed {
     pub name: String,
     /// Number of the version that records the change.
     pub version: u64,
-    /// The reference to what `restore NAME/path` has brought back. Omitted otherwise.
+    /// Reference to the file or folder that `restore NAME/path` restored. Omitted for other commands.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restored: Option<String>,
     /// Warnings, also printed on standard error. Omitted if empty.
@@ -559,14 +564,14 @@ pub struct Changed {
 pub struct FoundLine {
     /// The path for display, starting with a name or label.
     pub path: String,
-    /// A reference that reads it.
+    /// Reference to the match, for use with commands such as `get`.
     pub reference: String,
     /// The last component of the path.
     pub name: String,
-    /// CID of the content. Omitted with `skipped`.
+    /// CID of the content. Omitted if `skipped` is present.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cid: Option<String>,
-    /// Type of the content. Omitted with `skipped`.
+    /// Type of the content. Omitted if `skipped` is present.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kind: Option<EntryKind>,
     /// Content size in bytes, as far as it can be read.
@@ -586,7 +591,7 @@ pub struct GcReport {
     pub chunks_freed: u64,
     /// Total size of the deleted chunks in bytes.
     pub bytes_freed: u64,
-    /// Number of unreferenced chunks that cannot be deleted yet.
+    /// Number of chunks that are no longer needed but cannot be deleted yet.
     pub kept_in_grace: u64,
     /// Elapsed time in seconds.
     pub seconds: f64,
@@ -597,30 +602,30 @@ pub struct GcReport {
 pub struct DrainReport {
     /// Whether the machine is draining; false after `--cancel`.
     pub draining: bool,
-    /// The machines that did not answer, if this one still counts as a member for that reason. Omitted if empty.
+    /// Machines that did not respond, if that keeps this machine from leaving the network. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub awaited: Vec<LabelledPeer>,
-    /// The names of the folders that it still syncs. Omitted if empty.
+    /// Names of the folders that this machine still syncs. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub folders: Vec<String>,
-    /// The names of the backups that it writes. Omitted if empty.
+    /// Names of the backups that this machine writes. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub backups: Vec<String>,
-    /// The devices that are logged in to it. Omitted if empty.
+    /// Devices that are logged in to this machine. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub devices: Vec<String>,
-    /// The first files that the other machines cannot read. The exit code is then 7. Omitted if empty.
+    /// Files that the other machines cannot read (exit code 7). The list may be truncated. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lost: Vec<String>,
-    /// A line for each folder or name that could not be saved, with the cause. The exit code is then 1. Omitted if
-    /// empty.
+    /// One message for each folder or file that could not be saved, with the reason (exit code 1). Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unsaved: Vec<String>,
     /// Number of local chunks that now have copies on other machines.
     pub chunks: u64,
     /// Total size of these chunks in bytes.
     pub bytes: u64,
-    /// Copies on other machines, for the chunk with the largest shortfall. Omitted if `chunks` is 0.
+    /// Requested and confirmed copies on other machines, for the chunk that is missing the most copies. Omitted if
+    /// `chunks` is 0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replicas: Option<ConfirmedCopies>,
     /// Elapsed time in seconds.
@@ -645,7 +650,7 @@ pub struct VersionLine {
     /// Label of the publishing machine. Omitted if none is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub publisher_label: Option<String>,
-    /// The login that wrote it through that machine, in a two-way name. Omitted if none is known.
+    /// For a two-way folder: the device login that made the change through that machine. Omitted if none is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub device: Option<String>,
     /// Time of publication.
@@ -653,19 +658,20 @@ pub struct VersionLine {
     /// True if this version records the removal of the content. Omitted if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub removed: bool,
-    /// True if it is kept as the last version of its day or month. Omitted if false.
+    /// True if this version is kept as the last one of its day or month. Omitted if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub snapshot: bool,
     /// True for the current version, or for the current state of a path. Omitted if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub current: bool,
-    /// What it changed since the version that it continues. Omitted for the oldest, and where counting would take long.
+    /// Number of files changed since the version that this one is based on. Omitted for the oldest version, and if
+    /// counting would take too long.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub changes: Option<VersionChanges>,
-    /// The path inside the name, if one was given. `cid`, `kind` and `size` are then those of the path.
+    /// The path inside the stored folder, if you gave one. `cid`, `kind` and `size` then describe that path.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub path: Option<String>,
-    /// What happened to that path.
+    /// What happened to `path` in this version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub change: Option<PathEvent>,
 }

@@ -1,4 +1,4 @@
-//! Daemon settings. Flags override the environment, which overrides the file.
+//! Loads and validates the daemon's settings. Flags override the environment, which overrides the file.
 //!
 //! Each source is read into a [`PartialSettings`]. [`Settings::resolve`] applies the defaults to the merged sources and
 //! validates the result.
@@ -33,7 +33,7 @@ use p2p_protocol::{
 };
 use zeroize::Zeroizing;
 
-// Version 0.1.0 used these names in the signatures of the library.
+// The aliases below are kept for compatibility: the library's public API used these names in version 0.1.0.
 pub(crate) use self::change::DecidingFiles;
 use self::units::{TypedCapacity, TypedRate};
 #[doc(hidden)]
@@ -56,13 +56,14 @@ pub const DEFAULT_REPLICAS: u8 = 3;
 pub const DEFAULT_SCRUB_PERIOD: Duration = Duration::from_secs(30 * 24 * 3600);
 /// Default time that the gateway waits for peers.
 pub const DEFAULT_GATEWAY_TIMEOUT: Duration = Duration::from_secs(30);
-/// The port that is tried first.
+/// The default listen port, which is tried first.
 pub const DEFAULT_PORT: u16 = 4242;
 /// Maximum number of copies.
 pub const MAX_REPLICAS: u8 = p2p_protocol::placement::MAX_REPLICAS;
-/// The lowest limit of a rate, in bytes a second. A frame of 64 KiB must pass well within a session's timeout.
+/// The lowest allowed bandwidth limit, in bytes per second. A 64 KiB frame must transfer well within a session's
+/// timeout.
 const MIN_RATE: u64 = 32 * 1024;
-/// A lower capacity is probably a number that lacks its unit.
+/// A capacity below this many bytes causes a warning, because the user has probably omitted the unit.
 const MIN_LIKELY_CAPACITY: u64 = 1 << 20;
 /// Maximum length of a network name, which is part of every protocol name.
 pub const MAX_NETWORK_BYTES: usize = 64;
@@ -81,14 +82,14 @@ pub struct Settings {
     pub bootstrap: Vec<Multiaddr>,
     /// Whether to look for peers on the local network.
     pub mdns: bool,
-    /// Whether to relay connections between members; `None` enables it once the node is reached from outside
-    /// or over a VPN.
+    /// Whether to relay connections between members. With `None`, relaying starts once the node is reached from outside
+    /// the local network or over a VPN.
     pub relay: Option<bool>,
     /// Default number of copies for content added on this node, 1 to 16.
     pub replicas: u8,
     /// Whether `add` skips unreadable files by default.
     pub keep_going: bool,
-    /// Whether restic may delete nothing but its locks.
+    /// Whether restic clients are prevented from deleting anything except their own locks.
     pub append_only: bool,
     /// Settings of repair, audits and garbage collection.
     pub duty: replication::RepairConfig,
@@ -96,8 +97,8 @@ pub struct Settings {
     pub scrub_period: Duration,
     /// How long this machine keeps its versions of removed content, in a private network.
     pub trash_period: Duration,
-    /// Whether this machine's unnamed content goes into the trash too. A setup that sets only the grace period expects
-    /// its space back after that time.
+    /// Whether unnamed content removed on this machine also goes to the trash. It does not if the user has set only the
+    /// grace period, because they then expect the space back after that period.
     pub trash_unnamed: bool,
     /// Maximum bytes for chunks; `None` uses a share of the disk that tracks its free space.
     pub capacity_bytes: Option<u64>,
@@ -118,9 +119,9 @@ pub struct Settings {
     pub gateway_timeout: Duration,
     /// Address of the Prometheus endpoint.
     pub metrics: ListenSetting,
-    /// Where the daemon serves share links, and nothing else.
+    /// Address of a listener that serves only share links.
     pub share_listen: ListenSetting,
-    /// The address under which friends reach this machine's share links.
+    /// The public address at which recipients reach this machine's share links.
     pub share_origin: Option<HttpOrigin>,
     /// Format of the log.
     pub log_format: LogFormat,
@@ -130,27 +131,27 @@ pub struct Settings {
     pub mount_check: Option<PathBuf>,
     /// Whether this machine holds copies for the others.
     pub role: MachineRole,
-    /// Whether this machine holds everything; `None` leaves it as it was at the last start.
+    /// Whether this machine is an archive, which stores everything. `None` keeps the setting from the last start.
     pub archive: Option<bool>,
-    /// Bytes a second to machines outside the local network; 0 is no limit.
+    /// Limit on uploads to machines outside the local network, in bytes per second; 0 means no limit.
     pub upload_rate: u64,
-    /// Bytes a second from such machines; 0 is no limit.
+    /// Limit on downloads from machines outside the local network, in bytes per second; 0 means no limit.
     pub download_rate: u64,
-    /// The program to which the daemon gives each alert.
+    /// The program that the daemon runs for each alert.
     pub on_alert: Option<AlertCommand>,
     /// The address to which the daemon posts each alert.
     pub alert_url: Option<AlertUrl>,
-    /// The address that the daemon requests every five minutes while all is well.
+    /// The URL that the daemon requests every five minutes while the network is healthy.
     pub heartbeat_url: Option<AlertUrl>,
     /// Whether the daemon shows alerts on a desktop, if there is one.
     pub desktop_alerts: bool,
-    /// The settings file that decides the role, unless an option or the environment does.
+    /// The settings file in which `role` can be changed; `None` if a flag or an environment variable overrides it.
     pub role_file: Option<PathBuf>,
-    /// The same for `http`.
+    /// The settings file in which `http` can be changed; `None` if a flag or an environment variable overrides it.
     pub http_file: Option<PathBuf>,
-    /// The same for `alert_url`.
+    /// The settings file in which `alert_url` can be changed; `None` if a flag or an environment variable overrides it.
     pub alert_url_file: Option<PathBuf>,
-    /// A sentence for each setting that may not mean what its user thinks.
+    /// A warning for each setting that is valid but probably not what the user intended.
     pub warnings: Vec<String>,
 }
 
@@ -262,7 +263,7 @@ pub struct PartialSettings {
     pub trash_period: Option<Duration>,
     /// As [`Settings::capacity_bytes`].
     pub capacity_bytes: Option<u64>,
-    /// The capacity in hundredths of the disk's size. It counts if `capacity_bytes` is unset.
+    /// The capacity as a percentage of the disk's size. Used only if `capacity_bytes` is unset.
     pub capacity_percent: Option<u8>,
     /// As [`Settings::catalogue_entries`].
     pub catalogue_entries: Option<usize>,
@@ -276,9 +277,9 @@ pub struct PartialSettings {
     pub http_origin: Option<Vec<HttpOrigin>>,
     /// As [`NodeOptions::https`].
     pub https: Option<bool>,
-    /// The chain of [`NodeOptions::https_files`].
+    /// The certificate chain file of [`NodeOptions::https_files`].
     pub https_cert: Option<PathBuf>,
-    /// Its key.
+    /// The private key file for `https_cert`.
     pub https_key: Option<PathBuf>,
     /// As [`NodeOptions::outside_address`].
     pub outside_address: Option<HttpOrigin>,
@@ -314,12 +315,12 @@ pub struct PartialSettings {
     pub heartbeat_url: Option<AlertUrl>,
     /// As [`Settings::desktop_alerts`].
     pub desktop_alerts: Option<bool>,
-    /// The options whose rates may have been meant as bits.
+    /// The names of the rate options whose value the user may have meant in bits rather than bytes.
     pub doubtful_rates: Vec<&'static str>,
 }
 
 impl PartialSettings {
-    /// Sets the capacity and the two rates from what was typed.
+    /// Sets the capacity and the upload and download rates from the values that the user entered.
     #[must_use]
     pub fn with_amounts(
         mut self,
@@ -552,7 +553,7 @@ impl Settings {
     }
 }
 
-/// Returns so many hundredths of the size of the disk on which `data_dir` is, or will be.
+/// Returns `percent` per cent of the size of the disk that holds `data_dir`, which need not exist yet.
 fn share_of_disk(data_dir: &Path, percent: u8) -> Result<u64> {
     let space = data_dir.ancestors().find_map(|path| p2p_node_platform::disk_space(path).ok());
     let total = space.map(|space| space.total_bytes).filter(|total| *total > 0).ok_or_else(|| {
@@ -667,7 +668,8 @@ pub fn check_dial(address: &Multiaddr) -> Result<()> {
 
 /// Parses a multiaddr, or `HOST:PORT` for TCP, with a user-facing error.
 pub fn multiaddr(text: &str) -> std::result::Result<Multiaddr, String> {
-    /// Fits a relayed address with two host names. Decoding a peer id takes time with the square of its length.
+    /// The maximum length of an address, enough for a relayed address with two host names. The limit is needed because
+    /// decoding a peer id takes quadratic time.
     const MAX_BYTES: usize = 1024;
     if text.len() > MAX_BYTES {
         return Err(format!("the address is too long: it has {} bytes, but the limit is {MAX_BYTES}", text.len()));

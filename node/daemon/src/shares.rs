@@ -1,6 +1,7 @@
-//! Links that open one file or folder without a login (`protocol/SPEC.md`, "Share links").
+//! Manages share links, which give access to one file or folder without a login (`protocol/SPEC.md`, "Share links").
 //!
-//! Every machine of a private network has the whole [`table`], which travels with the status cards.
+//! Every machine of a private network has the whole [`table`] of links, which peers exchange together with their status
+//! reports.
 
 pub(crate) mod revocations;
 mod table;
@@ -31,7 +32,7 @@ use crate::{
     settings::{NodeOptions, Settings},
 };
 
-/// In the data directory. If it is lost, the links come back from the peers.
+/// The share links file in the data directory. If it is lost, the links are fetched again from the peers.
 const FILE: LocalStateFile<SavedShares> = LocalStateFile::json(
     "shares.json",
     RecordPurpose { what: "the shared links", loss: "revokes the links that no other machine knows" },
@@ -39,9 +40,10 @@ const FILE: LocalStateFile<SavedShares> = LocalStateFile::json(
 pub(crate) const FORMATS: StoredFormats = &[&FILE];
 
 const MAX_DAYS: u64 = 366;
-/// How long a link lasts unless its maker says otherwise.
+/// How long a link is valid unless its creator chooses another lifetime.
 pub const DEFAULT_LIFETIME: Duration = Duration::from_secs(7 * DAY);
-/// Seconds after which a visit makes this machine ask a peer again. It may have slept through a stop.
+/// A visit to a link refreshes the table from a peer if the last refresh is at least this many seconds old. This
+/// machine may have been asleep when the link was revoked.
 const FRESH_SECONDS: u64 = 10;
 
 #[derive(Serialize, Deserialize)]
@@ -50,24 +52,24 @@ struct SavedShares {
     links: ShareTable,
 }
 
-/// A node's links.
+/// A node's share links, and the addresses at which it serves them.
 #[derive(Debug)]
 pub(crate) struct Shares {
     pub(crate) table: watch::Sender<ShareTable>,
-    /// As [`Settings::share_origin`], or else the outside address.
+    /// The public address for links: [`Settings::share_origin`], or else the outside address.
     origin: Option<String>,
     listener: OnceLock<SocketAddr>,
     dashboard: OnceLock<SocketAddr>,
     /// The digest of the table on the disk.
     saved: Mutex<String>,
-    /// When a peer was last asked for a visitor, in Unix seconds.
+    /// When the table was last refreshed from a peer, in Unix seconds.
     asked: tokio::sync::Mutex<u64>,
-    /// By the ids of open links.
+    /// For each active link, by id, how far its path has been followed through later versions.
     trails: Mutex<HashMap<String, AnchorTrail>>,
 }
 
 impl Shares {
-    /// Loads the links. Blocks.
+    /// Loads the links. Performs blocking I/O.
     pub(crate) fn open(
         settings: &Settings,
         options: &NodeOptions,
@@ -87,38 +89,39 @@ impl Shares {
         }
     }
 
-    /// Returns the address at which this machine serves links to the world, if it is set.
+    /// Returns the public address at which this machine serves links, if one is configured.
     pub(crate) fn origin(&self) -> Option<String> {
         self.origin.clone()
     }
 }
 
 impl LocalNode {
-    /// Notes the address of the listener that serves links alone.
+    /// Records the address of the listener that serves only share links.
     pub fn serve_shares_at(&self, address: SocketAddr) {
         let _earlier = self.shares().listener.set(address);
         self.monitor().review_soon();
     }
 
-    /// Notes the address of the dashboard, which serves links too.
+    /// Records the address of the dashboard, which also serves share links.
     pub fn serve_dashboard_at(&self, address: SocketAddr) {
         let _earlier = self.shares().dashboard.set(address);
         self.monitor().review_soon();
     }
 
-    /// Returns where other machines of the local network reach this one's links, if they do.
+    /// Returns the origin at which other machines on the local network can reach this machine's links, if there is one.
     pub(crate) fn nearby_origin(&self) -> Option<String> {
         let listener = self.shares().listener.get();
         let reached = web::address_for_others(*listener.or(self.shares().dashboard.get())?)?;
-        // No friend's browser trusts this machine's own certificate, so the listener for links does without it.
+        // A recipient's browser does not trust a certificate that this machine generated, so the listener for links
+        // then uses plain HTTP.
         let may_use_tls = listener.is_none() || self.https().is_some_and(|https| !https.is_own());
         Some(if may_use_tls { self.origin_at(reached) } else { format!("http://{reached}") })
     }
 
-    /// Makes a link, and tells the machines that are connected.
+    /// Creates a share link, and sends it to the connected machines.
     ///
     /// # Errors
-    /// Fails if the reference cannot be read, no listener serves links, or there are too many.
+    /// Fails if the reference cannot be read, no listener serves links, or there are too many links.
     #[boxed]
     pub async fn share(&self, reference: &str, lifetime: Duration) -> Result<ShareLine> {
         if !(1..=MAX_DAYS * DAY).contains(&lifetime.as_secs()) {
@@ -152,7 +155,8 @@ impl LocalNode {
         Ok(line)
     }
 
-    /// Says so if the link opens something else than its maker sees, or only while this machine is on.
+    /// Returns a warning if unsaved changes mean that the link shows different content from what its creator sees, or
+    /// works only while this machine is on.
     async fn unsaved_warning(&self, anchor: &PathAnchor) -> Option<String> {
         let name = anchor.name()?;
         let SaveGap { kind, reason, .. } = match self.status().save_briefly(Some(name)).await {
@@ -173,13 +177,13 @@ impl LocalNode {
         })
     }
 
-    /// Returns the open links of all machines, those that end first at the top.
+    /// Returns the active links of all machines, ordered by expiry time.
     #[boxed]
     pub async fn list_shares(&self) -> Vec<ShareLine> {
         self.list_shares_in(&LoginScope::default()).await
     }
 
-    /// Returns those of the [open links](Self::list_shares) that a login sees.
+    /// Returns the [active links](Self::list_shares) that a login with this `scope` may see.
     #[boxed]
     pub async fn list_shares_in(&self, scope: &LoginScope) -> Vec<ShareLine> {
         self.refresh_shares().await;
@@ -199,7 +203,7 @@ impl LocalNode {
         lines
     }
 
-    /// Ends the link with this id or address, and tells the machines that are connected.
+    /// Revokes the link with this id or URL, and informs the connected machines.
     ///
     /// # Errors
     /// Fails if there is no such link.
@@ -223,10 +227,10 @@ impl LocalNode {
         Ok(ShareLine { until: rfc3339(unix_seconds() * 1000), ..line })
     }
 
-    /// Returns what the link with this secret opens, and until which Unix second.
+    /// Returns the target of the link with this secret, and its expiry time in Unix seconds.
     ///
     /// # Errors
-    /// Fails while it is unknown whether something else has taken the link's path.
+    /// Fails if it cannot be determined whether a different file or folder has replaced the one at the link's path.
     #[boxed]
     pub async fn shared(&self, secret: &str) -> Result<Option<(PathAnchor, u64)>> {
         self.refresh_shares().await;
@@ -235,7 +239,7 @@ impl LocalNode {
             table.find(secret, unix_seconds(), self.key_version()).map(|(link, until)| (link.clone(), until))
         };
         let Some((link, until)) = found else { return Ok(None) };
-        // The view publishes the drive's last writes, which the trail must see.
+        // Opening a view publishes the drive's pending writes, which the check for a replaced path below must see.
         let _viewed_again_by_the_caller = self.fs().view_anchor(&link.anchor).await;
         if self.end_if_taken_over(&link).await? {
             return Ok(None);
@@ -243,7 +247,8 @@ impl LocalNode {
         Ok(Some((link.anchor, until)))
     }
 
-    /// Ends a link whose file or folder has gone and given its path to another. Returns whether it has.
+    /// Revokes a link if its file or folder was deleted and a different one now has its path. Returns whether it was
+    /// revoked.
     async fn end_if_taken_over(&self, link: &ShareLink) -> Result<bool> {
         let id = id_of(&link.secret);
         let mut trail = lock(&self.shares().trails).get(&id).cloned().unwrap_or_default();
@@ -259,7 +264,7 @@ impl LocalNode {
         Ok(true)
     }
 
-    /// Resolves within a second after the link with this secret has ended.
+    /// Resolves within a second after the link with this secret has expired or been revoked.
     #[boxed]
     pub async fn share_ended(&self, secret: &str) {
         while self.shares().table.borrow().find(secret, unix_seconds(), self.key_version()).is_some() {
@@ -267,7 +272,8 @@ impl LocalNode {
         }
     }
 
-    /// Merges `news` into the table, and saves that. After an error the change holds until a restart.
+    /// Merges `news` into the table, and saves the table. If saving fails, the change lasts only until the next
+    /// restart.
     pub(crate) async fn take_shares(&self, news: ShareTable) -> Result<()> {
         self.shares().table.send_if_modified(|table| table.merge(news, unix_seconds()));
         let node = self.clone();
@@ -296,7 +302,8 @@ impl LocalNode {
         }
     }
 
-    /// Returns the address that friends most likely reach, and how far it reaches unless it was configured.
+    /// Returns the origin that recipients are most likely to reach. Unless it is a configured address, also returns
+    /// where it is reachable from.
     fn share_origin(&self) -> Option<(String, Option<LinkReach>)> {
         let dashboard = web::load(self.data_dir()).ok().flatten().filter(|web| web.served);
         let listener = self.shares().listener.get().copied();
@@ -331,13 +338,14 @@ fn reach_warning(reach: LinkReach) -> String {
     format!("The link works only {place}. To share more widely, set --share-listen and --share-origin on one daemon.")
 }
 
-/// Ends the links that would open a namesake of what they were made for, before thinning removes the evidence.
+/// Revokes the links whose target was replaced by a different file or folder of the same name. This runs in the
+/// background, because pruning old versions would remove the evidence of the replacement.
 pub(crate) async fn end_abandoned(node: WeakNode) -> Option<()> {
     let mut table = node.upgrade()?.shares().table.subscribe();
     let fs = node.upgrade()?.fs().clone();
     loop {
         table.wait_for(|table| table.open(unix_seconds(), 0).next().is_some()).await.ok()?;
-        // Subscribed first, so that no removal falls between the two.
+        // Subscribe before checking the links, so that no removal between the check and the subscription is missed.
         let mut changes = fs.watch(None).await.ok()?;
         let abandoned = table.borrow().stopping(|link| fs.is_abandoned(&link.anchor));
         let _kept_by_the_peers = node.upgrade()?.take_shares(abandoned).await;

@@ -1,4 +1,4 @@
-//! The packaged system service: its location, access to it, and hints for when access fails.
+//! Locates the packaged system service, handles access to its data directory, and builds hints for when access fails.
 //!
 //! The service has its own user (`packaging/systemd/p2p-node.service`) and cannot read files that root creates in its
 //! data directory. Root therefore acts there only as that user.
@@ -68,7 +68,7 @@ pub fn owner(data_dir: &Path) -> Option<u32> {
     files.iter().map(std::path::PathBuf::as_path).chain([data_dir]).find_map(|path| Some(status(path).ok()?.owner.0))
 }
 
-/// Whether this user, other than root, owns the node in `data_dir`.
+/// Whether the current user is not root and owns the node in `data_dir`.
 pub fn is_own(data_dir: &Path) -> bool {
     current_user() != 0 && owner(data_dir) == Some(current_user())
 }
@@ -92,7 +92,8 @@ pub fn start_command(data_dir: &Path) -> String {
 
 /// Returns this user's data directory when none is named, or `None` without a home directory.
 pub fn default_data_dir() -> Option<PathBuf> {
-    // On Windows the other data directory roams, which would copy this machine's identity to others.
+    // Use the local data directory. On Windows the default one roams, which would copy this machine's identity to other
+    // machines.
     Some(directories::BaseDirs::new()?.data_local_dir().join("p2p-node"))
 }
 
@@ -143,7 +144,8 @@ pub fn access_denied(data_dir: &Path) -> Error {
     refused.hint(format!("run `sudo adduser $USER {group}`, then log out and in again"))
 }
 
-/// Refuses root in a directory of another user, where root's files would keep that user's daemon from starting.
+/// Refuses to run as root in another user's data directory, where files created by root would stop that user's daemon
+/// from starting.
 ///
 /// # Errors
 /// [`crate::error::Kind::Refused`] with the command that starts the daemon there.
@@ -161,17 +163,17 @@ pub fn refuse_root(data_dir: &Path) -> Result<()> {
     }
 }
 
-/// Ensures that this process writes to `data_dir` as its owner: root re-executes as that user. `command` is the typed
-/// command, used in error hints.
+/// Ensures that this process writes to `data_dir` as its owner: root re-executes as that user. `subcommand` is the
+/// command that the user typed, used in error hints.
 ///
 /// # Errors
-/// The directory belongs to another user, or re-executing fails.
+/// Fails if the directory belongs to another user, or re-executing fails.
 pub fn act_as_owner(data_dir: &Path, subcommand: &str) -> Result<()> {
     let Some(owner) = owner(data_dir).filter(|uid| *uid != current_user()) else { return Ok(()) };
     let name = user_name(owner);
     if current_user() != 0 {
-        // A Kubernetes volume is owned by root and writable by the `fsGroup` group.
-        // The dot also asks for the right to enter it.
+        // Accept any directory that this user can write to, because a Kubernetes volume is owned by root and writable
+        // by the `fsGroup` group. Appending `.` also checks the permission to enter the directory.
         if is_writable(&data_dir.join(".")) {
             return Ok(());
         }
@@ -195,11 +197,11 @@ pub fn act_as_owner(data_dir: &Path, subcommand: &str) -> Result<()> {
     )))
 }
 
-/// When run as root, creates the data directory of a service that has never started, or hands it the disk mounted
-/// there.
+/// When run as root, creates the data directory of a service that has never started. If a disk is already mounted
+/// there, makes the service's user its owner.
 ///
 /// # Errors
-/// The directory cannot be created or its owner changed.
+/// Fails if the directory cannot be created or its owner cannot be changed.
 pub fn prepare_data_dir() -> Result<()> {
     let directory = Path::new(DATA_DIR);
     let Some((user, group)) = user_ids(NAME).filter(|_| current_user() == 0 && has_unit()) else { return Ok(()) };

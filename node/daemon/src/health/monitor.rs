@@ -1,9 +1,10 @@
-//! Watches over the network in the background (`docs/dev/monitor.md`).
+//! Monitors the health of the network in the background and raises alerts (`docs/dev/monitor.md`).
 //!
-//! A [`review`] takes the [verdict](crate::health::verdict), and writes this machine's part on its [card](peer_reports), which the
-//! [`exchange`] spreads. It opens or closes [`alerts`], whose messages wait for their [`delivery`], and allows the
-//! [`heartbeat`]. The [`replica_count`], the [`dates`], the [`archives`], the [`backups`] and a weekly [`restore_test`] add to
-//! the facts. Only the [`saver`] writes to the disk, and the [`watchdog`] speaks up if the reviews stop.
+//! Each [`review`] computes the [verdict](crate::health::verdict) and writes the findings about this machine into its
+//! [status report](peer_reports), which [`exchange`] sends to the peers. A review also raises or clears [`alerts`],
+//! whose messages are queued for [`delivery`], and decides whether the [`heartbeat`] is sent. [`replica_count`],
+//! [`dates`], [`archives`], [`backups`] and a weekly [`restore_test`] supply further facts. Only [`saver`] writes to
+//! the disk, and [`watchdog`] raises an alert if the reviews stop.
 
 mod alerts;
 mod archives;
@@ -60,7 +61,8 @@ use crate::{
     settings::{HttpOrigin, Settings},
 };
 
-/// In the data directory. Losing it repeats the open alerts once, and the cards come back from the peers.
+/// The monitor's state file in the data directory. If it is lost, the open alerts are sent once more, and the status
+/// reports are fetched again from the peers.
 const FILE: LocalStateFile<MonitorRecord> = LocalStateFile::json(
     "monitor.json",
     RecordPurpose {
@@ -70,52 +72,53 @@ const FILE: LocalStateFile<MonitorRecord> = LocalStateFile::json(
 );
 pub(crate) const FORMATS: StoredFormats = &[&FILE];
 
-/// A machine that was off for this long twice in two weeks counts as one that sleeps.
+/// A machine that was off for this many seconds twice within two weeks is treated as one that sleeps, like a laptop.
 const LONG_ABSENCE: u64 = 3 * HOUR;
-/// One more grace period than freeing waits for a silent machine, which is a week by default.
+/// The number of grace periods for which due work may wait for other machines before it is reported. This is one more
+/// than garbage collection waits for an unresponsive machine, which is a week by default.
 const ABSENCE_GRACES: u32 = 8;
 
-/// What outlasts a restart. Times are Unix seconds.
+/// The monitor's state that is persisted across restarts. Times are Unix seconds.
 #[derive(Default, Debug, Serialize, Deserialize)]
 #[serde(default)]
 struct MonitorRecord {
     network: String,
-    /// The last time at which the node ran.
+    /// The last time at which the node was known to be running.
     awake: u64,
-    /// Whether the node went on running after this was saved, for up to [`REST_INTERVAL`].
+    /// Whether the node kept running after this record was saved, for up to [`REST_INTERVAL`].
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     kept_running: bool,
-    /// The ends of its last long absences.
+    /// The times at which this machine's last two long absences ended.
     wakings: Vec<u64>,
     own: PeerReport,
     others: PeerReports,
     /// The folders that are not up to date, by name.
     lags: BTreeMap<String, FolderLag>,
-    /// All pins by name, the incomplete ones with the time since which they are.
+    /// All pins by name. An incomplete pin maps to the time since which it has been incomplete.
     pins: BTreeMap<String, Option<u64>>,
-    /// Set if this machine is an archive.
+    /// This machine's archive status, if it is an archive.
     archive: Option<SharedArchiveStatus>,
-    /// Whether it then hears of new files.
+    /// Whether this machine, if it is an archive, is in contact with the network and so would learn of new files.
     #[serde(skip)]
     is_in_contact: bool,
     /// All archives, by peer id.
     archives: BTreeMap<String, ArchiveSighting>,
     alerts: AlertLedger,
     drill: Option<RestoreTestReport>,
-    /// The time of that drill, or of the first start.
+    /// The time of the last restore test, or of the first start if no test has run.
     drilled: u64,
 }
 
 impl MonitorRecord {
-    /// Counts the time since the last run as an absence only as far as the node was certainly off. A server that has
-    /// crashed must not pass for a laptop, whose absence raises no alert for a week.
+    /// Records a start of the node. Only the time for which the node was certainly off counts as an absence. Otherwise
+    /// a server that crashed could be mistaken for a laptop, whose absence raises no alert for a week.
     fn note_start(&mut self, now: u64) {
         let uncertainty = if self.kept_running { REST_INTERVAL.as_secs() } else { 0 };
         self.note_absence(self.awake + uncertainty, now);
         self.kept_running = true;
     }
 
-    /// Returns whether it was a long one.
+    /// Records that this machine was off from `since` until `now`, and returns whether that was a long absence.
     fn note_absence(&mut self, since: u64, now: u64) -> bool {
         let is_long = now > since + LONG_ABSENCE;
         if is_long {
@@ -125,23 +128,24 @@ impl MonitorRecord {
     }
 }
 
-/// The cards of all machines, and this machine's alerts.
+/// Holds the status reports of all machines, and this machine's alerts.
 #[derive(Debug)]
 pub struct Monitor {
     path: PathBuf,
     unreadable: UnreadableRecords,
-    /// That of the exchange. An open network has none, because anyone could raise alerts there.
+    /// The protocol name for exchanging status reports. `None` in an open network, where anyone could use it to raise
+    /// alerts.
     protocol: Option<String>,
     repair_delay: Duration,
-    /// How long work that is due may wait for other machines before that is a finding.
+    /// How long due work may wait for other machines before the wait is reported as a finding.
     pub(crate) max_absence: Duration,
     member_list: Arc<SharedMemberList>,
     record: Mutex<MonitorRecord>,
-    /// Keeps two saves in order.
+    /// Serialises saves, so that an older record cannot overwrite a newer one.
     saving: Arc<tokio::sync::Mutex<()>>,
-    /// Signals that the record is to be saved.
+    /// Signals that the record needs to be saved.
     unsaved: Notify,
-    /// Signals that the own card is to be sent.
+    /// Signals that this machine's status report needs to be sent.
     report_changed: watch::Sender<()>,
     /// Signals that a receiver's queue has changed.
     queues_changed: watch::Sender<()>,
@@ -154,7 +158,7 @@ pub struct Monitor {
 }
 
 impl Monitor {
-    /// Loads the record. Blocks.
+    /// Loads the monitor's record from the data directory. Performs blocking I/O.
     pub(crate) fn open(settings: &Settings, membership: &Membership, services: &Services) -> Arc<Self> {
         let path = settings.data_dir.join(FILE.name);
         let unreadable = services.store.unreadable().clone();
@@ -191,24 +195,26 @@ impl Monitor {
         lock(&self.record)
     }
 
-    /// Returns the date, which counts a sleep, in Unix seconds. It runs on if the clock is set back.
+    /// Returns the current time in Unix seconds. It includes time spent suspended, and keeps advancing if the system
+    /// clock is set back.
     pub(crate) fn now(&self) -> u64 {
         self.member_list.now()
     }
 
-    /// Returns the last card of another machine.
+    /// Returns the latest status report of another machine.
     pub(crate) fn peer_report(&self, peer: &str) -> Option<Arc<PeerReport>> {
         self.record().others.peer_report(peer)
     }
 
-    /// Locks the record, with the cards and times that the roster has now.
+    /// Locks the record, after synchronising its status reports and last-seen times with the member list.
     fn current_record(&self) -> MutexGuard<'_, MonitorRecord> {
         let mut record = self.record();
         record.others.follow(&mut self.member_list.current(), self.now());
         record
     }
 
-    /// Returns the public address for links of the other machine that has one and was seen last.
+    /// Returns the public address at which another machine serves share links. If several machines have one, the most
+    /// recently seen machine is chosen.
     pub(crate) fn share_origin(&self, node: &LocalNode) -> Option<String> {
         let record = self.record();
         let members = record
@@ -220,7 +226,8 @@ impl Monitor {
         Some(origins.min()?.1.parse::<HttpOrigin>().ok()?.to_string())
     }
 
-    /// Returns where a connected machine serves links to its local network. One that stays on comes first.
+    /// Returns the address at which a connected machine serves share links to its local network. A machine that does
+    /// not sleep is preferred.
     pub(crate) fn nearby_origin(&self, node: &LocalNode) -> Option<String> {
         let peer_reports = node.status().peers().into_iter().filter_map(|peer| self.peer_report(&peer.peer_id));
         let (_, origin) = peer_reports
@@ -276,10 +283,11 @@ impl Monitor {
 }
 
 impl LocalNode {
-    /// Ends the notices, and the alerts about machines that are not connected, which cannot end them. Returns both.
+    /// Dismisses all notices, and the alerts about disconnected machines, which cannot clear their own alerts. Returns
+    /// everything that was dismissed.
     ///
     /// # Errors
-    /// Fails if the store does.
+    /// Fails on a store error.
     #[boxed]
     pub async fn dismiss(&self) -> crate::error::Result<Vec<NoticeLine>> {
         let facts = self.status().facts(None);

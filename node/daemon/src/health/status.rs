@@ -1,7 +1,8 @@
-//! The status facade: all that the fronts see of the store, the network and the cluster.
+//! Provides the status facade, the frontends' only view of the store, the network and the cluster.
 //!
-//! [`LocalNode::status`] returns it. It reports on this machine and its peers, and runs the commands that look after
-//! them: `connect`, `network`, `verify`, `gc` and `drain`. Names and content belong to the file system.
+//! [`LocalNode::status`] returns the facade. It reports on this machine and its peers, and runs the maintenance
+//! commands `connect`, `network`, `verify`, `gc` and `drain`. Names and content are accessed through the file system
+//! instead.
 
 mod chunks;
 mod counters;
@@ -46,9 +47,9 @@ use crate::{
 
 /// Cap on the count of damaged chunks. More than this means a failing disk anyway.
 const MAX_DAMAGED_COUNT: usize = 10_000;
-/// Unreadable files that are listed for each synced folder.
+/// The maximum number of unreadable files listed for each synced folder.
 const MAX_SKIPPED: usize = 20;
-/// How long after a request for the status a census is still waited for. The answer is due in two seconds.
+/// How long a status request waits for a replica count. The response is due within two seconds.
 const REPLICA_COUNT_DEADLINE: Duration = Duration::from_millis(1500);
 
 /// The status facade of a running node.
@@ -58,12 +59,12 @@ pub struct NodeStatus<'a> {
     services: &'a Services,
 }
 
-/// The space of this machine or of the network.
+/// The used and free storage space of this machine or of the whole network.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct StoreSpace {
     /// Bytes of the stored chunks.
     pub used_bytes: u64,
-    /// The rest of the capacity. The disk may have less.
+    /// The unused part of the configured capacity, in bytes. The disk itself may have less free space.
     pub free_bytes: u64,
 }
 
@@ -150,18 +151,20 @@ impl NodeStatus<'_> {
         }
     }
 
-    /// Tests the disk with a write. One that must spin up first is not awaited, and shows in the next status.
+    /// Tests the disk with a write. If the disk has to spin up first, this returns without waiting, and the result
+    /// appears in the next status.
     pub async fn probe_disk(self) {
         const MAX_WAIT: Duration = Duration::from_secs(1);
         let _still_running = tokio::time::timeout(MAX_WAIT, self.node.services().store.probe_disk()).await;
     }
 
-    /// Returns the status with the machines and the verdict.
+    /// Returns the full status, including the list of machines and the safety verdict.
     pub async fn checked_report(self) -> StatusReport {
         self.judged_report().await.status
     }
 
-    /// Like [`checked_report`](Self::checked_report), with what the dashboard needs besides.
+    /// Like [`checked_report`](Self::checked_report), but also returns the findings and the verdict for devices, which
+    /// the dashboard needs.
     pub async fn judged_report(self) -> JudgedStatus {
         let facts = self.all_facts().await;
         let verdict = judge(&facts, Voice::ThisMachine);
@@ -195,7 +198,7 @@ impl NodeStatus<'_> {
         facts
     }
 
-    /// Checks the copies, and leaves all other trouble out.
+    /// Returns a verdict on the copies alone, ignoring all other problems.
     pub(crate) async fn verdict_on_copies(self) -> SafetyReport {
         judge(&self.checked_facts().await, Voice::Label).summary_of_copies()
     }
@@ -205,7 +208,7 @@ impl NodeStatus<'_> {
         self.counted_facts(self.services.copy_check.findings().await, deadline).await
     }
 
-    /// Returns the archives other than this machine. They hold on to what a command here drops.
+    /// Returns the archives other than this machine. An archive retains content that a command on this machine drops.
     pub fn other_archives(self) -> Vec<LabelledPeer> {
         let mut peers = monitor::archive_peers(self.node);
         peers.remove(&self.services.network.local());
@@ -217,7 +220,8 @@ impl NodeStatus<'_> {
         self.services.store.disk()
     }
 
-    /// Returns whether the disk has so many `bytes` twice, beyond what the store needs to go on.
+    /// Returns whether an optional file of size `bytes` may be written to the store's disk. It must leave at least as
+    /// many bytes free above the store's reserve.
     pub fn can_spare(self, bytes: u64) -> bool {
         self.services.store.can_spare(bytes)
     }
@@ -234,17 +238,17 @@ impl NodeStatus<'_> {
 
 /// A status with the findings behind its verdict.
 pub struct JudgedStatus {
-    /// The status.
+    /// The full status report.
     pub status: StatusReport,
-    /// Its verdict for a phone or a guest.
+    /// The verdict shown to a phone or a limited login.
     pub for_devices: SafetyReport,
-    /// The short form of that.
+    /// The short form of `for_devices`.
     pub overview_for_devices: StatusOverview,
-    /// The findings.
+    /// The findings on which the verdict is based.
     pub findings: Vec<Finding>,
 }
 
-/// Names the machines that need a newer program, and those that cannot be asked for theirs.
+/// Returns notes that list the connected machines that need an upgrade, and the unreachable machines that may need one.
 fn upgrade_notes(services: &Services) -> Vec<String> {
     let table = services.network.peers().borrow().clone();
     let mut older = Vec::new();

@@ -1,6 +1,8 @@
-//! Laws 12 and 13: [`judge`] turns facts into findings. It has no I/O and no clock (`docs/dev/monitor.md`).
+//! Evaluates the network's health: [`judge`] turns collected facts into findings, without any I/O or clock
+//! (`docs/dev/monitor.md`).
 //!
-//! `status`, the cards, the alerts, the heartbeat and the metrics only show what it returns.
+//! Data is called safe only if there is evidence for it, and a silent machine counts as a problem. `status`, the status
+//! reports, the alerts, the heartbeat and the metrics only present what `judge` returns.
 
 mod archives;
 mod backups;
@@ -55,38 +57,41 @@ use crate::{
     settings::{DEFAULT_REPLICAS, MachineRole},
 };
 
-/// Findings that a status spells out. An open network can miss hundreds of machines.
+/// The maximum number of findings listed in a status. An open network can have hundreds of offline machines.
 const MAX_SHOWN: usize = 40;
 
-/// All that a verdict rests on.
+/// All inputs from which a verdict is computed.
 #[derive(Default)]
 pub(crate) struct Facts {
     pub(crate) now: Timestamp,
-    /// With its machines, of which this one is the first.
+    /// The status, including the list of machines. This machine is the first in that list.
     pub(crate) status: StatusReport,
-    /// The comparison of chunk sets; `None` while it runs. The monitor's has asked no peer.
+    /// The result of the copy check, which compares chunk sets; `None` while it runs. In the monitor's reviews the
+    /// check is local and asks no peer.
     pub(crate) check: Option<CopyFindings>,
     /// The count that [`replica_count_scope`](Self::replica_count_scope) asks for; `None` while it runs.
     pub(crate) replica_count: Option<ReplicaCountFacts>,
     /// Another machine's verdict on the copies, if this one cannot check them.
     pub(crate) borrowed: Option<SafetyReport>,
-    /// By peer id, the problems on each machine's last card, this one's included.
+    /// The problems in each machine's last status report, including this machine's, by peer id.
     pub(crate) reported: BTreeMap<String, Vec<Finding>>,
-    /// By peer id, what identifies the computer that a machine runs on.
+    /// The identifier of the computer that each machine runs on, by peer id.
     pub(crate) computers: BTreeMap<String, String>,
-    /// This machine's changes that no other is known to have.
+    /// This machine's changes that no other machine is known to have.
     pub(crate) gaps: Vec<SaveGap>,
     pub(crate) stalled: Vec<(WorkerSnapshot, Stall)>,
     pub(crate) overruled: Vec<OverruledVersion>,
-    /// By the name of a folder that fails, the machine whose drive has claimed it.
+    /// For each folder that fails because a drive has claimed its name, the machine that serves that drive.
     pub(crate) claiming_drives: BTreeMap<String, String>,
     pub(crate) devices: Vec<devices::DeviceFacts>,
     pub(crate) certificate: Option<crate::https::CertificateFault>,
     pub(crate) awaited_writers: Vec<trash::AwaitedWriter>,
     pub(crate) member_list: limits::MemberFacts,
-    /// For each name with a notice of a conflict, the exact references of its sides, the current one first.
+    /// For each name with a conflict notice, the exact references of the conflicting versions, the current version
+    /// first.
     pub(crate) sides: BTreeMap<String, Vec<String>>,
-    /// By name, the number of copies that another machine has set, while this one keeps to a higher one.
+    /// The names whose number of copies another machine has lowered, with the new number, while this machine still
+    /// applies the higher one.
     pub(crate) lowered: BTreeMap<String, u8>,
     /// The names whose unreadable versions have kept this machine from freeing space for a day.
     pub(crate) unreadable_names: BTreeSet<String>,
@@ -103,11 +108,13 @@ pub(crate) struct Facts {
 pub(crate) struct ReplicaCountFacts {
     pub(crate) names: ReplicaCountOutcome,
     pub(crate) incomplete_pins: BTreeSet<String>,
-    /// Whether the catalogue has changed since. The count then still shows trouble, but no safety.
+    /// Whether the catalogue has changed since the count. An outdated count can still reveal problems, but cannot prove
+    /// that data is safe.
     pub(crate) is_outdated: bool,
 }
 
-/// This machine's newest version of a name, which did not become the current one. Both are given by exact references.
+/// This machine's newest version of a name, which lost to another version and so is not current. `own` and `current`
+/// are exact references.
 pub(crate) struct OverruledVersion {
     pub(crate) name: String,
     pub(crate) own: String,
@@ -116,19 +123,20 @@ pub(crate) struct OverruledVersion {
 
 #[derive(Clone)]
 pub(crate) struct Verdict {
-    /// Whether there are enough copies. Never empty, and the only source of "Safe".
+    /// The findings on whether there are enough copies. Never empty, and the only source of the verdict "Safe".
     copies: Vec<Finding>,
-    /// The names that the census found ailing.
+    /// The findings about names that the replica count found to be unreadable or short of copies.
     names: Vec<Finding>,
     own: Vec<Finding>,
     others: Vec<Finding>,
-    /// The findings for which one about many machines stands.
+    /// The findings about individual offline machines that were replaced by one combined finding.
     merged: Vec<Finding>,
-    /// Beginnings of the keys of alarms on which the facts are silent. Those neither begin nor end.
+    /// Key prefixes of the alarms that the facts can neither confirm nor rule out. Their alerts are neither raised nor
+    /// cleared.
     undecided: Vec<String>,
 }
 
-/// Returns all findings. Each rule sees only the facts, so that no finding can hide another.
+/// Computes all findings. Each rule sees only the facts, not the other findings, so no finding can hide another.
 pub(crate) fn judge(facts: &Facts, voice: Voice) -> Verdict {
     let mut verdict = Verdict {
         copies: copies::findings(facts),
@@ -150,7 +158,8 @@ pub(crate) fn judge(facts: &Facts, voice: Voice) -> Verdict {
     };
     let is_dismissed = |finding: &Finding| finding.key().is_some_and(|key| facts.dismissed.contains(&key));
     verdict.others.retain(|finding| !is_dismissed(finding));
-    // A person can end the alert about a machine, but its copies are missing all the same.
+    // Dismissing the alert about a machine does not bring its copies back, so keep the finding and remove only its
+    // alarm.
     for finding in verdict.copies.iter_mut().filter(|finding| is_dismissed(finding)) {
         finding.alarm = None;
     }
@@ -172,7 +181,7 @@ fn undecided(facts: &Facts) -> Vec<String> {
     if facts.check.is_none() {
         keys.push(format!("{local}/unsaved/"));
     }
-    // A folder that is tried again is not mended yet.
+    // A folder that is being retried may still fail, so its alert must not be cleared yet.
     let retried = facts.status.folders.iter().filter(|folder| folder.state == SyncState::Saving || folder.offline);
     keys.extend(retried.map(|folder| format!("{local}/folder/{}/", folder.name)));
     keys
@@ -192,15 +201,17 @@ impl Facts {
         self.in_state(&[MachineState::Online, MachineState::Copying, MachineState::Full])
     }
 
-    /// Returns the copies with which content that asks for `wanted` is complete in this network.
+    /// Returns the number of copies that counts as complete in this network for content that requests `wanted` copies.
     fn required_copies(&self, wanted: u8) -> u8 {
         let most = self.check.as_ref().and_then(|check| check.wanted.counts.last().copied()).unwrap_or(wanted);
         let storing = self.storing_machines();
-        // If anything asks for more than a pair may lack, the network is too small for its user.
+        // The relaxed rule for two-machine networks does not apply if any content still requires more than two copies
+        // under it. The network is then simply too small.
         if self.pair_policy.required(most, storing) > 2 { wanted } else { self.pair_policy.required(wanted, storing) }
     }
 
-    /// Counts the machines that store copies, online or not. One that has left counts while chunks are assigned to it.
+    /// Counts the machines that store copies, whether online or not. A departed machine counts while chunks are still
+    /// assigned to it.
     fn storing_machines(&self) -> usize {
         let stores =
             |machine: &&MachineReport| !matches!(machine.state, MachineState::NotStoring | MachineState::Excluded);
@@ -213,7 +224,8 @@ impl Facts {
         self.required_copies(DEFAULT_REPLICAS) < DEFAULT_REPLICAS
     }
 
-    /// Returns the number of machines that still have chunks assigned, and are away, excluded or no longer storing.
+    /// Returns the number of machines that still have chunks assigned to them, but are offline, locked out or no longer
+    /// storing.
     fn awaited(&self) -> usize {
         let mut present = self.keepers();
         present.extend(self.in_state(&[MachineState::Unreliable, MachineState::Draining]));
@@ -221,14 +233,15 @@ impl Facts {
         assigned.filter(|peer| present.iter().all(|machine| machine.peer_id != *peer)).count()
     }
 
-    /// Returns whether this is a laptop that reaches none of the others, which says little about them.
+    /// Returns whether this is a laptop or light machine that cannot reach any other machine. It is then probably
+    /// offline itself, so it cannot judge the others.
     fn is_travelling(&self) -> bool {
         let is_laptop = self.this().sleeps || self.status.role == MachineRole::Light;
         let has_others = self.status.machines[1..].iter().any(|machine| machine.state != MachineState::Excluded);
         is_laptop && has_others && self.status.peers == 0
     }
 
-    /// Returns how long another machine's silence must last, once it is noticed.
+    /// Returns how long another machine must remain unreachable, once that is noticed, before an alert is raised.
     fn patience_with_others(&self) -> Patience {
         if self.is_travelling() { Patience::Day } else { Patience::RepairDelay }
     }
@@ -245,28 +258,30 @@ impl Facts {
         machine.sleeps && !self.is_week_old(&machine.last_seen)
     }
 
-    /// Returns `None` if the comparison of chunk sets is evidence enough. Otherwise the pins must be counted, and the
-    /// names that want at most this many copies.
+    /// Decides whether a replica count is needed. Returns `None` if the copy check is sufficient evidence. `Some(n)`
+    /// requests a count of the pins, and of the names that want at most `n` copies.
     pub(crate) fn replica_count_scope(&self) -> Option<u8> {
         let check = self.check.as_ref()?;
         let local = &check.local;
         let is_blind = local.lacks_manifest || local.unavailable > 0 || local.is_full;
-        // A light machine leaves the names to the full ones, as long as there are any.
+        // A light machine counts only its own pins, and leaves the names to the full machines, as long as there are
+        // any.
         if self.is_travelling() || !local.storing && !self.keepers().is_empty() {
             return (is_blind && !self.this().pins.is_empty()).then_some(0);
         }
-        // Only a count can end what a count has found.
+        // A problem that a replica count found can be cleared only by another replica count.
         let mut own_problems = self.reported.get(&self.this().peer_id).into_iter().flatten();
         let had_found = own_problems.any(Finding::is_about_chunks);
         if is_blind || had_found || self.keepers().is_empty() || !self.in_state(&[MachineState::Full]).is_empty() {
             return Some(u8::MAX);
         }
-        // Repair looks for the chunks of a machine only when it is no longer awaited.
+        // Repair looks for an absent machine's chunks only after it stops waiting for that machine. Until then, count
+        // the names whose copies could all be on such machines.
         let awaited = u8::try_from(self.awaited()).unwrap_or(u8::MAX);
         (awaited >= *check.wanted.counts.first()?).then_some(awaited)
     }
 
-    /// Returns the census if it covers every name as it is now.
+    /// Returns the replica count if it covers every name and is up to date.
     fn whole_replica_count(&self) -> Option<&ReplicaCountOutcome> {
         let replica_count = self
             .replica_count
@@ -285,8 +300,8 @@ impl Facts {
         lacks_nothing.then_some(true)
     }
 
-    /// Returns whether to ask another machine for its verdict on the copies. A light machine has none to compare. Nor
-    /// can a newcomer, while the others count on a machine that it has never met.
+    /// Returns whether to ask another machine for its verdict on the copies. A light machine has no copies to compare.
+    /// A newly joined machine cannot check them either while its peers still count on a machine that it has never met.
     pub(crate) fn needs_second_opinion(&self) -> bool {
         let level = copies::findings(self).iter().map(|finding| finding.report.level).max();
         match self.status.role {
@@ -308,7 +323,7 @@ impl Verdict {
         self.findings().chain(&self.merged)
     }
 
-    /// Returns the findings that other machines cannot see for themselves.
+    /// Returns the findings for this machine's status report: those that other machines cannot detect themselves.
     pub(crate) fn for_report(&self) -> impl Iterator<Item = &Finding> {
         self.own.iter().chain(&self.names).filter(|finding| finding.alarm.is_some())
     }
@@ -323,12 +338,13 @@ impl Verdict {
         combine(self.weighed().into_iter().map(|finding| finding.report).collect())
     }
 
-    /// Returns the same in brief.
+    /// Returns the short form of the summary, for `status` and the dashboard's banner.
     pub(crate) fn overview(&self, facts: &Facts) -> StatusOverview {
         overview::overview(facts, self.weighed())
     }
 
-    /// Omits the notices about what an owner has done. They do not endanger current files, and do not concern a guest.
+    /// Returns the verdict without the notices about an owner's actions. Those do not endanger current files, and do
+    /// not concern a limited login.
     pub(crate) fn for_devices(&self) -> Self {
         let mut verdict = self.clone();
         for findings in [&mut verdict.own, &mut verdict.others] {
@@ -337,8 +353,8 @@ impl Verdict {
         verdict
     }
 
-    /// Returns the findings with the levels that they have in each other's presence. "Safe" comes first, and only if
-    /// nothing else is more serious.
+    /// Returns the findings, with their levels adjusted in the light of the other findings. The "Safe" finding is
+    /// included, in first place, only if nothing is more serious.
     fn weighed(&self) -> Vec<Finding> {
         let mut findings = Vec::from_iter([&self.own, &self.names, &self.others].into_iter().flatten().cloned());
         let has_all_copies = self.summary_of_copies().level == SafetyLevel::Safe;
@@ -353,7 +369,7 @@ impl Verdict {
 
     fn with_copies(&self, mut findings: Vec<Finding>) -> Vec<Finding> {
         let is_safe = |finding: &Finding| finding.report.level == SafetyLevel::Safe;
-        // In that case, the first finding about the copies says on how many machines they are.
+        // If all findings about the copies are safe, the first of them is the "Safe on N machines" headline.
         let claims_safety = self.copies.iter().all(is_safe);
         if claims_safety && findings.iter().all(is_safe) {
             findings.insert(0, self.copies[0].clone());
@@ -362,17 +378,19 @@ impl Verdict {
         findings
     }
 
-    /// Returns what another machine [borrows](Facts::borrowed).
+    /// Returns the verdict on the copies alone, which a machine that cannot check them [borrows](Facts::borrowed).
     pub(crate) fn summary_of_copies(&self) -> SafetyReport {
         combine(self.with_copies(self.names.clone()).into_iter().map(|finding| finding.report).collect())
     }
 }
 
-/// Says each sentence once, though several machines may have found the same.
+/// Merges reports into one, headed by the most serious. Each sentence appears once, even if several machines reported
+/// the same problem.
 fn combine(mut reports: Vec<SafetyReport>) -> SafetyReport {
     reports.sort_by_key(|report| Reverse(report.level));
     let mut all = report(reports[0].level, &reports[0].summary);
-    // That the copies are being checked adds nothing to trouble.
+    // If there is a real problem, omit reports that only say that the copies are being checked or that there are no
+    // files.
     reports.retain(|report| {
         report.level == all.level || !matches!(report.level, SafetyLevel::Empty | SafetyLevel::Unknown)
     });
@@ -401,7 +419,7 @@ pub(crate) fn sentence(summary: &str) -> String {
 
 fn labels(machines: &[&MachineReport]) -> String {
     let mut labels: Vec<_> = machines.iter().map(|machine| machine.name()).collect();
-    // Two machines that find the same must say it in the same words.
+    // Sort, so that all machines word the same finding identically and duplicates can be merged.
     labels.sort();
     listed(labels)
 }

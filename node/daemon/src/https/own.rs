@@ -1,7 +1,8 @@
-//! The certificate that a machine makes for itself.
+//! Generates and stores a machine's own HTTPS certificate.
 //!
-//! Its authority signs nothing else, since that key is never stored. So a device that installs the authority trusts this
-//! machine, and gives a thief of the machine no way to pose as another site.
+//! The certificate is signed by a single-use certificate authority (CA), whose key is never stored and so cannot sign
+//! anything else. A device that installs the CA therefore trusts only this machine, and someone who steals the machine
+//! cannot impersonate other sites.
 
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
@@ -23,20 +24,20 @@ use crate::{
 /// The key and the chain, in one file so that they are replaced together.
 const PAIR_FILE: &str = "https.pem";
 const AUTHORITY_FILE: &str = "https-authority.crt";
-/// Apple's systems refuse more than 825.
+/// The certificate's validity in days. Apple's systems reject more than 825.
 const LIFE_DAYS: u64 = 820;
 const PEM_START: &str = "-----BEGIN CERTIFICATE-----";
 
 #[derive(Debug)]
 pub(super) struct OwnCertificate {
     pub(super) directory: PathBuf,
-    /// The host names that a new one gets.
+    /// The host names to include in a new certificate.
     pub(super) hosts: Vec<String>,
-    /// That of the dashboard's listener.
+    /// The IP address on which the dashboard listens.
     pub(super) listen_ip: IpAddr,
 }
 
-/// Includes the range of RFC 6598, which VPNs use.
+/// Returns whether `ip` is a private address. This includes the RFC 6598 range, which VPNs use.
 fn is_private(ip: &IpAddr) -> bool {
     match ip {
         IpAddr::V4(ip) => ip.is_private() || matches!(ip.octets(), [100, 64..128, ..]),
@@ -53,7 +54,8 @@ impl OwnCertificate {
         self.directory.join(AUTHORITY_FILE)
     }
 
-    /// Makes one only if there never was any: apps remember it exactly, and stop when it changes. Blocks.
+    /// Loads the certificate. A new one is generated only if none has ever existed, because apps pin the certificate
+    /// and stop working when it changes. Performs blocking I/O.
     pub(super) fn load(&self) -> Result<CertificatePair, String> {
         let path = self.directory.join(PAIR_FILE);
         if !path.exists() && !self.authority_path().exists() {
@@ -62,7 +64,8 @@ impl OwnCertificate {
         read_secret(&path).map_err(|why| why.to_string())?;
         let file = PemFile::read(&path)?;
         let mut pair = CertificatePair::parse(&file, &file)?;
-        // A client that is sent the authority shows its user that fingerprint, and not the certificate's.
+        // Do not send the CA certificate in the chain. A client that receives it shows the user the CA's fingerprint
+        // instead of the server certificate's.
         pair.authority = Arc::make_mut(&mut pair.key).cert.split_off(1).pop();
         let authority = &file.text[file.text.rfind(PEM_START).unwrap_or(file.text.len())..];
         let authority = String::from_iter(authority.split_inclusive("-----END CERTIFICATE-----\n").take(1));
@@ -74,19 +77,19 @@ impl OwnCertificate {
         Ok(pair)
     }
 
-    /// Stores a new one. Blocks.
+    /// Generates and stores a new certificate. Performs blocking I/O.
     pub(super) fn replace(&self) -> Result<(), String> {
         let text = self.make().map_err(|why| format!("cannot create a certificate: {why}"))?;
         write_secret(&self.directory, PAIR_FILE, text.as_bytes()).map_err(|why| why.to_string())
     }
 
-    /// Returns the address in printed links.
+    /// Returns the IP address that printed links use.
     fn main_address(&self) -> Option<IpAddr> {
         Some(address_for_others((self.listen_ip, 0).into())?.ip())
     }
 
-    /// Says so if the address that devices were given is gone. That is a certificate's first; bridges and tunnels come
-    /// and go.
+    /// Describes the problem if the machine no longer has the address that devices were given. Only the certificate's
+    /// first address is checked, because the addresses of bridges and tunnels come and go.
     pub(super) fn address_fault(&self, pair: &CertificatePair) -> Option<String> {
         let now = self.main_address().filter(|now| !pair.addresses.contains(now))?;
         match pair.addresses.first().filter(|first| !first.is_loopback()) {
@@ -108,13 +111,14 @@ impl OwnCertificate {
         let described = |names: Vec<String>, title: String| {
             let mut params = CertificateParams::new(names)?;
             params.distinguished_name.push(DnType::CommonName, title);
-            // A device's clock may lag.
+            // Backdate by a day, because a device's clock may be behind.
             params.not_before =
                 rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(unix_seconds().saturating_sub(DAY));
             params.not_after = params.not_before + Duration::from_secs(LIFE_DAYS * DAY);
             Ok::<_, rcgen::Error>(params)
         };
-        // Devices look an authority up by its name, and may have those of several machines.
+        // Give the CA a random name, because devices look CAs up by name and may have installed those of several
+        // machines.
         let mut authority = described(Vec::new(), format!("p2p-node {:08x}", rand::random::<u32>()))?;
         authority.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         authority.key_usages = vec![KeyUsagePurpose::KeyCertSign];

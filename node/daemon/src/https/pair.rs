@@ -1,4 +1,4 @@
-//! Reads a certificate and its key, and says what is wrong with them.
+//! Parses a certificate chain and its private key, and diagnoses problems with them.
 
 use std::{io::Read as _, net::IpAddr, path::Path, sync::Arc};
 
@@ -14,26 +14,27 @@ use zeroize::Zeroizing;
 
 use crate::{calendar::DAY, report::rfc3339};
 
-/// A long chain has 10 KiB.
+/// The maximum size of a PEM file. Even a long chain is only about 10 KiB.
 const MAX_FILE_BYTES: u64 = 1 << 20;
-/// A certificate is about to end in this last part of its life, and for so many seconds at most. Renewers act earlier.
+/// A certificate counts as about to expire in the last `1 / ENDING_DIVISOR` of its validity, but for at most
+/// `MAX_ENDING_SECONDS`. Renewal tools act earlier than that.
 const ENDING_DIVISOR: u64 = 6;
 const MAX_ENDING_SECONDS: u64 = 30 * DAY;
 
-/// A chain with the key of its first certificate.
+/// A certificate chain with the private key of its first certificate.
 #[derive(Debug)]
 pub(super) struct CertificatePair {
     pub(super) key: Arc<CertifiedKey>,
-    /// Set for a machine's own.
+    /// The CA certificate. Set only for a certificate that the machine generated.
     pub(super) authority: Option<CertificateDer<'static>>,
-    /// In lower case.
+    /// The certificate's DNS names, in lower case.
     pub(super) hosts: Vec<String>,
     pub(super) addresses: Vec<IpAddr>,
-    /// In Unix seconds.
+    /// The validity period, in Unix seconds.
     pub(super) life: std::ops::Range<u64>,
 }
 
-/// A file's text, and what messages call it.
+/// The contents of a PEM file, and its path as shown in messages.
 pub(super) struct PemFile {
     pub(super) shown: String,
     pub(super) text: Zeroizing<String>,
@@ -108,7 +109,8 @@ impl CertificatePair {
         Vec::from_iter(digest.as_ref().iter().map(|byte| format!("{byte:02X}"))).join(":")
     }
 
-    /// Says what is wrong with its dates at the Unix second `now`.
+    /// Describes the problem if, at `now` (Unix seconds), the certificate has expired, is not valid yet or is about to
+    /// expire.
     pub(super) fn date_fault(&self, now: u64) -> Option<String> {
         let std::ops::Range { start, end } = self.life;
         let day = |seconds: u64| format!("{:.10}", rfc3339(seconds.saturating_mul(1000)));

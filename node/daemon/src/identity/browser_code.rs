@@ -1,4 +1,4 @@
-//! Single-use codes that log the owner's browser in.
+//! Issues and checks the single-use codes that log the owner's browser in.
 //!
 //! Every user of a machine can read the command line of a browser, so `open` must not pass it the token. A code is a
 //! timestamp with a MAC keyed by the token. Any holder of the token can create one, and nothing is written to the disk.
@@ -10,7 +10,7 @@ use std::{
 
 use p2p_node_util::lock;
 
-/// How long a browser has to start.
+/// How long a code is valid, which is the time that the browser has to start.
 const LIFETIME: Duration = Duration::from_secs(300);
 
 fn now() -> Duration {
@@ -34,7 +34,7 @@ pub fn single_use_link(link: &str) -> String {
     }
 }
 
-/// Accepts each code once.
+/// Checks login codes, and accepts each one only once.
 #[derive(Debug)]
 pub struct BrowserCodes {
     /// The timestamp of the last accepted code, or the server's start. Only later codes are valid.
@@ -42,13 +42,13 @@ pub struct BrowserCodes {
 }
 
 impl BrowserCodes {
-    /// Creates the record of a server that has run for `uptime`. Older codes are refused, because an earlier process
-    /// may have accepted them.
+    /// Creates the checker for a server that has been running for `uptime`. Codes issued before the server started are
+    /// refused, because an earlier process may have accepted them.
     pub fn new(uptime: Duration) -> Self {
         Self { spent_until: Mutex::new(now().saturating_sub(uptime)) }
     }
 
-    /// Returns whether `code` is valid, and makes it invalid.
+    /// Returns whether `code` is valid. If so, it is marked as used.
     pub fn redeem(&self, token: &str, code: &str) -> bool {
         self.redeem_at(token, code, now())
     }
@@ -61,7 +61,7 @@ impl BrowserCodes {
         let is_authentic = sent_mac.parse().ok() == Some(mac(token, micros));
         let is_recent = now.checked_sub(issued).is_some_and(|age| age < LIFETIME);
         let mut spent_until = lock(&self.spent_until);
-        // If the clock has been set back, the old mark would block all new codes.
+        // Ignore `spent_until` if it is in the future. After the clock has been set back, it would block all new codes.
         let is_spent = issued <= *spent_until && *spent_until <= now;
         if !is_authentic || !is_recent || is_spent {
             return false;

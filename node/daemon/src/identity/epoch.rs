@@ -1,7 +1,9 @@
-//! Tells sync clients that the data directory was restored, so that they keep what it lacks.
+//! Lets sync clients detect that the data directory was restored from a backup, so that they do not delete the files
+//! that the restored node is missing.
 //!
-//! The file has the epoch, and its own time of birth, which no copy has. It is made anew while devices write, so that
-//! even a restore which skips equal files replaces it. In doubt a new epoch begins: a client then deletes nothing once.
+//! The epoch file holds the epoch id and the file's own creation time, which a restored copy does not share. The file
+//! is recreated regularly while devices write, so that even a restore that skips identical files replaces it. When in
+//! doubt, a new epoch begins, which only makes each client skip deletions for one sync.
 
 use std::{
     fs::{self, File},
@@ -16,7 +18,7 @@ use tokio::{sync::Mutex, task::spawn_blocking, time::Instant};
 const FILE: &str = "devices.epoch";
 const RENEWAL_PERIOD: Duration = Duration::from_secs(60);
 
-/// Names the time since the last restore.
+/// Identifies the period since the data directory was last restored.
 #[derive(Debug)]
 pub struct RestoreEpoch {
     path: PathBuf,
@@ -26,7 +28,7 @@ pub struct RestoreEpoch {
 
 fn birth_mark(path: &Path) -> io::Result<String> {
     match birth_time(path) {
-        // Windows gives a file the time of the one that it replaces.
+        // Use the inode on Windows, where a file inherits the creation time of the file that it replaces.
         Some(time) if !time.is_zero() && !cfg!(windows) => Ok(time.as_nanos().to_string()),
         _ => Ok(status(path)?.id.inode.to_string()),
     }
@@ -48,19 +50,20 @@ fn write_id(path: &Path, id: &str) -> io::Result<()> {
 }
 
 impl RestoreEpoch {
-    /// Reads that of a data directory. Blocks.
+    /// Reads the epoch of a data directory, or begins a new one. Performs blocking I/O.
     pub fn open(directory: &Path) -> Self {
         let path = directory.join(FILE);
         let id = read_id(&path).unwrap_or_else(|| format!("{:016x}", rand::random::<u64>()));
         Self { path, id, renewed_at: Mutex::default() }
     }
 
-    /// Returns what a client compares with that of its last sync.
+    /// Returns the epoch id, which a client compares with the id from its last sync.
     pub fn id(&self) -> &str {
         &self.id
     }
 
-    /// Precedes each request. Those that only read let the disk sleep.
+    /// Recreates the epoch file if that is due. Call this before each request. After the first call, only writes
+    /// recreate it, so that reads let the disk sleep.
     pub async fn renew(&self, is_write: bool) {
         let mut renewed_at = self.renewed_at.lock().await;
         if renewed_at.is_none_or(|at| is_write && at.elapsed() >= RENEWAL_PERIOD) {

@@ -1,7 +1,7 @@
-//! The logins and WebDAV passwords of single devices, each of which can be ended without the others.
+//! Manages per-device browser logins and WebDAV passwords, each of which can be revoked on its own.
 //!
-//! A browser trades a short-lived code for a secret of its own. Only that secret's hash is stored. The code holds until
-//! such a secret is used, because a chat's preview of a link follows it too.
+//! A browser exchanges a short-lived code for its own secret, of which only the hash is stored. The code stays valid
+//! until a secret obtained from it is first used, because a chat app's link preview also follows the link.
 
 use std::{
     collections::VecDeque,
@@ -21,31 +21,33 @@ use crate::{
     report::{LoginKind, LoginLine, rfc3339},
 };
 
-/// In the data directory. If it is lost, the devices log in again.
+/// The logins file in the data directory. If it is lost, the devices must log in again.
 const FILE: LocalStateFile<Vec<DeviceLogin>> = LocalStateFile::json(
     "logins.json",
     RecordPurpose { what: "device logins", loss: "revokes the logins and passwords of individual devices" },
 );
 pub(crate) const FORMATS: StoredFormats = &[&FILE];
 
-/// How long a login lasts after its last use.
+/// How long a login stays valid after its last use.
 pub const LOGIN_SECONDS: u64 = 180 * DAY;
 const CODE_SECONDS: u64 = 600;
-/// Beyond these the oldest code, and the login that was idle for longest, end.
+/// The maximum numbers of pending codes and of logins. Beyond them, the oldest code or the least recently used login is
+/// revoked.
 const MAX_CODES: usize = 16;
 const MAX_LOGINS: usize = 100;
 
-/// Times are Unix seconds.
+/// A stored login of one device. Times are Unix seconds.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct DeviceLogin {
     hash: String,
     label: String,
     created: u64,
     last_seen: u64,
-    /// The hash of the code that it came from.
+    /// The hash of the code from which this login was obtained.
     #[serde(default)]
     code: String,
-    /// The end of that code, until the first use. Only the latest login of a code waits for that.
+    /// The expiry time of the login's code, until the login is first used. Each code has at most one unused login, the
+    /// latest.
     #[serde(default)]
     unused_until: Option<u64>,
     #[serde(default)]
@@ -56,11 +58,11 @@ struct DeviceLogin {
     meter: LoginMeter,
 }
 
-/// A code, and the login that it gives.
+/// A pending login code, with the label and scope of the login that it grants.
 #[derive(Clone, Debug)]
 struct OfferedLogin {
     hash: String,
-    /// Unix seconds.
+    /// The code's expiry time, in Unix seconds.
     until: u64,
     label: Option<String>,
     scope: LoginScope,
@@ -101,11 +103,13 @@ pub struct DeviceLogins {
     path: PathBuf,
     unreadable: UnreadableRecords,
     logins: watch::Sender<Vec<DeviceLogin>>,
-    /// Held while the logins are saved, which keeps two saves in order.
+    /// The pending login codes. This lock is also held while the logins are saved, which keeps concurrent saves in
+    /// order.
     codes: Mutex<VecDeque<OfferedLogin>>,
 }
 
-/// The hash covers the dashboard's [salt](super::web::DashboardAccess::login_salt), so that no secret outlasts that.
+/// Hashes a secret together with the dashboard's [salt](super::web::DashboardAccess::login_salt), so that replacing the
+/// salt invalidates all secrets.
 fn hash(salt: &str, secret: &str) -> String {
     blake3::hash(format!("{salt}/{secret}").as_bytes()).to_hex().to_string()
 }
@@ -115,7 +119,7 @@ fn new_secret() -> String {
 }
 
 impl DeviceLogins {
-    /// Loads the logins. Blocks.
+    /// Loads the logins. Performs blocking I/O.
     pub(crate) fn open(directory: &Path, unreadable: &UnreadableRecords) -> Self {
         let path = directory.join(FILE.name);
         let saved = FILE.load_readable(&path, unreadable);
@@ -127,7 +131,7 @@ impl DeviceLogins {
         }
     }
 
-    /// Returns a code for one login, and the Unix second at which it ends.
+    /// Creates a code for one login. Returns the code and its expiry time in Unix seconds.
     pub fn new_code(&self, salt: &str, label: Option<String>, scope: LoginScope) -> (String, u64) {
         let code = new_secret();
         let until = unix_seconds() + CODE_SECONDS;
@@ -137,10 +141,10 @@ impl DeviceLogins {
         (code, until)
     }
 
-    /// Returns a new WebDAV password, and its login. Blocks.
+    /// Creates a WebDAV password, and returns it with its login. Performs blocking I/O.
     ///
     /// # Errors
-    /// Fails if it cannot be saved: an uploader would stop at the next restart, unnoticed.
+    /// Fails if the login cannot be saved. Otherwise the device's uploads would silently stop at the next restart.
     pub fn new_password(&self, salt: &str, label: String, scope: LoginScope) -> Result<(String, LoginLine)> {
         let password = typeable_password(rand::random()).to_string();
         let now = unix_seconds();
@@ -164,8 +168,8 @@ impl DeviceLogins {
         Ok((password, line))
     }
 
-    /// Returns a browser's secret for a code. `label` counts if the code has none. Blocks. On a disk that fails, the
-    /// login lasts until a restart.
+    /// Exchanges a login code for a browser's secret. `label` is used if the code has no label. Performs blocking I/O.
+    /// If the login cannot be saved, it lasts only until the next restart.
     pub fn redeem(&self, salt: &str, code: &str, label: String) -> Option<String> {
         let now = unix_seconds();
         let code = hash(salt, code);
@@ -197,7 +201,7 @@ impl DeviceLogins {
         Some(secret)
     }
 
-    /// Returns the login with this secret, and whether its use is due to be [saved](Self::save_or_warn).
+    /// Returns the login with this secret, and whether its last-used time should now be [saved](Self::save_or_warn).
     pub fn recognise(&self, salt: &str, secret: &str, kind: LoginKind) -> Option<(LoginLine, bool)> {
         let hash = hash(salt, secret);
         let mut found = None;
@@ -214,7 +218,7 @@ impl DeviceLogins {
         found
     }
 
-    /// Reads or changes the meter of a login, unless that has ended.
+    /// Calls `visit` with the usage meter of the login `id`. Returns `None` if the login has been revoked.
     pub(crate) fn with_meter<T>(&self, id: &str, visit: impl FnOnce(&mut LoginMeter) -> T) -> Option<T> {
         let mut result = None;
         self.logins.send_if_modified(|logins| {
@@ -224,20 +228,21 @@ impl DeviceLogins {
         result
     }
 
-    /// Returns the logins that work.
+    /// Returns the logins that are still valid.
     pub fn list(&self) -> Vec<LoginLine> {
         self.logins.borrow().iter().filter(|login| login.is_valid()).map(DeviceLogin::line).collect()
     }
 
-    /// Ends one login, or with `None` all. Blocks.
+    /// Revokes the login `id`, or all logins if `id` is `None`. Performs blocking I/O.
     ///
     /// # Errors
-    /// Fails if that cannot be saved. It then holds until a restart.
+    /// Fails if the change cannot be saved. The revocation then lasts only until the next restart.
     pub fn end(&self, id: Option<&str>) -> Result<()> {
         let mut codes = lock(&self.codes);
         self.logins.send_modify(|logins| {
             for ended in logins.extract_if(.., |login| id.is_none_or(|id| login.id() == id)) {
-                // Only its login shows that a code is used.
+                // Remove the login's code too. The login was the only record that the code had been used, so it could
+                // otherwise be redeemed again.
                 codes.retain(|offer| offer.hash != ended.code);
             }
         });
@@ -245,18 +250,18 @@ impl DeviceLogins {
         self.save()
     }
 
-    /// Ends the codes that no device has traded for a login yet. Blocks.
+    /// Revokes the codes that no device has exchanged for a login yet. May block while the logins are being saved.
     pub(crate) fn end_codes(&self) {
         lock(&self.codes).clear();
     }
 
-    /// Resolves when a login has been ended.
+    /// Resolves when the login `id` has been revoked.
     pub async fn ended(&self, id: &str) {
         let _never_closed =
             self.logins.subscribe().wait_for(|all| all.iter().all(|login| login.id() != id)).await.is_ok();
     }
 
-    /// Writes the logins to the disk. Blocks.
+    /// Saves the logins, and logs a warning on failure. Performs blocking I/O.
     pub fn save_or_warn(&self) {
         if let Err(error) = self.save() {
             tracing::warn!(%error, "cannot save the phone logins");

@@ -26,7 +26,7 @@ pub const FIRST_NAME: &str = "home";
 pub struct SavedNetwork {
     /// The network's name or join code.
     pub admission: Admission,
-    /// Whether this node created the network, and so has no peer to catch up from.
+    /// Whether this node created the network, and so has no peer to sync its first catalogue from.
     pub founded: bool,
 }
 
@@ -38,7 +38,7 @@ struct NetworkFile {
     join: Option<Zeroizing<String>>,
     #[serde(default)]
     founded: bool,
-    /// In [`NEXT_FILE`] only: other machines' entries are not migrated.
+    /// Whether only this machine's own entries are migrated. Used only in [`NEXT_FILE`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     only_own: bool,
 }
@@ -54,8 +54,8 @@ impl SavedNetwork {
     }
 }
 
-/// Returns the network of the recovery code `text`, if a node has run in `directory` and its file is lost. That is the
-/// first key; the saved rotations lead from it to the current one.
+/// Derives the network from the recovery code `text`, if a node has run in `directory` but its network file is lost.
+/// The code yields the network's first key, and the saved rotations lead from that key to the current one.
 pub fn recover(directory: &Path, text: &str) -> Option<Admission> {
     if !directory.join(super::FILE).exists() || matches!(load(directory), Ok(Some(_))) {
         return None;
@@ -168,7 +168,8 @@ pub fn save_rotations(directory: &Path, rotations: &[u8]) -> Result<()> {
 /// # Errors
 /// Fails if the file cannot be written.
 pub fn save_recovery(directory: &Path, code: &RecoveryCode) -> Result<()> {
-    // One line without quotes, the code first: a script may pass the whole text on, also inside JSON.
+    // Write one line without quotes, with the code first, so that a script can pass the whole file as the code, even
+    // inside JSON.
     let label = " # The recovery code of your p2p-node network. It locks a lost machine out. Keep it secret.\n";
     write_secret(directory, RECOVERY_FILE, Zeroizing::new([code.to_text().as_str(), label].concat()).as_bytes())
 }

@@ -1,4 +1,4 @@
-//! What a device's login may see and change (law 19).
+//! Defines and enforces the scope of a device's login: what it may read and change.
 
 use p2p_node_content::inspect::NameFilter;
 use p2p_node_util::{boxed, plain_text::composed};
@@ -7,22 +7,22 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::{Error, Result};
 
-/// The limits of a login. The default has none.
+/// The restrictions of a login. By default there are none.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct LoginScope {
-    /// The stored folders and files that it sees; empty for all.
+    /// The stored folders and files that the login can access. Empty if it can access all of them.
     #[serde(default)]
     pub only: Vec<String>,
-    /// Whether it changes and shares nothing.
+    /// True if the login cannot change or share anything.
     #[serde(default)]
     pub read_only: bool,
-    /// Whether it sees no earlier versions and no trash. Omitted if false.
+    /// True if the login cannot see earlier versions or the trash. Omitted if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub current_only: bool,
-    /// The bytes that it may send within the trash period. Omitted if there is no such limit.
+    /// Maximum number of bytes that the login may upload within the trash period. Omitted if there is no limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quota: Option<u64>,
-    /// The seconds without a request after which `status` warns. Omitted if it never does.
+    /// `status` warns if the device sends no request for this many seconds. Omitted if no warning is set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub warn_after: Option<u64>,
 }
@@ -34,17 +34,19 @@ impl NameFilter for LoginScope {
 }
 
 impl LoginScope {
-    /// Returns whether it sees all names and the machines, and may read by CID. Any other login is *limited*.
+    /// Returns whether the login can see all names and the machines, and may read by CID. Any other login is called
+    /// *limited*.
     pub fn sees_all(&self) -> bool {
         self.only.is_empty() && !self.current_only && self.quota.is_none()
     }
 
-    /// Returns whether it sees this name, in any Unicode form.
+    /// Returns whether the login may access `name`, in any Unicode normalisation form.
     pub fn sees(&self, name: &str) -> bool {
         self.only.is_empty() || self.only.iter().any(|own| composed(own) == composed(name))
     }
 
-    /// Returns whether it sees content that has this name, or none.
+    /// Returns whether the login may access content with this name. Unnamed content (`None`) is hidden from limited
+    /// logins.
     pub fn sees_content(&self, name: Option<&str>) -> bool {
         match name {
             Some(name) => self.sees(name),
@@ -52,7 +54,7 @@ impl LoginScope {
         }
     }
 
-    /// Refuses a reference that could mean anything else than what it sees.
+    /// Refuses a reference that could resolve to anything outside the login's scope.
     #[boxed]
     pub async fn check(&self, fs: &Fs, reference: &str) -> Result<()> {
         let is_within = self.sees_all() || fs.stays_within(reference, self).await;
@@ -60,7 +62,8 @@ impl LoginScope {
         if is_seen { Ok(()) } else { Err(self.refusal()) }
     }
 
-    /// Like [`check`](Self::check), for a reference whose first component becomes a name if it means nothing yet.
+    /// Like [`check`](Self::check), but for a reference whose first component will be created as a new name if it does
+    /// not exist yet.
     #[boxed]
     pub async fn check_new(&self, fs: &Fs, reference: &str) -> Result<()> {
         let first = reference.split('/').next().unwrap_or_default();
@@ -70,14 +73,14 @@ impl LoginScope {
         self.check(fs, reference).await
     }
 
-    /// Returns the answer to all that lies outside. It does not tell whether that exists.
+    /// Returns the error for any access outside the scope. It does not reveal whether the target exists.
     pub fn refusal(&self) -> Error {
         let part = if self.current_only { "the current files of " } else { "" };
         let names = if self.only.is_empty() { "stored folders".to_owned() } else { self.only.join(", ") };
         Error::refused(format!("This login can access only {part}{names}"))
     }
 
-    /// Returns the answer to a change by a login that only reads.
+    /// Returns the error for a change attempted by a read-only login.
     pub fn reading_refusal() -> Error {
         Error::refused("This login is read-only")
     }

@@ -19,7 +19,7 @@ use super::{IdentityError, Result, read_secret, write_secret};
 
 /// Name of the file in the data directory.
 pub const FILE: &str = "web.json";
-/// The daemon does not start while it is unreadable.
+/// The format of the dashboard's access file. The daemon does not start while this file is unreadable.
 const ACCESS: LocalStateFile<DashboardAccess> = LocalStateFile::json(
     FILE,
     RecordPurpose { what: "the dashboard's token", loss: "revokes all logins and passwords" },
@@ -29,7 +29,7 @@ pub(crate) const FORMATS: StoredFormats = &[&ACCESS];
 /// Held from reading the file to writing it, so that saving an address cannot bring a replaced token back.
 static UPDATE_LOCK: Mutex<()> = Mutex::new(());
 
-/// Has the file's content once the token was replaced while the node runs.
+/// Broadcasts the access file's new contents when the token is replaced while the node runs. Holds `None` until then.
 pub type ReplacedAccess = watch::Sender<Option<DashboardAccess>>;
 
 /// The dashboard's token and address. The token grants the owner's rights.
@@ -44,27 +44,29 @@ pub struct DashboardAccess {
     /// Additional origins from the settings, such as a proxy's.
     #[serde(default)]
     pub origins: Vec<String>,
-    /// The token from before the first lock-out. It opens nothing, but the hashes of devices' logins cover it.
+    /// The token from before the first lock-out. It no longer grants access, but remains the salt of the device logins'
+    /// hashes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub salt: Option<Zeroizing<String>>,
-    /// The lock-outs that need no further token.
+    /// The lock-outs that the current token already accounts for, so that they do not cause it to be replaced again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lock_outs: Option<LockOutRecord>,
 }
 
-/// The machines that were excluded before the token was made.
+/// The machines that had already been locked out when the current token was generated.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct LockOutRecord {
-    /// The id of their network.
+    /// The id of the network that this record belongs to.
     pub(crate) network: String,
-    /// Their peer ids.
+    /// The peer ids of the locked-out machines.
     pub(crate) excluded: BTreeSet<String>,
-    /// The labels of those whose notice no person has dismissed.
+    /// The labels of the locked-out machines whose notice the user has not dismissed yet.
     pub(crate) unseen: Vec<String>,
-    /// Whether the token has outlasted a change of the network, or a lock-out under an earlier release.
+    /// Whether the token predates a change of network, or a lock-out under an earlier release, so that a former member
+    /// may know it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_old_token: bool,
-    /// The roots of the saves that were set aside, and whose notice a person has dismissed. `None` before a lock-out.
+    /// The root CIDs of the set-aside versions whose notice the user has dismissed. `None` before the first lock-out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) seen_saves: Option<BTreeSet<String>>,
 }
@@ -74,7 +76,7 @@ impl DashboardAccess {
         Self { token: new_token(), address: None, served: false, origins: Vec::new(), salt: None, lock_outs: None }
     }
 
-    /// Returns what the hashes of devices' logins cover. It outlasts a lock-out, but not [`replace_token`].
+    /// Returns the salt for the hashes of device logins. It survives a lock-out, but not [`replace_token`].
     pub fn login_salt(&self) -> &str {
         self.salt.as_ref().unwrap_or(&self.token)
     }
@@ -91,15 +93,16 @@ impl DashboardAccess {
     }
 }
 
-/// Writes 125 bits of `secret` for typing into a phone: five groups of five characters that do not look alike. No
-/// Base64 text has these 29 characters, so rclone cannot take them for a password that is obscured already.
+/// Encodes 125 bits of `secret` as a password that is easy to type on a phone: five groups of five characters, without
+/// look-alike characters. No Base64 text is 29 characters long, so rclone cannot mistake it for an already obscured
+/// password.
 pub(super) fn typeable_password(secret: [u8; 32]) -> Zeroizing<String> {
     const ALPHABET: &[u8; 32] = b"0123456789abcdefghjkmnpqrstvwxyz";
     let character = |at: usize| if at % 6 == 5 { '-' } else { ALPHABET[usize::from(secret[at] % 32)].into() };
     Zeroizing::new((0..29).map(character).collect())
 }
 
-/// Returns such a password as it was made, from what a person has copied from paper.
+/// Restores the canonical form of a generated password that the user has retyped, for example from paper.
 pub fn password_as_made(typed: &[u8]) -> Option<String> {
     retyped_password(str::from_utf8(typed).ok()?, 5, 5)
 }
@@ -110,7 +113,8 @@ impl fmt::Debug for DashboardAccess {
     }
 }
 
-/// Returns those of a machine's host name and label that can be a host, each up to its first dot.
+/// Converts a machine's host name and label to DNS host names, cutting each at its first dot and dropping any that is
+/// not valid.
 pub fn machine_hosts<'a>(names: impl IntoIterator<Item = &'a str>) -> Vec<String> {
     let first = |name: &str| name.split('.').next().unwrap_or_default().to_ascii_lowercase();
     let fits =
@@ -118,13 +122,13 @@ pub fn machine_hosts<'a>(names: impl IntoIterator<Item = &'a str>) -> Vec<String
     names.into_iter().map(first).filter(fits).collect()
 }
 
-/// Returns the address under which other machines reach a listener, if they can.
+/// Returns the address at which other machines can reach a listener bound to `address`, if there is one.
 pub fn address_for_others(address: SocketAddr) -> Option<SocketAddr> {
     let ip = if address.ip().is_unspecified() { own_ip().or_else(interface_ip)? } else { address.ip() };
     (!ip.is_loopback()).then(|| SocketAddr::new(ip, address.port()))
 }
 
-/// Returns an address of this machine in a network that has no default route.
+/// Returns the IPv4 address of an active network interface. This is the fallback for networks without a default route.
 fn interface_ip() -> Option<IpAddr> {
     let mut interfaces = if_addrs::get_if_addrs().ok()?.into_iter();
     let usable = interfaces.find(|of| of.is_oper_up() && !of.is_loopback() && of.ip().is_ipv4())?;
@@ -172,10 +176,10 @@ pub fn save(directory: &Path, served: Option<SocketAddr>, origins: Vec<String>) 
     Ok(web)
 }
 
-/// Replaces the token, and with it all passwords: first on the disk, and then in `running`.
+/// Replaces the token, which also changes all passwords. The new token is saved first, and then published to `running`.
 ///
 /// # Errors
-/// Same as [`load`], or the file cannot be written. The old token then stays.
+/// Same as [`load`], or the file cannot be written. The old token then stays valid.
 pub fn replace_token(directory: &Path, running: &ReplacedAccess) -> Result<DashboardAccess> {
     let _held = lock(&UPDATE_LOCK);
     let before = load(directory)?.unwrap_or_else(DashboardAccess::generate);
@@ -186,8 +190,8 @@ pub fn replace_token(directory: &Path, running: &ReplacedAccess) -> Result<Dashb
     Ok(web)
 }
 
-/// Replaces the token after a lock-out, and keeps the logins of devices. The old token ends in `running` first, so a
-/// disk that fails leaves the dashboard closed rather than open to a thief.
+/// Replaces the token after a lock-out, while keeping the device logins. The new token is published to `running` before
+/// it is saved, so a disk failure leaves the dashboard closed rather than open to a thief.
 pub(crate) fn end_token(directory: &Path, running: &ReplacedAccess, record: LockOutRecord) -> Result<()> {
     let _held = lock(&UPDATE_LOCK);
     let loaded = load(directory);
@@ -200,7 +204,7 @@ pub(crate) fn end_token(directory: &Path, running: &ReplacedAccess, record: Lock
     write(directory, &web)
 }
 
-/// Saves the record with the token that is there, or with a first one.
+/// Saves the lock-out record. The existing token is kept, or one is generated if there is none yet.
 pub(crate) fn save_lock_outs(directory: &Path, record: LockOutRecord) -> Result<()> {
     let _held = lock(&UPDATE_LOCK);
     let before = load(directory)?.unwrap_or_else(DashboardAccess::generate);

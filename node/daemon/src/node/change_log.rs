@@ -1,9 +1,9 @@
-//! One-line journal messages for operators about machines, repair, the disk and keys.
+//! Produces one-line log messages for operators about changes to machines, repair, the disk and keys.
 //!
 //! [`ChangeLog`] receives periodic snapshots and returns a line for each change. It is pure: the caller supplies the
 //! time. A condition is reported at most [`MAX_REPORTS_PER_MONTH`] times a month, unless it lasts for
 //! [`ALWAYS_REPORT_AFTER`], so a flapping link, a sleeping laptop or a disk that fills every evening cannot flood the
-//! journal.
+//! log.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -73,7 +73,7 @@ impl DiskFault {
     }
 }
 
-/// A line of the journal.
+/// A message for the daemon's log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct JournalLine {
     /// Whether the line needs the operator's attention.
@@ -185,7 +185,7 @@ impl ChangeLog {
         self.machines.get(peer).map_or_else(|| peer.to_string(), |machine| machine.name.clone())
     }
 
-    /// Reports machines that are new or back.
+    /// Reports machines that are new or back online.
     fn report_arrivals(&mut self, now: Instant, state: &JournalSnapshot, emit: &mut impl FnMut(bool, String)) {
         let (mut new, mut back) = (Vec::new(), Vec::new());
         for (peer, name) in &state.connected {
@@ -211,7 +211,7 @@ impl ChangeLog {
         }
     }
 
-    /// Reports machines that are away.
+    /// Reports machines that are offline.
     fn report_absences(&mut self, now: Instant, state: &JournalSnapshot, emit: &mut impl FnMut(bool, String)) {
         let away = self.machines.iter_mut().filter(|(peer, _)| !state.connected.contains_key(peer));
         let away =
@@ -248,7 +248,7 @@ impl ChangeLog {
         }
         let absent = self.machines.values_mut().filter(|machine| machine.absence.reported && !machine.repair_reported);
         let absent: Vec<&mut TrackedMachine> = absent.collect();
-        // A short repair can be over one snapshot before the absence that caused it is reported.
+        // A short repair can finish one snapshot before the absence that caused it is reported.
         let is_due = progressed || condition.since.is_some() && !absent.is_empty();
         if is_due && condition.mark_active(now, if absent.is_empty() { REPAIR_REPORT_DELAY } else { Duration::ZERO }) {
             let absent = absent.into_iter().map(|machine| {

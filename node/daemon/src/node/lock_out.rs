@@ -1,7 +1,9 @@
-//! Law 25: a lock-out ends what the machine knew. Its browser and its programs may have any member's token.
+//! Revokes the credentials that a locked-out machine may know. Its browser and programs may hold any member's dashboard
+//! token, so every member replaces its own.
 //!
-//! The token is saved in one file with the machines that were excluded when it was made. So a machine that hears of a
-//! lock-out late, or is killed right after it has, finds the difference and replaces the token once.
+//! The token is saved in the same file as the set of machines that were locked out when it was generated. A machine
+//! that learns of a lock-out late, or is killed just after learning of it, sees that the sets differ and replaces the
+//! token exactly once.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,23 +27,26 @@ use crate::{
     report::NoticeLine,
 };
 
-/// The dashboard is closed until a new token is saved, so a disk that has room again is noticed soon.
+/// The interval between attempts to save a new token. It is short because the dashboard is unavailable until the token
+/// is saved.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
-/// Between searches of the catalogue, once the lock-out's notice is dismissed.
+/// The interval between catalogue searches for set-aside versions, once the lock-out's notice has been dismissed.
 const LATE_SEARCH_INTERVAL: Duration = Duration::from_secs(120);
-/// Searches of the catalogue take one part in so many of the time.
+/// The pause after a catalogue search is at least this multiple of the search's duration.
 const SEARCH_FACTOR: u32 = 1000;
-/// More would not fit into an alert.
+/// The maximum number of logins named in the notice. More would not fit in an alert.
 const MAX_NAMED_LOGINS: usize = 3;
 
-/// What a node knows of the lock-outs that its token has outlasted.
+/// The node's state of lock-outs: which ones its token accounts for, and what the user still has to be told.
 #[derive(Default, Debug)]
 pub(super) struct LockOutState {
-    /// As on the disk, which the status must not wait for. `None` until the network's earlier rotations are known.
+    /// An in-memory copy of the saved record, so that the status need not wait for the disk. `None` until the network's
+    /// earlier key rotations are known.
     record: Mutex<Option<LockOutRecord>>,
-    /// Why the new token is not saved.
+    /// The error that prevented the new token from being saved, if any.
     failure: Mutex<Option<String>>,
-    /// The references of the saves that the lock-outs keep out of the current versions, by their roots.
+    /// The references of the locked-out machines' versions that were set aside instead of becoming current, by root
+    /// CID.
     set_aside: Mutex<BTreeMap<String, String>>,
     /// Held from reading the record to saving it.
     turn: Mutex<()>,
@@ -51,7 +56,8 @@ fn excluded_ids(membership: &Membership) -> BTreeSet<String> {
     membership.excluded_peers().iter().map(ToString::to_string).collect()
 }
 
-/// Begins the record. Lock-outs from before an upgrade, or before this machine has joined, replace no token. Blocks.
+/// Creates and saves the initial record. Lock-outs from before an upgrade, or from before this machine joined, do not
+/// cause the token to be replaced. Performs blocking I/O.
 fn first_record(directory: &Path, membership: &Membership, is_upgrade: bool) -> Option<LockOutRecord> {
     if !membership.is_private() || membership.lacks_rotations() {
         return None;
@@ -67,7 +73,8 @@ fn first_record(directory: &Path, membership: &Membership, is_upgrade: bool) -> 
     Some(record)
 }
 
-/// Notes that the machines of the network which a stopped node leaves may know its token. Blocks.
+/// Records, when a stopped node leaves a network, that the machines of that network may know its token. Performs
+/// blocking I/O.
 pub(super) fn note_move(directory: &Path) {
     if let Some(record) = web::load(directory).ok().flatten().and_then(|web| web.lock_outs)
         && let Err(error) = web::save_lock_outs(directory, LockOutRecord { has_old_token: true, ..record })
@@ -77,12 +84,14 @@ pub(super) fn note_move(directory: &Path) {
 }
 
 impl LockOutState {
-    /// Must precede the network's start, whose first connection may bring a lock-out.
+    /// Loads the lock-out state. Must be called before the network starts, because the first connection may deliver a
+    /// lock-out.
     pub(super) async fn open(directory: &Path, membership: &Membership) -> Self {
         let directory = directory.to_owned();
         let membership = membership.clone();
         let record = spawn_blocking(move || {
-            // A file that cannot be read is not written either, and no dashboard starts with it.
+            // Ignoring a read error is safe: an unreadable file is never overwritten, and the dashboard does not start
+            // with it.
             let saved = web::load(&directory).ok().flatten().map(|web| web.lock_outs);
             let is_upgrade = saved == Some(None);
             let saved = saved.flatten().filter(|saved| saved.network == membership.id());
@@ -97,8 +106,9 @@ impl LockOutState {
 }
 
 impl LocalNode {
-    /// Replaces the token if a machine was locked out since it was made. A front awaits this between reading the join
-    /// code and showing it, because the new key arrives a moment before the old token ends.
+    /// Replaces the token if a machine has been locked out since the token was generated. A frontend must await this
+    /// between reading the join code and showing it, because the new key arrives shortly before the old token is
+    /// revoked.
     #[boxed]
     pub async fn apply_lock_outs(&self) {
         let membership = self.membership();
@@ -108,7 +118,7 @@ impl LocalNode {
         }
     }
 
-    /// Blocks.
+    /// Replaces the token, and records the lock-outs of `membership`. Performs blocking I/O.
     fn end_token(&self, membership: &Membership) {
         let state = &self.inner.lock_outs;
         let _turn = lock(&state.turn);
@@ -128,7 +138,8 @@ impl LocalNode {
         record.has_old_token = false;
         record.seen_saves.get_or_insert_default();
         let saved = web::end_token(self.data_dir(), self.replaced_access(), record.clone());
-        // The old token may have asked for a code, which no list shows.
+        // Revoke pending login codes too. The old token may have been used to request one, and codes do not appear in
+        // any list.
         self.logins().end_codes();
         if saved.is_ok() {
             tracing::info!("a machine was locked out, so the dashboard's token and its passwords were replaced");
@@ -143,7 +154,7 @@ impl LocalNode {
         !is_replaced && lock(&self.inner.lock_outs.record).as_ref().is_some_and(|record| record.has_old_token)
     }
 
-    /// Returns what a person is to know of the last lock-outs.
+    /// Returns the notice that tells the user about recent lock-outs, if there is one.
     pub(crate) fn lock_out_notice(&self) -> Option<NoticeLine> {
         let state = &self.inner.lock_outs;
         let here = || self.services().locate.display_name(&self.fs().local());
@@ -166,7 +177,8 @@ impl LocalNode {
         Some(NoticeLine { kind: "locked_out".to_owned(), name, message })
     }
 
-    /// Names the newest logins first, because a thief would have made those.
+    /// Lists the logins that remain valid after a lock-out, newest first, because those are the ones that a thief would
+    /// have created.
     fn staying_logins(&self) -> String {
         let mut logins = self.logins().list();
         if logins.is_empty() {
@@ -181,15 +193,15 @@ impl LocalNode {
         format!(". These devices stay logged in: {}", named.join(", "))
     }
 
-    /// Returns the saves of locked-out machines that had not reached the machine which locked them out, and that
-    /// no person has seen.
+    /// Returns the versions of locked-out machines that were set aside, because they had not reached the machine that
+    /// performed the lock-out. Omits those that the user has dismissed.
     pub(crate) fn set_aside_saves(&self) -> Vec<String> {
         let state = &self.inner.lock_outs;
         let seen = lock(&state.record).as_ref().and_then(|record| record.seen_saves.clone()).unwrap_or_default();
         lock(&state.set_aside).iter().filter(|(root, _)| !seen.contains(*root)).map(|(_, save)| save.clone()).collect()
     }
 
-    /// Ends the notice and returns it, unless the new token is still to be saved.
+    /// Dismisses the lock-out notice and returns it. Does nothing while the new token is still unsaved.
     pub(crate) async fn dismiss_lock_outs(&self) -> Result<Option<NoticeLine>> {
         if self.lock_out_notice().is_none() && !self.has_old_token() && self.set_aside_saves().is_empty() {
             return Ok(None);
@@ -214,7 +226,7 @@ impl LocalNode {
     }
 }
 
-/// Applies the lock-outs that other machines tell of.
+/// Starts the worker that applies lock-outs received from other machines.
 pub(super) fn follow_keys(node: &LocalNode) {
     let worker = LockOutWorker { node: node.downgrade(), keys: node.inner.keyring.changes() };
     node.tasks().drive(WorkerPlan::periodic("lock-outs", RETRY_INTERVAL), worker);
@@ -241,7 +253,8 @@ impl Worker for LockOutWorker {
     }
 }
 
-/// Saves that are set aside can arrive at any time, with a machine that was away.
+/// Searches the catalogue for set-aside versions, and returns when to search again. They can arrive at any time, when a
+/// machine that was offline returns.
 async fn search_set_aside(node: &LocalNode) -> NextRound {
     if lock(&node.inner.lock_outs.record).as_ref().is_none_or(|record| record.seen_saves.is_none()) {
         return NextRound::WhenWoken;

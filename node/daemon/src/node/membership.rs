@@ -38,7 +38,7 @@ impl LocalNode {
         ingest::scratch(Some(&self.inner.data_dir))
     }
 
-    /// Returns whether the settings name the network, so that the next start would return to it.
+    /// Returns whether the settings specify the network, so that the next start would return to it.
     pub fn is_network_set(&self) -> bool {
         self.inner.is_network_set
     }
@@ -131,7 +131,8 @@ fn is_empty(store: &Store) -> Result<bool> {
     Ok(store.usage().chunks == 0 && has_none(PUBLICATIONS)? && has_none(format_1::PUBLICATIONS)?)
 }
 
-/// Returns the keys of the network that `directory` is to leave. If it names none, these open nothing.
+/// Returns the keys of the network that `directory` is about to leave. If it has no valid network file, returns
+/// placeholder keys that decrypt nothing.
 pub(super) fn current_membership(directory: &Path, store: &Store) -> Result<Membership> {
     match network_file::examine(directory, store)? {
         NetworkFileState::Valid(saved) => load_membership(directory, &saved.admission),
@@ -139,7 +140,8 @@ pub(super) fn current_membership(directory: &Path, store: &Store) -> Result<Memb
     }
 }
 
-/// Builds the error for a directory with content. It gives more than the networks' names, because most are "home".
+/// Builds the error for a directory that holds another network's content. It describes the networks by more than their
+/// names, because most are called "home".
 fn other_network_error(directory: &Path, store: &Store, wanted: &SavedNetwork) -> Result<NodeError> {
     let saved = match network::load(directory)? {
         None => "the open network of an earlier version".to_owned(),
@@ -170,7 +172,8 @@ fn other_network_error(directory: &Path, store: &Store, wanted: &SavedNetwork) -
     Ok(NodeError::OtherNetwork { path: directory.to_owned(), kept: saved, wanted })
 }
 
-/// Writes a lost network file again, if the `requested` network is that of the content. `why` says how it was lost.
+/// Recreates a lost network file, if the stored content belongs to the `requested` network. `why` describes what is
+/// wrong with the file.
 fn restore_network(
     directory: &Path,
     store: &Store,
@@ -183,7 +186,7 @@ fn restore_network(
         let why = format!("{why}, and the stored files do not belong to the specified network");
         return Err(NodeError::UnknownNetwork { path, why });
     }
-    // A read-only disk can still be read with the code among the settings.
+    // Only warn, so that a node on a read-only disk can still run with the join code from its settings.
     if let Err(error) = network::save(directory, &requested) {
         tracing::warn!(%error, "cannot save the join code");
     }
@@ -217,7 +220,7 @@ fn select_network(
             if requested != saved
                 && let Err(error) = network::save(directory, &requested)
             {
-                // The settings supply the code again at each start.
+                // Only warn, because the settings supply the code again at each start.
                 tracing::warn!(%error, "cannot save the join code");
             }
             return Ok((requested, false, false));

@@ -1,7 +1,7 @@
-//! Checks the network's file against the store (law 14).
+//! Checks that the network file matches the content of the store, so that a node never starts in the wrong network.
 //!
-//! A node reads only the publications of its own network. In any other it would take all its chunks for garbage, and
-//! serve them to that network's members until they are freed.
+//! A node reads only the publications of its own network. In any other network it would treat all its chunks as
+//! garbage, and serve them to that network's members until they were deleted.
 
 use std::path::Path;
 
@@ -11,12 +11,13 @@ use p2p_node_store::Store;
 use super::{Result, new_identity};
 use crate::identity::{IdentityError, network, network::SavedNetwork};
 
-/// What a data directory says of its network.
+/// The state of a data directory's network file.
 pub(super) enum NetworkFileState {
     Valid(SavedNetwork),
     /// The directory is new, or has format 1.
     NeverWritten,
-    /// With what is wrong, as the predicate of a sentence about the file.
+    /// The file is missing, damaged or for another network. The string completes a sentence about the file, such as "is
+    /// missing".
     Lost(String),
 }
 
@@ -43,7 +44,8 @@ pub(super) fn fits(store: &Store, network: &SavedNetwork) -> Result<bool> {
     Ok(StoredNetwork::find(store, membership.id())?.is(membership.id()))
 }
 
-/// Returns an encrypted name whose key the network `assumed` cannot open, because the content is another's.
+/// If the stored content belongs to a network other than `assumed`, returns one of its encrypted names, whose key
+/// `assumed` cannot unwrap.
 pub(super) fn find_sealed_name(store: &Store, assumed: &str) -> Result<Option<String>> {
     let stored = StoredNetwork::find(store, assumed)?;
     if stored.is(assumed) {

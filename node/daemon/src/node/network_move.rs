@@ -120,7 +120,8 @@ async fn prepare(
     {
         return Err(NodeError::SealedName(name));
     }
-    // With `allow_incomplete`, the machines that store the versions may follow.
+    // With `allow_incomplete`, leave no synced folder behind, because the machines that store its versions may move to
+    // the new network later.
     let folders = if options.allow_incomplete { Vec::new() } else { names_on_disk(store).await? };
     let left_folders = migrate::synced::unstored_names(store, from, &folders)?;
     let content = survey(store, from, local, options.keep, left_folders).await?;

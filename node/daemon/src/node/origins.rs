@@ -1,4 +1,4 @@
-//! The addresses of the dashboard's listener in links and codes.
+//! Builds the dashboard's origins (scheme, host and port) for use in links and login codes.
 
 use std::{net::SocketAddr, sync::Arc};
 
@@ -24,7 +24,8 @@ impl LocalNode {
         self.configured_origins(web).next().or_else(|| Some(self.origin_at(address_for_others(web.address?)?)))
     }
 
-    /// Returns the login links: first that for this machine, whose loopback needs no certificate.
+    /// Returns the dashboard's login links. The loopback link for this machine comes first, and uses HTTP because it
+    /// needs no certificate.
     pub fn login_links(&self, address: SocketAddr, web: &DashboardAccess) -> Vec<String> {
         let local = local_address(address);
         let mut origins = Vec::from_iter(local.ip().is_loopback().then(|| format!("http://{local}")));

@@ -14,14 +14,14 @@ impl LocalNode {
         if self.services().store.takes_copies() { MachineRole::Full } else { MachineRole::Light }
     }
 
-    /// Counts the other machines that keep copies, whether or not they are on.
+    /// Counts the other machines that store copies, whether online or not.
     pub(crate) fn other_keepers(&self) -> usize {
         let mut others = self.status().facts(None).status.machines;
         others.retain(|machine| !machine.this && !matches!(machine.state, Draining | Excluded | NotStoring));
         others.len()
     }
 
-    /// Says what a role for this machine does to the number of copies.
+    /// Explains to the user how giving this machine `role` would affect the number of copies.
     pub async fn role_effect(&self, role: MachineRole) -> String {
         self.status().discovered().await;
         let holders = self.other_keepers() + usize::from(role == MachineRole::Full);
@@ -36,10 +36,10 @@ impl LocalNode {
         format!("{} {copies}", role.explanation())
     }
 
-    /// Saves a role in the settings file, and asks the daemon to restart the node with it. Blocks.
+    /// Saves a role in the settings file, and asks the daemon to restart the node with it. Performs blocking I/O.
     ///
     /// # Errors
-    /// Fails if the file does not decide the role, or cannot be written.
+    /// Fails if the role is fixed by something other than the settings file, or the file cannot be written.
     pub fn request_role(&self, role: MachineRole) -> Result<()> {
         if role == self.role() {
             return Ok(());
@@ -58,12 +58,13 @@ impl LocalNode {
         self.request_change(vec![SettingChange::Role(role)])
     }
 
-    /// Saves settings in their file, and asks the daemon to restart the node with them. Blocks.
+    /// Saves the changes in the settings file, and asks the daemon to restart the node with them. Performs blocking
+    /// I/O.
     ///
     /// # Errors
-    /// Fails if the file does not decide that setting, or cannot be written.
+    /// Fails if something other than the settings file determines one of the settings, or the file cannot be written.
     pub fn request_change(&self, change: Vec<SettingChange>) -> Result<()> {
-        // The restart takes only one change along.
+        // A restart applies only one pending change, so refuse a second.
         if self.inner.requested_change.borrow().is_some() {
             return Err(Error::refused("Another setting is being changed").hint("try again in a moment"));
         }

@@ -20,7 +20,7 @@ pub struct RotationOutcome {
     pub key_version: usize,
     /// Number of members that receive the new key: at once if connected, otherwise on their return.
     pub kept: usize,
-    /// The machines that have left, and receive it too if they return.
+    /// The machines that have left the network, but will also receive the new key if they return.
     pub departed: Vec<PeerId>,
     /// The excluded machines.
     pub excluded: BTreeSet<PeerId>,
@@ -39,7 +39,7 @@ impl LocalNode {
         members
     }
 
-    /// Returns the notes of the other machines that have left and are not locked out, the latest first.
+    /// Returns the membership notes of the other machines that have left and are not locked out, newest first.
     pub(crate) fn departed(&self) -> Vec<MembershipNote> {
         let catalogue = &self.services().catalogue;
         let now = catalogue.member_list().now();
@@ -65,14 +65,15 @@ impl LocalNode {
     pub async fn rotate(&self, code: &RecoveryCode, without: BTreeSet<PeerId>) -> Result<RotationOutcome> {
         let mut members: Vec<_> = self.members().into_iter().map(|(peer, _)| peer).collect();
         let kept = members.iter().filter(|peer| !without.contains(peer)).count();
-        // Leaving is no exclusion: a machine that was given up too soon can still come back.
+        // Departed machines also get the new key, so that a machine that was forgotten prematurely can still return.
         let lasting = self.departed().into_iter().filter(|note| !note.departure.is_ephemeral());
         let mut departed = Vec::from_iter(lasting.map(|note| note.machine));
         members.extend(&departed);
         departed.retain(|peer| !without.contains(peer));
         let before = self.inner.keyring.current();
         let next = before.rotated(code, rand::random(), members, &without).map_err(NodeError::Rotation)?;
-        // A failure must not keep a stolen machine in the network.
+        // If adopting the locked-out machines' versions fails, rotate anyway, so that a stolen machine does not stay in
+        // the network.
         let is_leaving = |peer: &PeerId| without.contains(peer) && !before.is_excluded(peer);
         if !without.is_empty()
             && let Err(error) = self.fs().adopt_heads(is_leaving).await

@@ -1,10 +1,10 @@
-//! A node's services and their dependencies.
+//! Builds a node's services and wires up their dependencies.
 //!
 //! ```text
 //! store ─┐
 //!        ├─ transfer ─ locate ─ replicate ─ ingest        (add)
 //! net ───┤                   └─ fetch ───── export        (get, cat, ls, stat)
-//!        └─ catalogue + catch-up                          (publications)
+//!        └─ catalogue + catalogue sync                    (publications)
 //! ```
 
 use std::{path::Path, sync::Arc, time::Duration};
@@ -65,7 +65,7 @@ pub struct ServiceConfig<'a> {
     pub label: Label,
     /// Default number of copies for an add.
     pub replicas: u8,
-    /// Whether two machines are a complete network.
+    /// Whether two copies count as enough in a network of two machines.
     pub pair_policy: PairPolicy,
     /// Settings of the repair loop.
     pub replication: replication::RepairConfig,
@@ -79,7 +79,7 @@ pub struct ServiceConfig<'a> {
     pub keyring: Option<Keyring>,
     /// Directory whose `tmp` holds data that does not fit in memory. `None` selects the system's temporary directory.
     pub data_dir: Option<&'a Path>,
-    /// The most space for the cache of what is read, in the data directory. Zero disables it.
+    /// Maximum size of the read cache in the data directory, in bytes. Zero disables the cache.
     pub cache_bytes: u64,
     /// Seed of all randomness in the services. The same seed on the same network gives the same run.
     pub seed: u64,
@@ -120,7 +120,7 @@ pub struct Services {
     pub replicate: ReplicateService,
     /// Reads files and directories into DAGs.
     pub ingest: IngestService,
-    /// Knows the earlier versions that adds can rely on.
+    /// Tracks the earlier versions whose chunks an add can assume to be stored already.
     pub baselines: Baselines,
     /// Imports DAGs built by other programs.
     pub import: ImportService,
@@ -133,15 +133,15 @@ pub struct Services {
     pub publisher: p2p_node_cluster::names::catalogue::CataloguePublisher,
     /// Reconciles the catalogue with peers and confirms publications.
     pub catalogue_sync: CatalogueSyncService,
-    /// Decides when manifests become prefix trees.
+    /// Decides when new manifests switch to the prefix tree format, which older releases cannot read.
     pub rollout: ManifestRollout,
-    /// Compares holdings with neighbours.
+    /// Compares the stored chunks with those of neighbouring peers.
     pub audit: AuditService,
     /// Repairs this node's assigned replicas.
     pub repair: RepairService,
     /// Lets this machine or others leave the network.
     pub leaving: LeavingService,
-    /// Set on an archive.
+    /// The archive service. Present only if this machine is an archive.
     pub archive: Option<ArchiveService>,
     /// Checks on request whether the neighbours hold their copies.
     pub copy_check: CopyCheck,
@@ -155,7 +155,7 @@ pub struct Services {
     pub export: ExportService,
     /// Reads and changes names.
     pub fs: Fs,
-    /// Keeps local folders in the store.
+    /// Syncs local folders with the store.
     pub sync: SyncService,
     /// Default number of copies for an add.
     pub replicas: u8,
@@ -397,7 +397,7 @@ impl Services {
         })
     }
 
-    /// Returns the form that new manifests take.
+    /// Returns the format in which new manifests are written.
     #[boxed]
     pub async fn manifest_form(&self) -> ManifestForm {
         self.rollout.form().await

@@ -1,36 +1,37 @@
-//! The JSON about links for friends, the logins of phones, and mounts.
+//! Defines the JSON output for share links, device logins, the HTTPS certificate and mounts.
 
 use serde::{Deserialize, Serialize};
 
 use crate::identity::scope::LoginScope;
 
-/// Output of `share --json`: the link that was made or stopped, or one line per open link.
+/// Output of `share --json`: the link that was created or revoked, or one line per active link.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ShareLine {
-    /// The argument for `share --stop`.
+    /// ID of the link, for use with `share --stop`.
     pub id: String,
-    /// The link. Its path works on every machine of the network.
+    /// URL of the link. The same path works on every machine of the network.
     pub url: String,
-    /// What it opens.
+    /// The shared file or folder.
     #[serde(rename = "ref")]
     pub reference: String,
-    /// When it ends.
+    /// When the link expires.
     pub until: String,
     /// Warnings, such as that the address works only on this machine. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
-    /// Of a new link without a public address: where it works. The first warning then says that in words.
+    /// Where the link works. Present only for a new link without a public address; the first warning then explains the
+    /// limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reach: Option<LinkReach>,
 }
 
-/// Where a link works.
+/// Where a share link works.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum LinkReach {
-    /// On this machine.
+    /// Only on this machine.
     Machine,
-    /// In the local network.
+    /// Only on the local network.
     Network,
 }
 
@@ -39,12 +40,12 @@ pub enum LinkReach {
 pub struct LoginCode {
     /// A link that logs one device in.
     pub url: String,
-    /// When the link ends if it is not used.
+    /// When the link expires if it has not been used.
     pub until: String,
-    /// What the login may do.
+    /// Permissions of the login.
     #[serde(flatten)]
     pub scope: LoginScope,
-    /// Warnings, such as that one of its folders does not exist. Omitted if empty.
+    /// Warnings, for example that one of the login's folders does not exist. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
 }
@@ -54,21 +55,21 @@ pub struct LoginCode {
 pub struct DevicePassword {
     /// The password, which cannot be shown again.
     pub password: String,
-    /// The address of the drive.
+    /// WebDAV address of the drive.
     pub url: String,
-    /// The server's address for Nextcloud's apps.
+    /// Server address to enter in Nextcloud apps.
     #[serde(default)]
     pub server: String,
-    /// The text of the QR code for Nextcloud's phone apps. It has the password.
+    /// Text of the QR code for the Nextcloud phone apps. It contains the password.
     #[serde(default)]
     pub app_code: String,
-    /// The SHA-256 by which to recognise this machine's own certificate. Omitted if it uses none.
+    /// SHA-256 fingerprint of the HTTPS certificate that this machine generated. Omitted if it does not use one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fingerprint: Option<String>,
-    /// Its line in `web --logins`.
+    /// The new login, as listed by `web --logins`.
     #[serde(flatten)]
     pub login: LoginLine,
-    /// Warnings, such as that one of its folders does not exist. Omitted if empty.
+    /// Warnings, for example that one of the login's folders does not exist. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
 }
@@ -76,59 +77,60 @@ pub struct DevicePassword {
 /// Output of `web --certificate --json` and `web --new-certificate --json`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct CertificateReport {
-    /// Its SHA-256, as apps show it.
+    /// SHA-256 fingerprint of the certificate, in the format that apps show.
     pub fingerprint: String,
-    /// When it ends.
+    /// When the certificate expires.
     pub until: String,
-    /// The host names and addresses that it is for.
+    /// Host names and IP addresses for which the certificate is valid.
     pub names: Vec<String>,
-    /// The file that a device installs to trust it, or null if the certificate comes from files.
+    /// Path of the CA certificate to install on a device so that it trusts this machine; `null` if you supplied the
+    /// certificate.
     pub authority: Option<String>,
-    /// What is wrong with it, or with newer files. Omitted if empty.
+    /// Problems with the certificate in use, or with newer certificate files. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
 }
 
-/// What a login opens.
+/// What a login gives access to.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum LoginKind {
     /// The dashboard.
     #[default]
     Browser,
-    /// WebDAV.
+    /// The drive (WebDAV).
     Drive,
 }
 
-/// Output of `web --logins --json`: one line per device. `web --end-login` prints the one that it ends.
+/// Output of `web --logins --json`: one line per device. `web --end-login` prints the revoked login in the same format.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct LoginLine {
-    /// The argument for `web --end-login`.
+    /// ID of the login, for use with `web --end-login`.
     pub id: String,
-    /// The name that it was given, or else its browser and the kind of device.
+    /// Name given to the login, or else its browser and type of device.
     pub label: String,
-    /// When it logged in.
+    /// When the login was created.
     pub created: String,
-    /// When it was last used.
+    /// When the login was last used.
     pub last_seen: String,
-    /// When it last changed something. Omitted if it never has.
+    /// When the device last made a change. Omitted if it never has.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_sent: Option<String>,
-    /// What it opens.
+    /// What the login gives access to.
     #[serde(default)]
     pub kind: LoginKind,
-    /// What it may do.
+    /// Permissions of the login.
     #[serde(flatten)]
     pub scope: LoginScope,
 }
 
-/// Output of `mount --json`, once the files are there.
+/// Output of `mount --json`, printed once the mount is ready.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MountReport {
     /// The absolute path of the mount point.
     pub directory: String,
-    /// What is mounted, or null for all names.
+    /// The mounted file or folder; `null` if everything is mounted.
     pub reference: Option<String>,
-    /// Whether changes are refused.
+    /// True if the mount is read-only.
     pub read_only: bool,
 }

@@ -1,106 +1,108 @@
-//! The JSON of `backup` and its commands.
+//! Defines the JSON output of `backup` and its subcommands.
 
 use serde::{Deserialize, Serialize};
 
 use super::LabelledPeer;
 
-/// How a backup stands. If several hold, the first of `damaged`, `failed`, `incomplete` and `behind` is given.
+/// The state of a backup. If several apply, the first of `damaged`, `failed`, `incomplete` and `behind` is reported.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum BackupState {
     /// A run has completed within `--warn-after`.
     Ok,
-    /// No run has completed yet, and `--warn-after` is not over.
+    /// No run has completed yet, but `--warn-after` has not elapsed.
     New,
     /// No run has completed within `--warn-after`.
     Behind,
-    /// The last run left out files that the network could not supply.
+    /// The last run skipped files that could not be read from the network.
     Incomplete,
-    /// The last run failed for a reason that needs a person, such as a full disk.
+    /// The last run failed for a reason that you need to fix, such as a full disk.
     Failed,
-    /// A check has found a fault, and no whole check has passed since.
+    /// A check found damage, and no full check has passed since.
     Damaged,
-    /// A later release has reported it.
+    /// A newer release reported a state that this release does not know.
     #[default]
     #[serde(other)]
     Unknown,
 }
 
-/// Output of `backup --json`: one line for each backup outside the network, as its writer last reported it.
+/// Output of `backup --json`: one line per backup, as last reported by the machine that writes it.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 #[serde(default)]
 pub struct BackupLine {
-    /// The backup's name on its writer.
+    /// Name of the backup on the machine that writes it.
     pub name: String,
-    /// The writer's label, or else its peer id.
+    /// Label of the machine that writes the backup, or its peer id if it has no label.
     pub label: String,
-    /// The writer's peer id.
+    /// Peer id of the machine that writes the backup.
     pub peer_id: String,
-    /// The start of the last run that left nothing out; `null` before the first.
+    /// Start time of the last complete run; `null` if there has been none.
     pub complete_as_of: Option<String>,
-    /// When it was last read back without a fault; `null` until then.
+    /// When the backup last passed a check; `null` if it never has.
     pub checked: Option<String>,
-    /// How it stands.
+    /// State of the backup.
     pub state: BackupState,
-    /// From when on it counts as behind, unless a run completes.
+    /// Time at which the backup counts as behind, unless a run completes first.
     pub behind_from: String,
-    /// What it leaves out on purpose, in words. Omitted if nothing.
+    /// Human-readable descriptions of what the backup deliberately excludes. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub left_out: Vec<String>,
-    /// Where it is, without the login. Only on the writer, like all that follows.
+    /// Location of the backup, without credentials. This and the following fields appear only on the machine that
+    /// writes the backup.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub target: Option<String>,
-    /// Set while a run or a check works on it. Otherwise its disk can be unplugged.
+    /// Progress of the current run or check. If this is omitted, the backup's disk can be unplugged.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub progress: Option<BackupProgress>,
-    /// What is damaged, why the last run failed, or what it left out.
+    /// Describes the damage, why the last run failed, or what the last run skipped.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
-    /// The bytes of old snapshots that wait for `backup prune`.
+    /// Size in bytes of the old snapshots that `backup prune` would delete.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub prunable_bytes: Option<u64>,
-    /// The host whose stale restic lock keeps old snapshots from being removed. Only on its writer; omitted if none.
+    /// Host whose stale restic lock prevents old snapshots from being deleted. Omitted if there is none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stale_lock: Option<String>,
-    /// True if snapshots have vanished from its target. Only on its writer; omitted if false.
+    /// True if snapshots have disappeared from the backup's target. Omitted if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub lacks_snapshots: bool,
-    /// The first things that it has lost for good, which `backup prune` gives up. Omitted if none.
+    /// Items that the backup has lost permanently, which `backup prune` discards. The list may be truncated. Omitted if
+    /// empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lost: Vec<String>,
-    /// True if its password was changed with another program. Omitted if false.
+    /// True if the backup's password was changed with another program. Omitted if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub needs_password: bool,
-    /// Why no check has come to its end for two weeks. Omitted otherwise.
+    /// If no check has finished for two weeks, the reason. Omitted otherwise.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unchecked: Option<String>,
 }
 
-/// How far a run or a check is.
+/// Progress of a backup run or check.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct BackupProgress {
-    /// The bytes that are done.
+    /// Bytes processed so far.
     pub bytes: u64,
-    /// All bytes; `null` if that is not known yet.
+    /// Total bytes to process; `null` if not known yet.
     pub total_bytes: Option<u64>,
 }
 
 /// Output of `backup add --json`, and of `backup rm --json`.
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct BackupAccess {
-    /// The backup's name.
+    /// Name of the backup.
     pub name: String,
-    /// Where it is, without the login.
+    /// Location of the backup, without credentials.
     pub target: String,
-    /// Its password if p2p-node has made it, and else `null`.
+    /// The backup's password if p2p-node generated it; otherwise `null`.
     pub password: Option<String>,
-    /// True if the repository was made now.
+    /// True if this command created the repository.
     pub created: bool,
-    /// True if it is on the disk of the data directory.
+    /// True if the backup is on the same disk as the data directory.
     pub shares_disk: bool,
-    /// The seconds between two runs; 0 after `rm`.
+    /// Seconds between runs; 0 for `backup rm`.
     pub every: u64,
-    /// The stored names that it has. Empty for everything.
+    /// The stored files and folders that are backed up. Empty if everything is.
     pub only: Vec<String>,
 }
 
@@ -113,27 +115,28 @@ impl std::fmt::Debug for BackupAccess {
 /// Output of `backup run --json`.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct BackupRunReport {
-    /// The backup after the run.
+    /// State of the backup after the run.
     #[serde(flatten)]
     pub backup: BackupLine,
-    /// The snapshots that were written.
+    /// Number of snapshots written.
     pub snapshots: u64,
-    /// The names that the backup had already.
+    /// Number of stored files and folders that were already up to date in the backup.
     pub unchanged: u64,
-    /// The files that were read.
+    /// Number of files read.
     pub read_files: u64,
-    /// Their size.
+    /// Total size of the files read, in bytes.
     pub read_bytes: u64,
-    /// By how much the repository has grown.
+    /// Bytes added to the repository.
     pub added_bytes: u64,
-    /// The first paths that were left out.
+    /// Paths that could not be backed up. The list may be truncated.
     pub lacking: Vec<String>,
-    /// This machine's folders whose last changes the run could not get, because they are in no version. Omitted if none.
+    /// Synced folders on this machine whose latest changes are not in the backup, because they had not been saved yet.
+    /// Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unsaved: Vec<String>,
-    /// True if the target is a directory.
+    /// True if the target is a local directory.
     pub is_disk: bool,
-    /// What the user should know beside that. Omitted if empty.
+    /// Human-readable warnings. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
 }
@@ -141,15 +144,15 @@ pub struct BackupRunReport {
 /// Output of `backup verify --json`.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct BackupVerifyReport {
-    /// The backup's name.
+    /// Name of the backup.
     pub name: String,
-    /// The snapshots in the repository.
+    /// Number of snapshots in the repository.
     pub snapshots: u64,
-    /// The bytes that were read.
+    /// Number of bytes read.
     pub bytes: u64,
-    /// The random files that were restored, and are equal to the stored ones.
+    /// Number of randomly chosen files that were restored and matched the stored files.
     pub compared_files: u64,
-    /// What the user should know beside that. Omitted if empty.
+    /// Human-readable warnings. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
 }
@@ -157,66 +160,72 @@ pub struct BackupVerifyReport {
 /// Output of `backup prune --json`.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct BackupPruneReport {
-    /// The backup's name.
+    /// Name of the backup.
     pub name: String,
-    /// The snapshots that go.
+    /// Number of snapshots deleted, or that would be deleted with `--dry-run`.
     pub snapshots: u64,
-    /// The names that are no longer stored, and lose all their snapshots.
+    /// Files and folders that are no longer stored in the network. All their snapshots are deleted.
     pub names: Vec<String>,
-    /// The removed names whose snapshots stay, because an offline machine may have restored them. Omitted if none.
+    /// Removed files and folders whose snapshots are kept, because an offline machine may have restored them. Omitted
+    /// if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub kept: Vec<String>,
-    /// Those machines. Omitted if none.
+    /// The offline machines that may have restored the entries in `kept`. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub awaited: Vec<LabelledPeer>,
-    /// The first things that were lost, and are taken out of their snapshots. Omitted if none.
+    /// Permanently lost items that are removed from their snapshots. The list may be truncated. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lost: Vec<String>,
-    /// About the space that comes free.
+    /// Approximate number of bytes freed.
     pub freed_bytes: u64,
-    /// True if nothing was changed.
+    /// True if this was a dry run, so nothing was changed.
     pub dry_run: bool,
 }
 
-/// Output of `backup restore --json`: one line for each name.
+/// Output of `backup restore --json`: one line per stored file or folder.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct BackupRestoreLine {
-    /// The name, or the file name of content without one.
+    /// Name of the stored file or folder, or its file name if it was added without a name.
     pub name: String,
-    /// The time of its snapshot.
+    /// Time of the snapshot that was used.
     pub time: String,
-    /// Its root; `null` if it was not restored.
+    /// CID of the restored content; `null` if it was not restored.
     pub cid: Option<String>,
-    /// Its content bytes.
+    /// Content size in bytes.
     pub size: u64,
-    /// True if the network had it already.
+    /// True if the file or folder was already stored in the network.
     pub existed: bool,
-    /// True if it has all that its version had.
+    /// True if the result contains everything that the original version had.
     pub complete: bool,
-    /// The first paths that are missing, or come from an earlier snapshot.
+    /// Paths that are missing, or were taken from an earlier snapshot. The list may be truncated.
     pub lacking: Vec<String>,
-    /// True if its stored versions got back what they had lost. Omitted if false.
+    /// True if the restore repaired stored versions that had lost data. Omitted if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub mended: bool,
-    /// True if the stored name still lacks the paths in `lacking`, or more if that is empty. Omitted if false.
+    /// True if the stored file or folder is still missing data: the paths in `lacking`, or an unlisted part if
+    /// `lacking` is empty. Omitted if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub still_lost: bool,
-    /// With `still_lost`, true if only attributes or the two-way state are lost. Omitted if false.
+    /// With `still_lost`: true if all files are present, and only their attributes or the two-way sync state are lost.
+    /// Omitted if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_all_files: bool,
-    /// The other name that has the backup's files, or those at the lost paths. Omitted if none.
+    /// The name under which the backup's files were stored, if it differs from `name`. With `still_lost`, it contains
+    /// only the backup's copies of the lost paths. Omitted otherwise.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restored_as: Option<String>,
-    /// Whether the backup has changes that the network has never heard of. Omitted if not.
+    /// True if the backup contains changes that never reached the network. Omitted if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub ahead: bool,
-    /// With `still_lost`, the first paths that the other name lacks too, or has from an earlier snapshot. Omitted if none.
+    /// With `still_lost`: paths that are also missing from `restored_as`, or were taken from an earlier snapshot. The
+    /// list may be truncated. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unread: Vec<String>,
-    /// The times of other folders' last snapshots under this name, for `--at`. Omitted if none.
+    /// Times of the last snapshots of other folders that once had this name. Pass one to `--at` to restore that folder.
+    /// Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub namesakes: Vec<String>,
-    /// Why it was not restored. Omitted if it was.
+    /// Why the restore failed. Omitted on success.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
 }

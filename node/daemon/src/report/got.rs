@@ -1,4 +1,4 @@
-//! The report of a finished `get`.
+//! Builds the JSON output of a finished `get`.
 
 use std::{collections::BTreeMap, time::Duration};
 

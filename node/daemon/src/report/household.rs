@@ -1,4 +1,4 @@
-//! The JSON about other machines' folders, archives, alerts, drills and `what-if`.
+//! Defines the JSON output for other machines' folders and pins, archives, alerts, restore tests and `what-if`.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,18 +7,18 @@ use super::{BackupLine, LabelledPeer, SafetyReport, SyncState};
 /// A synced folder, as its machine last reported it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MachineFolder {
-    /// Its name in the store.
+    /// Name under which the folder is stored.
     pub name: String,
-    /// How it relates to the store.
+    /// Sync state of the folder.
     pub state: SyncState,
-    /// The state in words.
+    /// Human-readable description of the state.
     pub summary: String,
-    /// Time of the version that has its content; `null` before the first.
+    /// When the folder's last version was saved; `null` if it has none yet.
     pub last_save: Option<String>,
-    /// Number of conflict copies in it.
+    /// Number of conflict copies in the folder.
     #[serde(default)]
     pub conflicts: u64,
-    /// When all of it was last known to be saved, or else when it was begun. Omitted if unknown.
+    /// When the whole folder was last known to be saved, or when syncing began if it never was. Omitted if unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub complete_as_of: Option<String>,
 }
@@ -26,70 +26,71 @@ pub struct MachineFolder {
 /// A pin, as its machine last reported it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MachinePin {
-    /// The pinned name, or the label of unnamed content.
+    /// Name of the pinned file or folder, or its label if it is unnamed.
     pub name: String,
-    /// When that machine was last known to have all of it, or else when it was pinned.
+    /// When the machine was last known to have all the pinned content, or when it was pinned if it never had.
     pub complete_as_of: String,
 }
 
 /// A machine that was started with `--archive`.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct ArchiveReport {
-    /// The machine's label, or else its peer id.
+    /// The machine's label, or its peer id if it has no label.
     pub label: String,
     /// The machine's peer id.
     pub peer_id: String,
-    /// When it was last known to have every version of every file; `null` if it never was.
+    /// When the archive was last known to have every version of every file; `null` if it never had.
     pub complete_as_of: Option<String>,
-    /// An estimate of what it lacks, before compression. It is 0 only if it has all that this machine knows of, and
-    /// 1 if the size is not known.
+    /// Estimated bytes that the archive is missing, before compression. 0 only if it has everything that this machine
+    /// knows of; 1 if the amount is unknown.
     pub missing_bytes: u64,
-    /// The time that this will take at its present speed; `null` if unknown.
+    /// Estimated seconds to fetch the missing data at the current speed; `null` if unknown.
     pub seconds_left: Option<u64>,
-    /// Whether it has stopped for lack of room.
+    /// True if the archive has stopped because it is out of space.
     pub lacks_room: bool,
 }
 
-/// Trouble that has lasted long enough to tell a person.
+/// A problem that has lasted long enough to notify the user.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Alert {
-    /// `away`, `copies`, `lost`, `disk`, `folder`, `pin`, `archive`, `backup`, `unsaved`, `dropped`, `rewritten`,
-    /// `device`, `certificate`, `drill`, `setup` or `test`. More may be added.
+    /// Type of the problem: `away`, `left`, `copies`, `lost`, `disk`, `folder`, `pin`, `archive`, `backup`, `unsaved`,
+    /// `dropped`, `rewritten`, `device`, `certificate`, `work`, `drill`, `setup` or `test`. More may be added.
     pub kind: String,
-    /// The machine that has the trouble. For `copies`, `lost` and `dropped`, the one that sends the alert.
+    /// Label of the affected machine. For `copies`, `lost` and `dropped`, the label of the machine that sends the
+    /// alert.
     pub label: String,
-    /// What happened and what to do, in words.
+    /// Human-readable description of what happened and what to do.
     pub message: String,
 }
 
-/// Output of an alert, which `--on-alert` and `--alert-url` receive.
+/// The alert message that `--on-alert` and `--alert-url` receive.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct AlertEvent {
-    /// Whether the trouble begins or ends.
+    /// Whether the alert was raised or cleared.
     pub event: AlertChange,
-    /// The trouble.
+    /// The alert.
     #[serde(flatten)]
     pub alert: Alert,
 }
 
-/// What became of an alert.
+/// Whether an alert was raised or cleared.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum AlertChange {
-    /// The trouble has begun.
+    /// The problem has begun.
     Raised,
-    /// It is over.
+    /// The problem is over.
     Cleared,
 }
 
-/// Output of `status --test-alert --json`: one line per receiver of alerts.
+/// Output of `status --test-alert --json`: one line per alert destination.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct AlertReceiverLine {
-    /// `on-alert`, `alert-url` or `desktop`.
+    /// The destination: `on-alert`, `alert-url` or `desktop`.
     pub receiver: String,
-    /// Number of messages that it has not taken yet.
+    /// Number of messages that have not been delivered yet.
     pub waiting: usize,
-    /// Why the last attempt failed; `null` if it did not.
+    /// Why the last delivery attempt failed; `null` if it did not fail.
     pub error: Option<String>,
 }
 
@@ -98,68 +99,69 @@ pub struct AlertReceiverLine {
 pub struct RestoreTestReport {
     /// Number of files that were rebuilt from the other machines.
     pub files: u64,
-    /// Bytes read of them.
+    /// Number of bytes read from these files.
     pub bytes: u64,
     /// The first 20 files and folders that could not be rebuilt.
     pub failed: Vec<String>,
-    /// If it failed, the names of the machines with copies that were away. Omitted if empty.
+    /// If the test failed, the machines that store copies and were offline at the time. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub away: Vec<String>,
-    /// Duration of the drill.
+    /// Duration of the restore test in seconds.
     pub seconds: f64,
-    /// When it ended.
+    /// When the restore test finished.
     pub time: String,
 }
 
 /// Output of `what-if --json`.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct WhatIfReport {
-    /// The whole size of the files that would be lost.
+    /// Total size of the files that would be lost, in bytes.
     pub lost_bytes: u64,
     /// Number of files in current versions that could no longer be read. A folder that cannot be listed counts as one.
     #[serde(default)]
     pub lost_files: u64,
-    /// The paths of up to 1,000 of them.
+    /// Paths of up to 1,000 of these files.
     #[serde(default)]
     pub lost_paths: Vec<String>,
-    /// The names whose current version would be incomplete.
+    /// Stored files and folders whose current version would be incomplete.
     pub lost: Vec<String>,
-    /// The other names that would lose earlier versions, or their place in the trash.
+    /// Other stored files and folders that would lose earlier versions, or could no longer be restored from the trash.
     pub lost_history: Vec<String>,
     /// Bytes that the other machines would fetch to replace the copies.
     pub copied_bytes: u64,
-    /// The least time for that, at this machine's `--repair-rate`.
+    /// Minimum seconds needed to replace the copies, at this machine's `--repair-rate`.
     pub seconds: f64,
     /// Number of connected machines that would still store copies.
     pub remaining: usize,
-    /// The other machines that store copies and did not answer. Their copies are not counted.
+    /// Other machines that store copies but did not respond. Their copies are not counted.
     pub away: Vec<LabelledPeer>,
-    /// The given machines that have changes which no other has, or that cannot be asked. Omitted if there are none.
+    /// Those of the specified machines that have changes which exist nowhere else, or that could not be asked. Omitted
+    /// if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unsaved: Vec<UnsavedMachine>,
-    /// True if no single machine has everything, which `daemon --archive` changes. Omitted if false.
+    /// True if no single machine has everything; `daemon --archive` sets one up. Omitted if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub offers_archive: bool,
     /// The backups outside the network, which do not count as copies. Omitted if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub backups: Vec<BackupLine>,
-    /// All this in words: `critical` if current files would be lost, `warning` for history or unsaved changes,
-    /// `unknown` if a given machine cannot be asked, and else `safe`.
+    /// Summary of the result. Its `level` is `critical` if current files would be lost, `warning` if earlier versions
+    /// or unsaved changes would be lost, `unknown` if a specified machine could not be asked, and otherwise `safe`.
     #[serde(default)]
     pub safety: Option<SafetyReport>,
 }
 
-/// What a machine may have that no other knows of.
+/// A machine that may have changes which exist nowhere else.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct UnsavedMachine {
     /// The machine.
     #[serde(flatten)]
     pub machine: LabelledPeer,
-    /// The folders with changes that may be only there.
+    /// Folders with changes that may exist only on this machine.
     pub folders: Vec<String>,
-    /// Why it may have more, such as "is offline". Omitted if it has just answered.
+    /// Why `folders` may be incomplete, such as "is offline". Omitted if the machine has just responded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub doubt: Option<String>,
-    /// The age of that answer in seconds; `null` if the machine has never given one.
+    /// Age of this information in seconds; `null` if it is unknown.
     pub seconds: Option<u64>,
 }

@@ -1,25 +1,26 @@
-//! The JSON about shared names and the trash.
+//! Defines the JSON output for copy counts, conflicting versions and the trash.
 
 use serde::{Deserialize, Serialize};
 
 use super::{EntryKind, LabelledPeer};
 
-/// Output of `copies --json`: one line per name.
+/// Output of `copies --json`: one line per stored file or folder.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct CopiesLine {
-    /// The name.
+    /// Name of the stored file or folder.
     pub name: String,
-    /// Number of machines that should store it.
+    /// Number of machines that should store a copy.
     pub copies: u8,
-    /// Only in the HTTP API: a higher number that machines keep to for their trash period.
+    /// Only in the HTTP API: the previous, higher number, which machines keep applying until their trash period has
+    /// passed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lowered_from: Option<u8>,
-    /// Only in the HTTP API: why too few machines know the new number yet.
+    /// Only in the HTTP API: error message, present if too few machines have confirmed the new number.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub short: Option<String>,
 }
 
-/// A version that was changed apart from the one that a name gives.
+/// A conflicting version, which was saved independently of the version that a name resolves to.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct OtherVersion {
     /// Peer id of the publishing machine.
@@ -30,7 +31,7 @@ pub struct OtherVersion {
     pub version: u64,
     /// CID of the content.
     pub cid: String,
-    /// A reference that reads this version.
+    /// Reference to this version, for use with commands such as `get`.
     pub reference: String,
 }
 
@@ -41,13 +42,13 @@ pub enum RemovalScope {
     /// A stored file or folder with all its versions.
     #[default]
     Name,
-    /// One version, by `forget`, `rm --now` or a lower `--keep`.
+    /// A single version, removed by `forget`, `rm --now` or a lower `--keep`.
     Version,
-    /// A file or folder inside a name.
+    /// A file or folder inside a stored folder.
     Path,
 }
 
-/// Output of `ls --removed --json`: one line per thing that `restore` can bring back, the latest removal first.
+/// Output of `ls --removed --json`: one line per item that `restore` can bring back, most recently removed first.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct RemovedLine {
     /// What was removed.
@@ -61,24 +62,27 @@ pub struct RemovedLine {
     pub kind: EntryKind,
     /// Content size in bytes.
     pub size: u64,
-    /// Peer id of the machine that recorded the removal last. For a path, that of the name's current version.
+    /// Peer id of the machine that last recorded the removal. For a path, the machine that published the stored
+    /// folder's current version.
     pub publisher: String,
     /// Label of that machine. Omitted if none is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub publisher_label: Option<String>,
-    /// Number of the version that records the removal of a name, or else of the one that comes back.
+    /// For a whole stored file or folder, the number of the version that records its removal. Otherwise, the number of
+    /// the version that would be restored.
     pub version: u64,
     /// Time of the removal.
     pub updated: String,
-    /// When a dropped version was saved, by the clock of its machine. Omitted for a name or a path.
+    /// For a removed version: when it was saved, by the clock of the machine that saved it. Omitted otherwise.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub saved: Option<String>,
-    /// End of the trash period, or for a version of `--gc-grace`, as set on this machine.
+    /// When the item can no longer be restored: the end of the trash period, or of `--gc-grace` for a version. Based on
+    /// this machine's settings.
     pub until: String,
-    /// Number of versions that a restoration brings back.
+    /// Number of versions that `restore` would bring back.
     pub versions: u64,
-    /// The machines that have yet to free their versions.
+    /// Machines that have not deleted their versions of the item yet.
     pub waits_for: Vec<LabelledPeer>,
-    /// The argument for `restore`.
+    /// Reference to pass to `restore`.
     pub reference: String,
 }

@@ -1,4 +1,4 @@
-//! The JSON output of `network` and `web`.
+//! Defines the JSON output of `network` and `web`.
 
 pub use p2p_node_content::migrate::survey::{KeepContent, MigratedContent};
 use serde::{Deserialize, Serialize};
@@ -14,10 +14,10 @@ pub struct NetworkReport {
     pub members: Vec<NetworkMember>,
     /// Version of the network key, increased by each rotation.
     pub key_version: u64,
-    /// Machines excluded by key rotation. Omitted if empty.
+    /// Machines that were locked out by a key rotation. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub shut_out: Vec<LabelledPeer>,
-    /// Machines that were drained or forgotten, the latest first. Omitted if empty.
+    /// Machines that were drained or forgotten, most recent first. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub left: Vec<LabelledPeer>,
     /// Path of the recovery code on this machine. Omitted if the file does not exist.
@@ -38,13 +38,13 @@ pub struct LabelledPeer {
 /// Output of `network forget --json`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ForgottenMachines {
-    /// The machines that no longer count.
+    /// The machines that were removed from the network.
     pub forgotten: Vec<LabelledPeer>,
-    /// Stored folders and files with current content that no connected machine has.
+    /// Stored files and folders whose current version has data that no connected machine has.
     pub lost: Vec<String>,
-    /// Those of which only earlier versions are affected.
+    /// Stored files and folders in which only earlier versions have data that no connected machine has.
     pub lost_history: Vec<String>,
-    /// The same in sentences, and what else is worth knowing.
+    /// Human-readable warnings about these losses and other consequences.
     pub warnings: Vec<String>,
 }
 
@@ -57,9 +57,9 @@ pub struct RotatedKey {
     pub key_version: u64,
     /// Number of machines that receive the new key.
     pub members: usize,
-    /// All machines excluded by this or an earlier rotation.
+    /// All machines locked out by this or an earlier rotation.
     pub shut_out: Vec<LabelledPeer>,
-    /// After a lock-out: which passwords have ended, and on which machines they still work. Omitted if empty.
+    /// After a lock-out: which passwords were revoked, and on which machines they still work. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
 }
@@ -93,7 +93,7 @@ pub struct JoinCodeReport {
 pub struct JoinedNetwork {
     /// Name of the network.
     pub name: String,
-    /// Whether the daemon restarts its node to join. It is unavailable meanwhile.
+    /// Whether the daemon restarts its node to join. It is unavailable during the restart.
     pub restarts: bool,
     /// Summary of the migrated content. Omitted if there was no migration.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -107,13 +107,13 @@ pub struct DashboardLink {
     pub url: String,
     /// All login links: `url` first, then the links for other machines.
     pub urls: Vec<String>,
-    /// The API's token. WebDAV and restic take it as a password too.
+    /// Token for the HTTP API. WebDAV and restic also accept it as a password.
     #[serde(default)]
     pub token: String,
-    /// A password for restic alone.
+    /// Password that works only for restic.
     #[serde(default)]
     pub restic_password: String,
-    /// A password for the drive (WebDAV) alone, with any user name.
+    /// Password that works only for the drive (WebDAV), with any user name.
     #[serde(default)]
     pub drive_password: String,
 }
@@ -131,10 +131,10 @@ pub struct NewIdentity {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum IdentityFault {
-    /// Another running machine has the same identity and keeps it. This machine cannot add content.
+    /// This machine is a copy of another running machine and has the same identity. This machine cannot add content.
     Copied,
-    /// Another running machine has the same identity. That machine cannot add content.
+    /// A copy of this machine is running elsewhere with the same identity. The copy cannot add content.
     CopyElsewhere,
-    /// This machine was excluded from the network.
+    /// This machine was locked out of the network.
     ShutOut,
 }

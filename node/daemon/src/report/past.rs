@@ -1,4 +1,4 @@
-//! The JSON about the past of a name: differences, deleted paths and space.
+//! Defines the JSON output about the history of stored files: differences, deleted paths and space usage.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,44 +8,44 @@ use super::{EntryKind, LabelledPeer};
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum PathEvent {
-    /// It is new.
+    /// The path was added.
     Added,
-    /// Its content, mode or time differs.
+    /// The content, mode or modification time changed.
     Changed,
-    /// It is gone.
+    /// The path was deleted.
     Removed,
-    /// It has another path.
+    /// The file or folder was moved or renamed.
     Moved,
 }
 
-/// The numbers of files that a version has changed. A folder that has only moved counts once.
+/// Numbers of files that a version changed. A folder that was only moved counts as one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct VersionChanges {
-    /// New files.
+    /// Number of files added.
     pub added: u64,
-    /// Files with another content, mode or time.
+    /// Number of files whose content, mode or modification time changed.
     pub changed: u64,
-    /// Deleted files.
+    /// Number of files deleted.
     pub removed: u64,
-    /// Files and folders with another path.
+    /// Number of files and folders moved or renamed.
     pub moved: u64,
 }
 
-/// Output of `diff --json`: one line per file, link or empty folder, and one per folder that has only moved.
+/// Output of `diff --json`: one line per file, link or empty folder, and one per folder that was only moved.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct DiffLine {
-    /// What happened to it.
+    /// What happened to the path.
     pub change: PathEvent,
-    /// Its path below the compared folders, or the name of a single file.
+    /// Path relative to the compared folders, or the file name if single files are compared.
     pub path: String,
-    /// Its earlier path if it has moved; `null` otherwise.
+    /// Previous path if it was moved; otherwise `null`.
     pub from: Option<String>,
 }
 
-/// Output of `ls --removed NAME --json`: one line per deleted file or folder, the latest deletion first.
+/// Output of `ls --removed NAME --json`: one line per deleted file or folder, most recently deleted first.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct RemovedPathLine {
-    /// Its path inside the name.
+    /// Path inside the stored folder.
     pub path: String,
     /// The last component of the path.
     pub name: String,
@@ -53,54 +53,58 @@ pub struct RemovedPathLine {
     pub cid: String,
     /// Type of the content.
     pub kind: EntryKind,
-    /// Content size in bytes. That of a folder includes its listings.
+    /// Content size in bytes. For a folder, this includes its directory listings.
     pub size: u64,
-    /// The last version that has it.
+    /// Number of the last version that contains the path.
     pub version: u64,
-    /// Time of the next version that is kept.
+    /// Time of the next version that is still kept, which no longer contains the path.
     pub updated: String,
-    /// End of the trash period, as set on this machine. After it, it stays only as long as its version.
+    /// End of the trash period, based on this machine's settings. After that, the path is kept only as long as
+    /// `version` is.
     #[serde(default)]
     pub until: String,
-    /// The argument for `get` or `restore`.
+    /// Reference to pass to `get` or `restore`.
     pub reference: String,
 }
 
-/// Output of `du --json`: one line per name. Sizes are those of one copy, and a chunk counts once within a name.
+/// Output of `du --json`: one line per stored file or folder. Sizes are for one copy, and data that occurs several
+/// times within an entry is counted once.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct UsageLine {
-    /// The name, or the label of unnamed content.
+    /// The entry's name, or its label if it is unnamed.
     pub name: String,
-    /// Bytes of the current version.
+    /// Bytes used by the current version.
     pub current: u64,
-    /// Further bytes of earlier versions and snapshots.
+    /// Additional bytes used by earlier versions and snapshots.
     pub versions: u64,
-    /// Further bytes of what the trash keeps.
+    /// Additional bytes used by items in the trash.
     pub trash: u64,
-    /// Number of copies that it should have.
+    /// Number of copies requested.
     pub replicas: u8,
-    /// True if a machine that is away has a part of its lists, so that the sizes are too low. Omitted if false.
+    /// True if the sizes are too low, because some of the entry's lists of chunks are only on an offline machine.
+    /// Omitted if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub incomplete: bool,
 }
 
-/// Output of `du --disk --json`. While nothing is written, the four shares add up to `disk_bytes`.
+/// Output of `du --disk --json`. While nothing is being written, `copies`, `pins`, `unpublished` and `to_free` add up
+/// to `disk_bytes`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct DiskUsageReport {
-    /// What the chunks on this machine take after compression, as in `status`.
+    /// Disk space used by the chunks on this machine after compression, as in `status`.
     pub disk_bytes: u64,
-    /// The share of names, their versions and the trash, without what is pinned.
+    /// Bytes used by stored files and folders, their versions and the trash, not counting pinned content.
     pub copies: u64,
-    /// The share of this machine's pins.
+    /// Bytes used by this machine's pins.
     pub pins: u64,
-    /// The share of writes that are under way, wait for a connection or have failed.
+    /// Bytes used by writes that are in progress, are waiting for a connection or have failed.
     pub unpublished: u64,
-    /// The share that no version needs any more, and that goes after `--gc-grace`.
+    /// Bytes that no version needs any more. They are freed after `--gc-grace`.
     pub to_free: u64,
     /// Bytes that compression saves on this machine.
     pub saved_by_compression: u64,
-    /// Plain bytes that one copy of everything saves because files and versions share chunks. Omitted on a light
-    /// machine, and with more than 13 that store copies.
+    /// Uncompressed bytes that deduplication between files and versions saves, for one copy of everything. Omitted on a
+    /// light machine, and if more than 13 machines store copies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub saved_by_sharing: Option<u64>,
 }
@@ -108,23 +112,23 @@ pub struct DiskUsageReport {
 /// Output of `forget --json`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ForgetReport {
-    /// The name.
+    /// Name of the stored file or folder.
     pub name: String,
-    /// The date as it was understood.
+    /// The cut-off date, as it was interpreted.
     #[serde(default)]
     pub before: String,
-    /// True if nothing was changed. Omitted if false.
+    /// True if this was a dry run, so nothing was changed. Omitted if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub dry_run: bool,
-    /// Number of versions and snapshots that are dropped.
+    /// Number of versions and snapshots deleted.
     pub versions: u64,
-    /// Bytes of one copy that no other version of the name has.
+    /// Bytes that only the deleted versions use, for one copy.
     pub bytes: u64,
-    /// When these are free, if all machines run and have this one's periods.
+    /// When this space will be freed, if all machines are running and use the same trash and grace periods as this one.
     pub freed: String,
-    /// The other machines that drop versions of their own after their trash period.
+    /// Other machines that saved some of these versions, and will delete them after their trash period.
     pub waits_for: Vec<LabelledPeer>,
-    /// The other machines that are archives, and free the space only after their trash period. Omitted if empty.
+    /// Other machines that are archives, which free the space only after their trash period. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub archives: Vec<LabelledPeer>,
     /// Error message, present if too few machines confirmed the request (exit code 5).

@@ -1,4 +1,4 @@
-//! The JSON output of `status`.
+//! Defines the JSON output of `status`.
 
 use std::collections::BTreeMap;
 
@@ -11,23 +11,24 @@ use super::{
 };
 use crate::settings::MachineRole;
 
-/// Output of `status --set-aside --json`: one line for each file, and for each kind of record in the store.
+/// Output of `status --set-aside --json`: one line per unreadable file, and one per kind of unreadable record in the
+/// store.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct UnreadableLine {
-    /// The file's path, or the start of the records' keys.
+    /// Path of the file, or the key prefix of the records.
     pub place: String,
-    /// What they are records of, in words.
+    /// Human-readable description of what the records contain.
     pub what: String,
     /// Number of records.
     pub count: u64,
-    /// Why a file cannot be read.
+    /// For a file: why it cannot be read.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub why: Option<String>,
-    /// What setting them aside does, such as "ends the drain".
+    /// What is lost by setting the records aside, such as "ends the drain".
     pub loss: String,
-    /// Whether the machine frees no space until they are set aside.
+    /// True if the machine cannot free space until the records are set aside.
     pub holds_space: bool,
-    /// The file that has their bytes, once they are set aside.
+    /// Path of the file to which the records were moved, once they have been set aside.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub moved_to: Option<String>,
 }
@@ -59,7 +60,7 @@ pub struct StatusReport {
     pub chunks: u64,
     /// Total size of these chunks in bytes.
     pub bytes: u64,
-    /// What they take after compression, in bytes. The capacity bounds this.
+    /// Disk space that these chunks use after compression, in bytes. `capacity` limits this value.
     #[serde(default)]
     pub disk_bytes: u64,
     /// Maximum space for chunks, in bytes.
@@ -68,7 +69,7 @@ pub struct StatusReport {
     pub replication: ReplicationStatus,
     /// Number of damaged local chunks that are not repaired yet, capped at 10,000.
     pub damaged: u64,
-    /// Chunk transfer traffic since the start.
+    /// Chunk transfer traffic since the daemon started.
     pub transfers: TransferTotals,
     /// Background tasks.
     pub work: Vec<TaskReport>,
@@ -79,16 +80,18 @@ pub struct StatusReport {
     /// Omitted if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub cautious: bool,
-    /// True if the catalogue is full. Rejected entries are not listed or stored here. Omitted if false.
+    /// True if this machine's list of files (the catalogue) is full. Entries that do not fit are neither listed nor
+    /// stored here. Omitted if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub catalogue_full: bool,
-    /// Whether this machine has caught up on names published without it, so that it counts for `--fresh`.
+    /// True if this machine has caught up with the changes that were published without it, so that it counts for
+    /// `--fresh`.
     #[serde(default)]
     pub complete: bool,
     /// Peer ids of the other machines that count for `--fresh`. Omitted if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub members: Vec<String>,
-    /// A fingerprint that is equal on machines that know the same versions.
+    /// Fingerprint of the list of files. It is the same on machines that know the same versions.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub catalogue: String,
     /// True while this machine works out which chunks of new versions it should hold. Omitted if false.
@@ -97,13 +100,14 @@ pub struct StatusReport {
     /// Number of machines on the local network that belong to another network.
     #[serde(default)]
     pub strangers: usize,
-    /// A problem that `p2p-node network new-identity` fixes, here or on another machine. Omitted if there is none.
+    /// A problem with this machine's identity, which `p2p-node network new-identity` fixes when run here or on the
+    /// other machine. Omitted if there is none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub identity: Option<IdentityFault>,
     /// State of the disk that holds the chunks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk: Option<DiskStatus>,
-    /// Human-readable reason why no other machine has been reached since the start. Omitted otherwise.
+    /// If no other machine has been reached since the daemon started, a human-readable reason. Omitted otherwise.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub alone: Option<String>,
     /// Human-readable problem with this machine's clock. Omitted if there is none.
@@ -112,37 +116,39 @@ pub struct StatusReport {
     /// The folders that this machine syncs. Omitted if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub folders: Vec<SyncLine>,
-    /// The writes of restic and WebDAV that this machine has acknowledged, and that no other has yet.
+    /// Writes from restic and WebDAV that this machine has accepted, but that no other machine has yet.
     #[serde(default)]
     pub unpublished: UnpublishedReport,
-    /// What became of acknowledged writes that did not fit their name, until `status --dismiss`. Omitted if empty.
+    /// Notices about events that need your attention, such as a conflicting or lost write. They stay until `status
+    /// --dismiss`. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notices: Vec<NoticeLine>,
-    /// What this machine has noted for itself and cannot read, until `status --set-aside`. Omitted if empty.
+    /// Internal records that this machine cannot read. They stay listed until `status --set-aside`. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unreadable_records: Vec<UnreadableLine>,
-    /// Whether this machine holds copies for the others.
+    /// Whether this machine stores copies for the other machines.
     #[serde(default)]
     pub role: MachineRole,
-    /// Bytes in a light machine's cache of what it has read. Omitted if it has no cache.
+    /// Size of a light machine's read cache, in bytes. Omitted if the machine has no cache.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cache_bytes: Option<u64>,
-    /// The machines that hold everything, this one first.
+    /// The archives, which are machines that store everything. This machine comes first if it is one.
     #[serde(default)]
     pub archives: Vec<ArchiveReport>,
-    /// The backups outside the network, this machine's first.
+    /// The backups outside the network, starting with those that this machine writes.
     #[serde(default)]
     pub backups: Vec<BackupLine>,
-    /// True if no single machine has everything, which `daemon --archive` changes. Only with `--check`; omitted if false.
+    /// True if no single machine has everything; `daemon --archive` sets one up. Present only with `--check`; omitted
+    /// if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub offers_archive: bool,
-    /// The alerts that were raised and not cleared yet, about any machine. Omitted if there are none.
+    /// The active alerts, about any machine. Omitted if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub alerts: Vec<Alert>,
-    /// Where this machine sends alerts. Omitted if nowhere.
+    /// Destinations to which this machine sends alerts. Omitted if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub receivers: Vec<AlertReceiverLine>,
-    /// This machine's last drill. Omitted before the first.
+    /// Result of this machine's last restore test. Omitted if none has run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drill: Option<RestoreTestReport>,
     /// Path of the recovery code, while it is still on this machine. Omitted otherwise.
@@ -154,8 +160,8 @@ pub struct StatusReport {
     /// The short form of `safety` that `status` and the dashboard show. Present with `--check`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub overview: Option<StatusOverview>,
-    /// This machine, then the others. One without copies, folders or pins leaves after 30 days.
-    /// Present with `--check`.
+    /// All machines, starting with this one. A machine without copies, synced folders or pins is dropped from the list
+    /// after 30 days offline. Present with `--check`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub machines: Vec<MachineReport>,
 }
@@ -165,15 +171,15 @@ pub struct StatusReport {
 pub struct SafetyReport {
     /// Severity of the most serious finding.
     pub level: SafetyLevel,
-    /// That finding in one sentence, such as "Safe on 3 machines".
+    /// The most serious finding in one sentence, such as "Safe on 3 machines".
     pub summary: String,
-    /// Explanations and further problems, a sentence each.
+    /// Explanations and further problems, one sentence each.
     pub notes: Vec<String>,
     /// What to do, most urgent first.
     pub advice: Vec<String>,
 }
 
-/// The most important finding with its best remedy, and the others in brief. The texts may change.
+/// The most important finding with the recommended fix, and the other findings in brief. The texts may change.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct StatusOverview {
     /// The most important finding.
@@ -182,11 +188,11 @@ pub struct StatusOverview {
     pub is_routine: bool,
     /// A sentence that explains the headline, or `null`.
     pub explanation: Option<String>,
-    /// The best remedy for the headline, or the alternatives if the user must choose.
+    /// The recommended fix for the headline, or the alternatives if you must choose.
     pub next_steps: Vec<String>,
-    /// The other findings, a sentence each.
+    /// The other findings, one sentence each.
     pub others: Vec<String>,
-    /// An optional improvement, or `null`.
+    /// A suggestion for an optional improvement, or `null`.
     pub tip: Option<String>,
     /// True if the network has two storing machines, and two copies therefore count as complete.
     pub is_pair: bool,
@@ -196,7 +202,8 @@ pub struct StatusOverview {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SafetyLevel {
-    /// The machines have just confirmed all wanted copies, and at least two. A large network is checked only in part.
+    /// The machines have just confirmed that all requested copies exist, and there are at least two. In a large
+    /// network, only some of the files are checked.
     Safe,
     /// The network has no files.
     Empty,
@@ -228,32 +235,33 @@ pub struct MachineReport {
     pub capacity: Option<u64>,
     /// Remaining space for copies in bytes, as last reported; `null` if unknown.
     pub free_bytes: Option<u64>,
-    /// Time from which an absent machine's copies are made elsewhere; `null` if it has passed or no machine is spare.
+    /// For an offline machine: when the other machines will start replacing its copies; `null` if that time has passed
+    /// or there is no spare machine.
     pub repair_at: Option<String>,
-    /// Its role; `null` if it has reported none, as in an open network. The same goes for the next two fields.
+    /// The machine's role; `null` if it has not reported one, as in an open network.
     pub role: Option<MachineRole>,
-    /// Its version of the program.
+    /// Version of p2p-node on the machine; `null` if it has not reported one.
     pub version: Option<String>,
-    /// The disk of its data directory.
+    /// State of the disk that holds the machine's data directory; `null` if it has not been reported.
     pub disk: Option<DiskStatus>,
-    /// Whether it is often off or asleep, so that an absence of under a week raises no alert.
+    /// True if the machine is often off or asleep. An absence of less than a week then raises no alert.
     #[serde(default)]
     pub sleeps: bool,
-    /// The first 32 folders that it syncs.
+    /// Folders that the machine syncs, up to 32.
     #[serde(default)]
     pub folders: Vec<MachineFolder>,
-    /// Up to 32 of its pins, the incomplete ones first.
+    /// The machine's pins, up to 32, with incomplete ones first.
     #[serde(default)]
     pub pins: Vec<MachinePin>,
 }
 
 impl MachineReport {
-    /// Returns whether its disk hangs, or has returned errors lately.
+    /// Returns whether the machine's disk hangs or has recently returned errors.
     pub fn has_failing_disk(&self) -> bool {
         self.disk.as_ref().is_some_and(|disk| disk.state == super::DiskState::Failing)
     }
 
-    /// Returns the label, or else the end of the peer id.
+    /// Returns the machine's label, or the last characters of its peer id if it has none.
     pub fn name(&self) -> String {
         let end = self.peer_id.get(self.peer_id.len().saturating_sub(8)..).unwrap_or_default();
         self.label.clone().unwrap_or_else(|| format!("…{end}"))
@@ -267,19 +275,19 @@ pub enum MachineState {
     /// Connected, with no known problem.
     #[default]
     Online,
-    /// Connected, and still lacks some of its copies.
+    /// Connected, and still fetching some of its copies.
     Copying,
-    /// Connected, but cannot take new copies.
+    /// Connected, but has no space for new copies.
     Full,
-    /// Connected, but recently failed to prove its copies.
+    /// Connected, but its copies recently failed a check.
     Unreliable,
-    /// Hands its copies to other machines.
+    /// Handing its copies over to the other machines.
     Draining,
-    /// Stores copies, but is not connected.
+    /// Stores copies, but is offline.
     Away,
-    /// Stores no copies, because it was drained or is light.
+    /// Stores no copies, because it was drained or is a light machine.
     NotStoring,
-    /// Excluded by key rotation.
+    /// Locked out by a key rotation.
     Excluded,
 }
 
@@ -288,7 +296,7 @@ pub enum MachineState {
 pub struct TaskReport {
     /// Name of the task.
     pub name: String,
-    /// What the task does, for people. Omitted where the name says it.
+    /// Human-readable description of the task. Omitted if `name` is self-explanatory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub title: Option<String>,
     /// `idle`, `working`, `waiting` or `failed`.
@@ -299,16 +307,16 @@ pub struct TaskReport {
     pub total: Option<u64>,
     /// Units per second; `null` if there is no progress.
     pub rate: Option<f64>,
-    /// The folder, backup or receiver that it works for. Omitted if there is none.
+    /// The folder, backup or alert destination that the task works on. Omitted if there is none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub subject: Option<String>,
-    /// When a run last succeeded (RFC 3339). Omitted if that is not known.
+    /// When the task last succeeded. Omitted if unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_success: Option<String>,
-    /// Since when work is left to do (RFC 3339). Omitted if none is.
+    /// Time since which the task has had unfinished work. Omitted if it has none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pending_since: Option<String>,
-    /// Why the last run left work undone. Omitted after a success.
+    /// Why the last run did not finish its work. Omitted after a successful run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
 }
@@ -339,7 +347,7 @@ pub struct TransferTotals {
     pub sent_bytes: u64,
     /// Bytes received from other machines.
     pub received_bytes: u64,
-    /// Requests for a chunk that this machine has sent, also those to a machine that lacked it.
+    /// Number of chunk requests that this machine has sent, including those to a machine that did not have the chunk.
     #[serde(default)]
     pub requested_chunks: u64,
 }

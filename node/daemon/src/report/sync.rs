@@ -1,4 +1,4 @@
-//! The JSON about synced folders.
+//! Defines the JSON output for synced folders and their conflicts.
 
 use std::collections::BTreeMap;
 
@@ -12,45 +12,45 @@ use super::{Changed, SkippedFile};
 pub struct SyncLine {
     /// Absolute path of the folder.
     pub path: String,
-    /// Its name in the store.
+    /// Name under which the folder is stored.
     pub name: String,
-    /// How it relates to the store.
+    /// Sync state of the folder.
     pub state: SyncState,
-    /// Since when it is in that state.
+    /// When the folder entered this state.
     pub since: String,
-    /// The version that has its content; `null` before the first.
+    /// Number of the version that holds the folder's saved content; `null` if it has not been saved yet.
     pub version: Option<u64>,
-    /// Time of that version. Omitted before the first.
+    /// When that version was saved. Omitted if the folder has not been saved yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_save: Option<String>,
-    /// When the running daemon noticed the oldest change that is not saved yet. Omitted if it knows of none.
+    /// When the running daemon noticed the oldest unsaved change. Omitted if no unsaved change is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unsaved_since: Option<String>,
-    /// True if it has changes that are in no version, or has not been scanned since the start. Omitted if false.
+    /// True if the folder has unsaved changes, or has not been scanned since the daemon started. Omitted if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unsaved: bool,
-    /// True if no other machine has confirmed this machine's last version of it yet. Omitted if false.
+    /// True if no other machine has confirmed this machine's last version of the folder yet. Omitted if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub local_only: bool,
-    /// The paths at which it differs from the store, although no change was seen there. Omitted if none.
+    /// Paths that differ from the stored version, although no change was detected. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub differing: Vec<SkippedFile>,
-    /// The 20 files that have waited longest to be saved or written. Omitted if it knows of none.
+    /// Up to 20 files that have waited longest to be saved or written. Omitted if none is known.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub waiting: Vec<WaitingLine>,
-    /// True if it is not saved only because no other machine is reachable. Omitted if false.
+    /// True if the folder cannot be saved only because no other machine is reachable. Omitted if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub offline: bool,
-    /// True if it, or a file in `skipped`, is not saved because the store has no room. Omitted if false.
+    /// True if the folder, or a file in `skipped`, cannot be saved because the store is out of space. Omitted if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub lacks_room: bool,
-    /// True if it makes no progress, or an internal error has interrupted it. Omitted if false.
+    /// True if syncing makes no progress, or was interrupted by an internal error. Omitted if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub stalled: bool,
-    /// True if a two-way folder is not at its path. Omitted if false.
+    /// True if a two-way folder is missing from its path. Omitted if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub missing: bool,
-    /// Whether changes of other machines are written into it.
+    /// True for a two-way folder, which also receives the changes from other machines.
     #[serde(default)]
     pub two_way: bool,
     /// The paths given to `--only`. Omitted if everything is synced.
@@ -59,90 +59,91 @@ pub struct SyncLine {
     /// The number of conflict copies in a two-way folder.
     #[serde(default)]
     pub conflicts: u64,
-    /// The number of changes of a two-way folder that wait to be sent or written.
+    /// For a two-way folder: the number of changes waiting to be sent or written.
     #[serde(default)]
     pub pending: u64,
-    /// What could not be read or written, and stays as it was. `status` lists the first 20.
+    /// Paths that could not be read or written, and were left unchanged. `status` lists the first 20.
     pub skipped: Vec<SkippedFile>,
     /// The first skipped file for each cause. The verdict's advice depends on it.
     #[serde(skip)]
     pub skipped_by_cause: BTreeMap<SkipCause, SkippedFile>,
     /// The state in one sentence, without the time.
     pub summary: String,
-    /// What `sync --confirm` does in this state. Omitted if there is no question.
+    /// What `sync --confirm` would do now. Omitted if there is nothing to confirm.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub confirm: Option<String>,
-    /// Why changes are found only by scanning. Omitted if the folder is watched.
+    /// Why the folder cannot be watched, so that changes are found only by scanning. Omitted if the folder is watched.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unwatched: Option<String>,
-    /// Human-readable warnings of `sync DIR`. Omitted if empty.
+    /// Human-readable warnings from `sync DIR`. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
-    /// Notes, such as on paths that were left out automatically. Omitted if empty.
+    /// Informational messages, for example about paths that were excluded automatically. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
-    /// The exclude patterns that match nothing. Omitted if empty.
+    /// Exclude patterns that matched nothing. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unmatched: Vec<String>,
-    /// Why changes from before `sync DIR` have too few confirmed copies (exit code 5). Omitted otherwise.
+    /// Error message, present if changes made before `sync DIR` was run have too few confirmed copies (exit code 5).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub short: Option<String>,
 }
 
-/// A file of a synced folder that waits to be saved or written.
+/// A file in a synced folder that is waiting to be saved or written.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct WaitingLine {
-    /// Its path in the folder.
+    /// Path inside the folder.
     pub path: String,
-    /// What it waits for.
+    /// Why the file is waiting.
     pub reason: WaitingReason,
     /// When the running daemon noticed the change.
     pub since: String,
 }
 
-/// What a file of a synced folder waits for.
+/// Why a file in a synced folder is waiting.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum WaitingReason {
-    /// It is being sent, or waits for its turn.
+    /// The file is being sent, or is queued for sending.
     Sending,
-    /// Another machine's change is being fetched, or waits for its turn.
+    /// A change from another machine is being fetched, or is queued for fetching.
     Receiving,
-    /// A program keeps writing it.
+    /// A program keeps writing to the file.
     Busy,
-    /// It is open for writing, and shorter than its saved version.
+    /// The file is open for writing, and is shorter than its saved version.
     Unfinished,
-    /// The store has no room for it.
+    /// The store has no space for the file.
     NoRoom,
 }
 
-/// How a synced folder relates to the store.
+/// The sync state of a folder.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SyncState {
-    /// It is being scanned, or has changes that are about to be saved.
+    /// The folder is being scanned, or has changes that are about to be saved.
     Saving,
-    /// The store has what the folder had at the last look.
+    /// Up to date: the stored version matched the folder when it was last checked.
     InStep,
-    /// Many files vanished, and stay in the store until `sync --confirm`. Other changes are saved.
+    /// Many files were deleted from the folder, and stay in the store until `sync --confirm`. Other changes are still
+    /// saved.
     DeletionsWait,
-    /// It is saved, but the name's current version did not come from it. For a two-way folder: the name has a version
-    /// that cannot be merged.
+    /// The folder is saved, but the current stored version came from somewhere else. For a two-way folder: there is a
+    /// stored version that cannot be merged.
     Apart,
-    /// A two-way folder is newer than this machine's store, and waits for the other machines or `sync --confirm`.
+    /// A two-way folder is newer than this machine's store, and is waiting for the other machines or `sync --confirm`.
     Waiting,
-    /// `sync --pause` holds it.
+    /// Syncing was paused with `sync --pause`.
     Paused,
-    /// Its name was removed, and nothing is saved until `restore` or `sync --confirm`.
+    /// The stored folder was removed. Nothing is saved until you run `restore` or `sync --confirm`.
     Removed,
-    /// It cannot be read or stored. The daemon tries again.
+    /// The folder cannot be read or stored. The daemon keeps retrying.
     Failed,
-    /// `sync --stop` has ended it.
+    /// Syncing was stopped with `sync --stop`.
     Stopped,
 }
 
 impl SyncLine {
-    /// Returns whether a person should look at the folder.
+    /// Returns whether the folder needs the user's attention.
     pub fn needs_attention(&self) -> bool {
         !matches!(self.state, SyncState::Saving | SyncState::InStep | SyncState::Paused | SyncState::Stopped)
     }
@@ -151,13 +152,13 @@ impl SyncLine {
 /// Output of `sync DIR --verify --json`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct SyncVerifyReport {
-    /// The folder after the comparison.
+    /// State of the folder after the comparison.
     pub folder: SyncLine,
-    /// The number of files that are equal on the disk and in the store. A repository counts as one.
+    /// Number of files that are identical on disk and in the store. A git repository counts as one.
     pub equal: u64,
-    /// The number of entries that are excluded. An excluded directory counts as one.
+    /// Number of excluded entries. An excluded directory counts as one.
     pub excluded: u64,
-    /// The number that differ because they wait to be synced, for a reason that `folder` gives.
+    /// Number of entries that differ because they are waiting to be synced. `folder` gives the reason.
     pub waiting: u64,
     /// Up to 4,096 paths that differ for no known reason (exit code 7).
     pub unexplained: Vec<SkippedFile>,
@@ -168,40 +169,40 @@ pub struct SyncVerifyReport {
 /// Output of `conflicts --json`: one line per file that was changed on several machines.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ConflictLine {
-    /// The two-way name.
+    /// Name of the two-way folder.
     pub name: String,
-    /// The file's path in it.
+    /// Path of the file inside the folder.
     pub path: String,
-    /// The machine whose content has that path. Omitted if it is not known.
+    /// The machine whose version of the file is at `path`. Omitted if unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub label: Option<String>,
-    /// The contents that did not keep that path.
+    /// The other versions of the file, which were saved as conflict copies.
     pub copies: Vec<ConflictCopyLine>,
 }
 
 /// A conflict copy.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ConflictCopyLine {
-    /// Its path in the name.
+    /// Path of the conflict copy inside the folder.
     pub path: String,
-    /// The machine on which it was saved.
+    /// The machine on which this version of the file was saved.
     pub label: String,
     /// When that machine stored it.
     pub time: String,
 }
 
-/// Output of `conflicts --keep --json`: the conflict that has ended. `--keep-both` gives the same.
+/// Output of `conflicts --keep --json`: the conflict that was resolved. `--keep-both` prints the same fields.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ConflictResolution {
-    /// The version that has ended the conflict.
+    /// The new version of the folder, which resolved the conflict.
     #[serde(flatten)]
     pub changed: Changed,
-    /// The file's path in the name.
+    /// Path of the file inside the folder.
     pub path: String,
-    /// The machine whose content has that path now; `null` if it is not known.
+    /// The machine whose version of the file is now at `path`; `null` if unknown.
     pub label: Option<String>,
-    /// The paths that the other sides have got. Empty if they were removed.
+    /// New paths of the other versions of the file. Empty if they were deleted.
     pub beside: Vec<String>,
-    /// A reference to the version before, which has every side.
+    /// Reference to the previous version of the folder, which still contains all versions of the file.
     pub before: Option<String>,
 }

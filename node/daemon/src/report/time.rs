@@ -1,10 +1,10 @@
-//! Times as the reports give them: RFC 3339 in UTC.
+//! Formats times for the JSON output, as RFC 3339 in UTC.
 
 use std::time::Duration;
 
 use jiff::Timestamp;
 
-/// Returns the node's date.
+/// Returns the current time according to the node's clock.
 pub fn timestamp_now() -> Timestamp {
     Timestamp::UNIX_EPOCH.checked_add(p2p_node_cluster::date::since_epoch()).unwrap_or(Timestamp::MAX)
 }

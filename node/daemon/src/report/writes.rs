@@ -1,4 +1,4 @@
-//! Reports of acknowledged writes that are not where they were meant to be.
+//! Defines the JSON output for unpublished writes, and for notices such as lost or conflicting writes.
 
 use std::collections::BTreeMap;
 
@@ -6,37 +6,38 @@ use p2p_node_platform::shell::quote;
 use p2p_node_vfs::{FsNotice, RewriteUndo, UnpublishedWrites};
 use serde::{Deserialize, Serialize};
 
-/// Writes that are on this machine alone.
+/// Writes that exist only on this machine.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct UnpublishedReport {
-    /// Their number.
+    /// Number of writes that exist only on this machine.
     #[serde(default)]
     pub writes: u64,
-    /// The size of their files.
+    /// Total size of the written files in bytes.
     #[serde(default)]
     pub bytes: u64,
-    /// For each name whose writes cannot be published: why.
+    /// One field for each stored folder whose writes cannot be published, with the reason as its value.
     #[serde(flatten)]
     pub stuck: BTreeMap<String, String>,
 }
 
 impl From<UnpublishedWrites> for UnpublishedReport {
     fn from(UnpublishedWrites { writes, bytes, stuck }: UnpublishedWrites) -> Self {
-        // A folder's name can be that of a field. With a slash it is not, and still denotes the folder.
+        // `stuck` is flattened into the JSON object, so a folder name can collide with a field. A trailing slash avoids
+        // that and still refers to the folder.
         let key = |name: String| if matches!(&*name, "writes" | "bytes") { name + "/" } else { name };
         Self { writes, bytes, stuck: stuck.into_iter().map(|(name, why)| (key(name), why.to_string())).collect() }
     }
 }
 
-/// Output of `status --dismiss --json`, one line for each notice that has ended.
+/// Output of `status --dismiss --json`: one line per dismissed notice.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct NoticeLine {
-    /// `conflict`, `unsaved`, `revived`, `lost`, `dropped`, `rewritten`, `link_ended`, `only_in_backup`, `locked_out`
-    /// or `token_unsaved`.
+    /// Type of the notice: `conflict`, `unsaved`, `revived`, `lost`, `dropped`, `rewritten`, `link_ended`,
+    /// `only_in_backup`, `locked_out` or `token_unsaved`.
     pub kind: String,
-    /// The name that was written, or the machines that were locked out.
+    /// Name of the affected stored file or folder, or the machines that were locked out.
     pub name: String,
-    /// What happened, in words.
+    /// Human-readable description of what happened.
     pub message: String,
 }
 

@@ -1,26 +1,27 @@
-//! The settings that the dashboard changes.
+//! Saves and applies the settings that can be changed from the dashboard.
 
 use std::{net::SocketAddr, path::PathBuf};
 
 use super::{AlertUrl, HttpOrigin, ListenSetting, MachineRole, NodeOptions, Settings, save_setting};
 use crate::error::{Error, Result};
 
-/// A new value, which takes effect when the daemon restarts its node.
+/// A new value for one setting. It takes effect when the daemon restarts its node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum SettingChange {
-    /// `role`.
+    /// Sets `role`.
     Role(MachineRole),
-    /// `http`.
+    /// Sets `http`.
     Http(SocketAddr),
-    /// `https`.
+    /// Sets `https`.
     Https(bool),
-    /// `outside-address`, or none.
+    /// Sets `outside-address`, or removes it if `None`.
     OutsideAddress(Option<HttpOrigin>),
-    /// `alert-url`, or none.
+    /// Sets `alert-url`, or removes it if `None`.
     AlertUrl(Option<AlertUrl>),
 }
 
-/// For each of them the settings file, unless an option or the environment overrides that.
+/// For each changeable setting, the settings file to write it to; `None` if a flag or an environment variable overrides
+/// the file.
 #[derive(Debug)]
 pub(crate) struct DecidingFiles {
     role: Option<PathBuf>,
@@ -41,7 +42,8 @@ impl DecidingFiles {
         }
     }
 
-    /// Writes the changes to their file, unless one of them is fixed. Blocks.
+    /// Writes the changes to the settings file. Writes nothing if a flag or an environment variable overrides any of
+    /// them. Performs blocking I/O.
     pub(crate) fn save(&self, changes: &[SettingChange]) -> Result<()> {
         let lines: Vec<_> = changes.iter().map(|change| self.line(change)).collect::<Result<_>>()?;
         lines.into_iter().try_for_each(|(file, key, value)| save_setting(file, key, value.as_slice()))
@@ -67,7 +69,7 @@ impl DecidingFiles {
 }
 
 impl SettingChange {
-    /// Puts the value into the settings for the next start.
+    /// Applies the change to the settings that the next start will use.
     pub fn apply(self, settings: &mut Settings, options: &mut NodeOptions) {
         match self {
             Self::Role(role) => settings.role = role,

@@ -1,4 +1,5 @@
-//! Settings from the environment: `P2P_NODE_` plus the option's name. An empty variable counts as unset.
+//! Reads settings from environment variables, each named `P2P_NODE_` plus the option's name. An empty variable counts
+//! as unset.
 
 use std::{ffi::OsString, path::PathBuf};
 
@@ -93,7 +94,8 @@ fn value<T>(
     read: impl Fn(&str) -> Result<T, String>,
 ) -> Result<Option<T>> {
     let Some(text) = variable(name).filter(|text| !text.is_empty()) else { return Ok(None) };
-    // The lists of Compose and the files of `docker run` leave the quotes in.
+    // Retry without surrounding quotes, because Docker Compose's environment lists and `docker run`'s env files keep
+    // them in the value.
     let read = |text: &str| read(text).or_else(|why| read(text.trim().trim_matches(['"', '\''])).map_err(|_| why));
     let outcome = text.to_str().ok_or_else(|| "it is not UTF-8".to_owned()).and_then(read);
     outcome.map(Some).map_err(|why| {

@@ -1,4 +1,5 @@
-//! Settings from a TOML file. Keys are the daemon's options without the leading dashes; an unknown key is an error.
+//! Reads and edits the TOML settings file. Keys are the daemon's options without the leading dashes; an unknown key is
+//! an error.
 
 use std::{
     io::{ErrorKind, Read as _, Write as _},
@@ -163,11 +164,11 @@ pub(super) fn read(path: &Path) -> Result<Option<PartialSettings>> {
     })
 }
 
-/// Sets one key of a settings file to the values of its option, and leaves its other lines as they are. Without
-/// values, the key is removed.
+/// Sets `key` in a settings file to `values`, given as on the command line, and leaves all other lines unchanged. If
+/// `values` is empty, the key is removed.
 ///
 /// # Errors
-/// Fails if the file is not valid, before or after, or cannot be written.
+/// Fails if the file is invalid before or after the change, or cannot be written.
 pub fn save_setting(path: &Path, key: &str, values: &[String]) -> Result<()> {
     let failed = |why: String| Error::failed(format!("{key} cannot be set in {}: {why}", path.display()));
     let bytes = read(path)?.map(|_| std::fs::read(path)).transpose().map_err(|why| failed(why.to_string()))?;
@@ -181,7 +182,7 @@ pub fn save_setting(path: &Path, key: &str, values: &[String]) -> Result<()> {
     };
     let new = match values {
         [] => parse(&others).map(|_| others.clone()),
-        // Only the parser knows which keys take a number or a boolean.
+        // Try a number, then a boolean, then a string, because only the parser knows which type each key takes.
         [one] => {
             let number = one.parse::<i64>().ok().and_then(|number| with(number.into()).ok());
             let typed = number.or_else(|| with(parse_bool(one).ok()?.into()).ok());
@@ -193,8 +194,9 @@ pub fn save_setting(path: &Path, key: &str, values: &[String]) -> Result<()> {
     replace(path, &new).map_err(|why| failed(why.to_string()))
 }
 
-/// Decodes the file, and repairs what editors and web pages put in where TOML forbids it: line ends that are a bare CR,
-/// and Unicode spaces. A line that is valid by itself stays as it is, so a value can still contain such a space.
+/// Decodes the file, and repairs characters that editors and web pages insert but TOML forbids: bare CR line endings
+/// and Unicode spaces. A line that is already valid is left unchanged, so a quoted value can still contain such a
+/// space.
 fn decode(bytes: &[u8]) -> Option<String> {
     let text = plain_text::decode(bytes)?.replace("\r\n", "\n").replace('\r', "\n");
     let is_odd_space = |c: char| !c.is_ascii() && c.is_whitespace() || matches!(c, '\u{200b}' | '\u{feff}');
@@ -208,7 +210,7 @@ fn decode(bytes: &[u8]) -> Option<String> {
     Some(text.split_inclusive('\n').map(repair).collect())
 }
 
-/// Replaces a file at once, also behind a link. It keeps its mode, since it may have a join code.
+/// Atomically replaces a file, following symbolic links. The file keeps its mode, because it may contain a join code.
 fn replace(path: &Path, text: &str) -> std::io::Result<()> {
     let path = p2p_node_platform::canonicalize(path).or_else(|_| std::path::absolute(path))?;
     let mut new = tempfile::NamedTempFile::new_in(path.parent().unwrap_or(&path))?;
@@ -228,9 +230,10 @@ fn with_nearest_key(message: &str) -> Option<String> {
     Some(format!("unknown field `{key}`{tip}"))
 }
 
-/// Returns a line as it must be, if its value lacks the quotes of TOML. A value that may be secret is left out.
+/// If the value in `line` is not properly quoted for TOML, returns advice that shows the corrected line. A value that
+/// may be secret is hidden.
 fn with_quotes(line: &str) -> Option<String> {
-    /// Every code is longer.
+    /// Longer values are hidden as possible secrets. Every join code and recovery code is longer than this.
     const MAX_SHOWN_BYTES: usize = 40;
     let (key, value) = line.split_once('=')?;
     let key = key.trim();

@@ -1,4 +1,5 @@
-//! The options that are newer than [`Settings`](super::Settings), whose fields are frozen.
+//! Defines the node options that were added after [`Settings`](super::Settings), which cannot gain fields without
+//! breaking the library's API.
 
 use std::path::PathBuf;
 
@@ -7,24 +8,27 @@ use p2p_protocol::placement::PairPolicy;
 use super::{DisplayedSetting, HttpOrigin, MachineRole, PartialSettings};
 use crate::error::{Error, Result};
 
-/// Further options of a node. Start from the default, and set fields.
+/// Additional options of a node. Start from the default value, and set the fields that you need.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 #[non_exhaustive]
 pub struct NodeOptions {
-    /// Makes it a light machine that leaves the network when it stops, or after an hour's silence. A write then
-    /// succeeds only when a machine that stores copies has it.
+    /// Makes the node a light machine that leaves the network when it stops, or after it has been unreachable for an
+    /// hour. A write then succeeds only once a machine that stores copies has it.
     pub ephemeral: bool,
-    /// Whether the daemon's dashboard speaks HTTPS too, and nothing else to other machines.
+    /// Whether the dashboard also serves HTTPS. Other machines can then use only HTTPS.
     pub https: bool,
-    /// The chain and the key for that, in PEM. Without them the machine makes a certificate.
+    /// The PEM files with the certificate chain and private key for HTTPS. Without them, the machine generates its own
+    /// certificate.
     pub https_files: Option<(PathBuf, PathBuf)>,
-    /// The address under which devices and friends reach the daemon's dashboard from the internet.
+    /// The address at which devices and recipients of share links reach the dashboard from the internet.
     pub outside_address: Option<HttpOrigin>,
-    /// The settings file that decides `https`, unless an option or the environment does.
+    /// The settings file in which `https` can be changed; `None` if a flag or an environment variable overrides it.
     pub(crate) https_decided_in: Option<PathBuf>,
-    /// The same for `outside_address`.
+    /// The settings file in which `outside_address` can be changed; `None` if a flag or an environment variable
+    /// overrides it.
     pub(crate) outside_address_decided_in: Option<PathBuf>,
-    /// Strict if the user has set `replicas` to 3 or more. [`Settings`](super::Settings) cannot tell that from the default.
+    /// Whether two copies are enough in a two-machine network. `Strict` if the user has explicitly set `replicas` to 3
+    /// or more, which [`Settings`](super::Settings) cannot distinguish from the default.
     pub(crate) pair_policy: PairPolicy,
 }
 

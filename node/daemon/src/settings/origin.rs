@@ -1,4 +1,5 @@
-//! A dashboard address that must be configured, such as a proxy's URL or a DNS name.
+//! Parses the web origins at which the dashboard is reached and that the user must configure, such as a proxy's URL or
+//! a DNS name.
 
 use std::{fmt, str::FromStr};
 
@@ -15,10 +16,10 @@ impl HttpOrigin {
         self.secure
     }
 
-    /// Reads the address under which a machine is reached from the internet. It may lack its `https://`.
+    /// Parses the address at which a machine is reached from the internet. The `https://` prefix is optional.
     ///
     /// # Errors
-    /// A user-facing message.
+    /// Returns a user-facing message if `text` is not a valid HTTPS origin.
     pub fn parse_outside(text: &str) -> Result<Self, String> {
         let origin: Self =
             if text.contains("://") { text.parse() } else { format!("https://{}", text.trim()).parse() }?;

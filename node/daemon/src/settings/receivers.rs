@@ -1,4 +1,4 @@
-//! Where alerts go. Both settings may hold a secret, so they are displayed only in part.
+//! Parses the destinations of alerts: a command or a URL. Either may contain a secret, so only part of it is displayed.
 
 use std::{
     fmt,
@@ -9,12 +9,12 @@ use std::{
 use p2p_node_platform::shell;
 use url::Url;
 
-/// A program with its arguments. No shell runs it.
+/// A program and its arguments. It is run directly, not through a shell.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AlertCommand {
     /// A path, or a name to look up in `PATH`.
     pub program: PathBuf,
-    /// Its arguments.
+    /// The program's arguments.
     pub arguments: Vec<String>,
 }
 
@@ -22,7 +22,7 @@ impl FromStr for AlertCommand {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        // A path may have spaces.
+        // If the whole text names an existing file, do not split it, because the path may contain spaces.
         let words =
             if Path::new(text).is_file() { Some(vec![text.to_owned()]) } else { shlex::split(&shell::to_posix(text)) };
         let mut words = words.ok_or("a quotation mark is not closed")?.into_iter();

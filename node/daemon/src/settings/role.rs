@@ -1,4 +1,4 @@
-//! Whether a machine holds copies for the others.
+//! Defines a machine's role, which determines whether it stores copies for the other machines.
 
 use std::{fmt, str::FromStr};
 
@@ -8,15 +8,15 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum MachineRole {
-    /// It holds its share of the copies.
+    /// The machine stores its share of the copies.
     #[default]
     Full,
-    /// It holds only its pins, its unsent writes and a cache.
+    /// The machine stores only its pins, its unsent writes and a cache.
     Light,
 }
 
 impl MachineRole {
-    /// Says what the role does.
+    /// Returns a sentence that explains the role to the user.
     pub fn explanation(self) -> &'static str {
         match self {
             Self::Full => "A full machine holds copies for the others.",

@@ -17,7 +17,7 @@ const TIME_UNITS: [(&[&str], u64); 8] = [
     (&["y", "year", "years"], 365 * 86_400_000),
 ];
 
-/// Parses a duration such as `250ms`, `5m` or `1h30m`. Case counts only in `6M`, which is months.
+/// Parses a duration such as `250ms`, `5m` or `1h30m`. Units are case-insensitive, except that `M` means months.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let malformed = || format!("\"{}\" is not a duration; examples: 250ms, 30s, 5m, 1h30m, 7d", text.escape_debug());
     let (mut rest, mut total) = (text.trim(), 0_u64);
@@ -107,7 +107,8 @@ pub fn parse_size(text: &str) -> Result<u64, String> {
     total.ok_or_else(|| format!("\"{}\" is too large", text.escape_debug()))
 }
 
-/// Parses bytes a second: a size, with or without `/s`, or bits such as `10Mbit` or `10Mbps`.
+/// Parses a rate into bytes per second. Accepts a size, with or without `/s`, or a bit rate such as `10Mbit` or
+/// `10Mbps`.
 pub fn parse_rate(text: &str) -> Result<u64, String> {
     let size = text.trim().trim_end_matches("/s");
     if let Some(prefixed) = size.strip_suffix("Bps") {
@@ -120,12 +121,12 @@ pub fn parse_rate(text: &str) -> Result<u64, String> {
     }
 }
 
-/// A rate as it was typed.
+/// A transfer rate as entered by the user.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TypedRate {
-    /// As [`parse_rate`] reads it.
+    /// The rate in bytes per second, as parsed by [`parse_rate`].
     pub bytes: u64,
-    /// Whether its unit ends in a small b, with which providers write bits.
+    /// Whether the unit ends in a lower-case `b`, which internet providers use for bits.
     pub may_mean_bits: bool,
 }
 
@@ -137,12 +138,12 @@ impl FromStr for TypedRate {
     }
 }
 
-/// A capacity as it was typed.
+/// A storage capacity as entered by the user.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum TypedCapacity {
-    /// A size.
+    /// A size in bytes.
     Bytes(u64),
-    /// So many hundredths of the disk's size.
+    /// A percentage of the disk's size.
     Percent(u8),
 }
 

@@ -1,6 +1,7 @@
-//! Ends logins and tokens for good: a restored data directory has them again, but the other machines remember.
+//! Revokes logins and tokens permanently. Restoring the data directory from a backup would bring them back, so each
+//! revocation is also stored on the other machines.
 //!
-//! Each is a stopped row in the table of links, which release 0.3 passes on too.
+//! A revocation is a revoked row in the table of share links, because even release 0.3 forwards that table.
 
 use p2p_node_cluster::peers::clock_check::unix_seconds;
 use p2p_node_util::{
@@ -18,10 +19,10 @@ use crate::{
 };
 
 impl LocalNode {
-    /// Ends the login of a device.
+    /// Revokes the login of a device.
     ///
     /// # Errors
-    /// Fails if that cannot be saved. It then holds until a restart.
+    /// Fails if the revocation cannot be saved. It then lasts only until the next restart.
     #[boxed]
     pub async fn end_login(&self, id: String) -> Result<()> {
         let key = self.revocation_key(&id);
@@ -31,10 +32,10 @@ impl LocalNode {
         Ok(ended.map_err(|why| Error::failed(format!("The login was not revoked: {why}")))??)
     }
 
-    /// Replaces the token, and ends all logins and passwords.
+    /// Replaces the token, and revokes all logins and passwords.
     ///
     /// # Errors
-    /// Fails if that cannot be saved.
+    /// Fails if the change cannot be saved.
     #[boxed]
     pub async fn replace_token(&self) -> Result<DashboardAccess> {
         let key = self.token_key().await;
@@ -53,14 +54,16 @@ impl LocalNode {
         id_of(&format!("{}/{credential}", self.fs().local()))
     }
 
-    /// The salt stands for the token, and for those that lock-outs have put in its place.
+    /// Returns the revocation key of the token. It is derived from the login salt, so it also covers the tokens that
+    /// lock-outs have substituted since.
     async fn token_key(&self) -> Option<String> {
         let directory = self.data_dir().to_owned();
         let access = spawn_blocking(move || web::load(&directory)).await.ok()?.ok()??;
         Some(self.revocation_key(access.login_salt()))
     }
 
-    /// A login in an older copy of the directory has expired by itself when its row goes.
+    /// Records a revocation and sends it to the peers. The row is kept for `LOGIN_SECONDS`, by when the login has also
+    /// expired in any older copy of the data directory.
     async fn revoke(&self, key: Option<String>) {
         let _kept_by_the_peers = self.take_shares(ShareTable::of_stopped(key, unix_seconds() + LOGIN_SECONDS)).await;
         health::tell_all(self).await;

@@ -1,4 +1,5 @@
-//! The links of a network. Tables merge to the same result in any order, because a row only ever changes to stopped.
+//! Implements the replicated table of a network's share links. Tables merge to the same result in any order, because a
+//! row can only change from active to revoked.
 
 use std::{collections::BTreeMap, fmt};
 
@@ -7,27 +8,29 @@ use serde::{Deserialize, Serialize};
 
 use crate::calendar::WEEK;
 
-/// Open links from which no more are made. With the longest paths they take 4 MB of a message.
+/// No new link can be created while this many are active. With maximum-length paths, they take up 4 MB of a message.
 pub(super) const MAX_LINKS: usize = 500;
-/// Rows, stopped ones included, from which no more links are made. Twice as many are taken from peers.
+/// No new link can be created while the table has this many rows, including revoked ones. Up to twice as many are
+/// accepted from peers.
 const MAX_ROWS: usize = 10_000;
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct ShareLink {
     /// 128 random bits in hex.
     pub(super) secret: String,
-    /// For people.
+    /// The shared reference, for display only.
     pub(super) reference: String,
     pub(super) anchor: PathAnchor,
-    /// That of the network's key. A machine that a later key locks out knows the secret.
+    /// The version of the network key when the link was created. A later key invalidates the link, because a machine
+    /// that it locks out knows the secret.
     pub(super) key_version: usize,
 }
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct ShareRow {
-    /// Unix seconds.
+    /// The expiry time, in Unix seconds.
     until: u64,
-    /// `None` once it is stopped.
+    /// `None` once the link has been revoked.
     link: Option<ShareLink>,
 }
 
@@ -37,7 +40,7 @@ impl ShareRow {
     }
 }
 
-/// Rows by id.
+/// All share links, active and revoked, by id.
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(crate) struct ShareTable(BTreeMap<String, ShareRow>);
 
@@ -47,7 +50,7 @@ impl fmt::Debug for ShareTable {
     }
 }
 
-/// Returns the id of a link, which does not open it.
+/// Returns the id of a link. The id is a hash of the secret, so it does not give access to the link.
 pub(super) fn id_of(secret: &str) -> String {
     blake3::hash(secret.as_bytes()).to_hex()[..12].to_owned()
 }
@@ -57,7 +60,7 @@ impl ShareTable {
         Self([(id_of(&link.secret), ShareRow { until, link: Some(link) })].into())
     }
 
-    /// Returns stopped rows with these keys.
+    /// Returns a table of revoked rows with these keys.
     pub(super) fn of_stopped(keys: impl IntoIterator<Item = String>, until: u64) -> Self {
         Self(keys.into_iter().map(|key| (key, ShareRow { until, link: None })).collect())
     }
@@ -66,7 +69,7 @@ impl ShareTable {
         self.0.contains_key(key)
     }
 
-    /// Returns the links that work, each with its end.
+    /// Returns the active links, each with its expiry time.
     pub(super) fn open(&self, now: u64, key_version: usize) -> impl Iterator<Item = (&ShareLink, u64)> {
         self.0.values().filter_map(move |row| row.open(now, key_version))
     }
@@ -82,13 +85,14 @@ impl ShareTable {
         self.open(now, key_version).count() >= MAX_LINKS || rows.count() >= MAX_ROWS
     }
 
-    /// Returns the rows that stop the `chosen` links.
+    /// Returns a table that, when merged, revokes the `chosen` links.
     pub(super) fn stopping(&self, chosen: impl Fn(&ShareLink) -> bool) -> Self {
         let rows = self.0.iter().filter(|(_, row)| row.link.as_ref().is_some_and(&chosen));
         Self(rows.map(|(id, row)| (id.clone(), ShareRow { until: row.until, link: None })).collect())
     }
 
-    /// Returns whether `other` had news. A row stays for a week after its end, for machines whose clocks are behind.
+    /// Merges `other` into this table, and returns whether that added or revoked any row. A row is kept for a week
+    /// after it expires, for machines whose clocks are behind.
     pub(super) fn merge(&mut self, other: Self, now: u64) -> bool {
         let is_kept = |row: &ShareRow| now < row.until.saturating_add(WEEK);
         self.0.retain(|_, row| is_kept(row));

@@ -1,4 +1,5 @@
-//! Turns the findings of successive verdicts into one message when trouble begins, and one when it ends. No I/O.
+//! Debounces the findings of successive verdicts into alerts: one message when a problem begins, and one when it ends.
+//! Performs no I/O.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -10,27 +11,30 @@ use crate::{
     report::{Alert, AlertChange, AlertEvent},
 };
 
-/// Messages that wait for one receiver. The oldest give way.
+/// The maximum number of messages queued for one receiver. When the queue is full, the oldest message is dropped.
 const MAX_QUEUED: usize = 256;
-/// Machines that are missed within so many seconds have gone off together. Idle connections take minutes to break.
+/// Machines that disconnect within this many seconds of each other belong to the same outage. An idle connection can
+/// take minutes to be detected as broken.
 const OUTAGE_SPREAD: u64 = 300;
 
-/// Trouble that a verdict shows.
+/// A problem found in a verdict, which may raise an alert.
 pub(super) struct Trouble {
     pub(super) alert: Alert,
-    /// What was the matter, for the message at its end.
+    /// A description of the problem, used in the message that clears the alert.
     pub(super) summary: String,
-    /// The seconds that it must last before it is raised; `None` if it only keeps an alert open.
+    /// How many seconds the problem must last before its alert is raised. With `None`, the problem never raises an
+    /// alert, but keeps an existing one open.
     pub(super) patience: Option<u64>,
 }
 
-/// Unix seconds.
+/// The timing parameters of an alert update. Points in time are Unix seconds, and durations are seconds.
 #[derive(Clone, Copy)]
 pub(super) struct AlertTimes {
     pub(super) now: u64,
-    /// Nothing is raised or cleared before. After a start or a sleep, a machine must first find the others.
+    /// No alert is raised or cleared before this time, because a machine needs time to find its peers after a start or
+    /// a sleep.
     pub(super) settled: u64,
-    /// How long trouble must be gone before its alert is cleared.
+    /// How long a problem must have been absent before its alert is cleared.
     pub(super) calm: u64,
 }
 
@@ -39,7 +43,7 @@ pub(super) struct AlertUpdate {
     pub(super) events: Vec<AlertEvent>,
     /// When the next message may be due.
     pub(super) due: Option<u64>,
-    /// Whether something has changed that must outlast a restart.
+    /// Whether state has changed that must be persisted.
     pub(super) is_unsaved: bool,
 }
 
@@ -47,7 +51,8 @@ pub(super) struct AlertUpdate {
 struct OpenAlert {
     alert: Alert,
     summary: String,
-    /// The start of the *outage* that it belongs to: the absences of many machines, which share their two messages.
+    /// The start time of the *outage* that this alert belongs to, if any. In an outage many machines go offline
+    /// together, and share one message when it begins and one when it ends.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     outage: Option<u64>,
 }
@@ -66,24 +71,25 @@ pub(super) struct ReceiverQueue {
     pub(super) error: Option<String>,
 }
 
-/// Trouble is known by a key, which stays the same while its words change.
+/// The state of all alerts. Each problem is identified by a key, which stays the same when its message changes.
 #[derive(Default, Debug, Serialize, Deserialize)]
 pub(super) struct AlertLedger {
     open: BTreeMap<String, OpenAlert>,
     pub(super) queues: BTreeMap<String, ReceiverQueue>,
-    /// Since when trouble that is not open yet has been there. A machine that restarts daily must reach a day's wait.
+    /// The start time of each problem whose alert is not raised yet. It is persisted, so that a machine that restarts
+    /// daily can still complete a one-day wait.
     #[serde(default)]
     begun: BTreeMap<String, u64>,
-    /// Since when open trouble has been gone.
+    /// For each open alert whose problem has disappeared, the time at which it disappeared.
     #[serde(skip)]
     gone: BTreeMap<String, u64>,
-    /// What a person has ended, until its machine is back.
+    /// The keys of the alerts that the user has dismissed. A key is kept until its machine reconnects.
     #[serde(default)]
     pub(super) dismissed: BTreeSet<String>,
 }
 
 impl AlertLedger {
-    /// Returns the open alerts, with one for each outage.
+    /// Returns the open alerts, merging the alerts of each outage into one.
     pub(super) fn open(&self) -> Vec<Alert> {
         let outages = BTreeSet::from_iter(self.open.values().filter_map(|open| open.outage));
         let single = self.open.values().filter(|open| open.outage.is_none()).map(|open| open.alert.clone());
@@ -94,7 +100,7 @@ impl AlertLedger {
         self.open.contains_key(key)
     }
 
-    /// Returns the alert about the machines of an outage that are still away.
+    /// Returns the combined alert for the machines of an outage that are still offline.
     fn outage_alert(&self, start: u64) -> Option<Alert> {
         let parts = Vec::from_iter(self.open.values().filter(|open| open.outage == Some(start)));
         let first = parts.first()?;
@@ -107,7 +113,8 @@ impl AlertLedger {
         Some(Alert { message, ..first.alert.clone() })
     }
 
-    /// Closes an alert, and returns the message about that. In an outage only the last one has a message.
+    /// Closes an alert, and returns the message that announces this. Within an outage, only closing the last alert
+    /// produces a message.
     fn close(&mut self, key: &str, words: impl FnOnce(&str) -> String) -> Option<AlertEvent> {
         let open = self.open.remove(key)?;
         match open.outage {
@@ -120,7 +127,8 @@ impl AlertLedger {
         }
     }
 
-    /// Returns the start of the outage of each absence that belongs to one and is not open yet.
+    /// Groups the offline alerts that are not open yet into outages. Returns the outage's start time for each alert key
+    /// that belongs to one.
     fn new_outages(&self, troubles: &BTreeMap<String, Trouble>, now: u64) -> BTreeMap<String, u64> {
         let mut absences = Vec::new();
         for (key, trouble) in troubles {
@@ -132,7 +140,8 @@ impl AlertLedger {
         let mut outages = BTreeMap::new();
         for together in absences.chunk_by(|(earlier, _), (later, _)| later - earlier <= OUTAGE_SPREAD) {
             let first = together[0].0;
-            // With a short repair delay, the alert can be open before the last connection has broken.
+            // With a short repair delay, an outage's alert can already be open before the last connection is detected
+            // as broken.
             let open =
                 self.open.values().filter_map(|open| open.outage).find(|start| start.abs_diff(first) <= OUTAGE_SPREAD);
             if open.is_some() || together.len() >= MANY_MACHINES {
@@ -142,8 +151,10 @@ impl AlertLedger {
         outages
     }
 
-    /// Takes the `troubles` of a verdict. Where that `is_undecided`, an alert stays open, and a wait goes on.
-    /// `good_news` has, by key, better words for the end of an alert than that its trouble is over.
+    /// Raises and clears alerts according to the `troubles` of a verdict.
+    ///
+    /// If `is_undecided` returns true for a key, its alert stays open, or its wait continues. `good_news` maps keys to
+    /// messages that replace the generic "Resolved" message when the alert is cleared.
     pub(super) fn update(
         &mut self,
         troubles: BTreeMap<String, Trouble>,
@@ -181,7 +192,8 @@ impl AlertLedger {
             let outage = self.open.get(&key).map_or(outages.get(&key).copied(), |open| open.outage);
             if !self.open.contains_key(&key) {
                 let Some(mut patience) = patience else { continue };
-                // Each name with all copies in that room would have an alert of its own.
+                // Delay these alerts during an outage, or each name whose copies are all on the offline machines would
+                // raise its own.
                 if is_in_outage && alert.kind == "lost" {
                     patience = patience.max(DAY);
                 }
@@ -213,7 +225,7 @@ impl AlertLedger {
         update
     }
 
-    /// Ends the open alerts about a machine, and returns them.
+    /// Dismisses the open alerts about a machine, and returns them.
     pub(super) fn dismiss(&mut self, peer: &str) -> Vec<Alert> {
         let keys = Vec::from_iter(self.open.keys().filter(|key| key.starts_with(peer)).cloned());
         let mut alerts = Vec::new();
@@ -236,7 +248,8 @@ impl AlertLedger {
         }
     }
 
-    /// Keeps a queue for each of `receivers` and no other. A new one begins with the open alerts.
+    /// Keeps a queue for each of `receivers`, and drops all other queues. A new queue starts with the alerts that are
+    /// currently open.
     pub(super) fn set_receivers(&mut self, receivers: &[&str]) {
         self.queues.retain(|name, _| receivers.contains(&&**name));
         for receiver in receivers {
@@ -251,7 +264,7 @@ impl AlertLedger {
 mod tests {
     use super::*;
 
-    /// A letter a second: `x` is trouble, `.` is none, and `?` is a verdict that cannot tell.
+    /// Each character is one second: `x` is a problem, `.` is no problem, and `?` is an undecided verdict.
     #[test]
     fn brief_trouble_is_not_raised_and_a_brief_calm_clears_nothing() {
         let mut ledger = AlertLedger::default();

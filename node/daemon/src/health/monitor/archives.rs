@@ -1,7 +1,8 @@
-//! Keeps track of when each archive last had everything. Times are Unix seconds.
+//! Tracks when each archive last held all of the network's content. Times are Unix seconds.
 //!
-//! An archive's card names the catalogue of which it has all. A machine with another catalogue does not take it to be
-//! complete, so a file that was added a moment ago is never called archived.
+//! An archive's status report carries the fingerprint of the catalogue whose content it holds in full. A machine with a
+//! different catalogue does not consider the archive complete, so a file that was just added is never reported as
+//! archived.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -21,33 +22,37 @@ use crate::{
     report::{ArchiveReport, rfc3339_ago},
 };
 
-/// The repair loop answers at once, except while the node starts.
+/// How long to wait for the repair loop to report what the archive is missing. It answers immediately, except while the
+/// node starts.
 const SHORTFALL_TIMEOUT: Duration = Duration::from_secs(1);
-/// Bounds of the seconds until an incomplete archive is looked at again: as long as it has been so.
+/// Bounds, in seconds, on the wait before an incomplete archive is checked again. Within them, the wait equals the time
+/// for which the archive has been incomplete.
 const MIN_WAIT: u64 = 1;
 const MAX_WAIT: u64 = 30;
-/// Reading a large catalogue takes about a thousandth of the time. A small one is read at each review.
+/// Catalogue reads shorter than this are repeated at every review. Longer reads are spaced out so that they use about a
+/// thousandth of the elapsed time.
 const FREE_READING: Duration = Duration::from_millis(20);
 
-/// What an archive says of itself.
+/// The status that an archive publishes in its status report.
 #[derive(Clone, Copy, PartialEq, Default, Debug, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct SharedArchiveStatus {
-    /// When it last had everything. It is left to age while `catalogue` stays, so that an idle archive sends no cards.
+    /// When the archive last held all content. It is not refreshed while `catalogue` is unchanged, so that an idle
+    /// archive sends no status reports.
     pub(super) complete_at: Option<u64>,
-    /// The fingerprint of its catalogue, if it has all of that.
+    /// The fingerprint of the archive's catalogue, if the archive holds all content in that catalogue.
     pub(super) catalogue: Option<[u8; 16]>,
     missing_bytes: u64,
     seconds_left: Option<u64>,
 }
 
-/// What this machine knows of an archive beyond its card.
+/// This machine's own observations of an archive, in addition to the archive's status report.
 #[derive(Clone, Copy, Default, Debug, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct ArchiveSighting {
-    /// When it was last connected, and had all of this machine's catalogue.
+    /// When the archive was last seen connected and holding all content in this machine's catalogue.
     complete_at: Option<u64>,
-    /// By how much the names have grown since, while it is not connected.
+    /// While the archive is disconnected, the bytes by which the stored names have grown since it was last complete.
     newer_bytes: u64,
 }
 
@@ -101,7 +106,7 @@ pub(crate) fn archive_peers(node: &LocalNode) -> BTreeSet<PeerId> {
     known_archives(node, &node.monitor().record()).iter().map(|archive| archive.peer).collect()
 }
 
-/// Returns how each archive stands. It causes no traffic.
+/// Returns the state of each archive. Causes no network traffic.
 pub(crate) fn archive_reports(node: &LocalNode) -> Vec<ArchiveReport> {
     let archives = known_archives(node, &node.monitor().record());
     let unpublished = node.fs().unpublished();
@@ -126,7 +131,7 @@ pub(crate) fn archive_reports(node: &LocalNode) -> Vec<ArchiveReport> {
     archives.into_iter().map(report).collect()
 }
 
-/// The reviewer's part in this.
+/// Updates the archive statuses on behalf of the review worker.
 pub(super) struct ArchiveWatch {
     catalogue_syncs: broadcast::Receiver<CompletedCatalogueSync>,
     /// The connected peers whose catalogue this archive has fetched.
@@ -137,7 +142,7 @@ pub(super) struct ArchiveWatch {
 impl ArchiveWatch {
     pub(super) fn start(node: &LocalNode) -> Self {
         let mut record = node.monitor().record();
-        // What it had before the restart is looked at again.
+        // After a restart, do not claim to be complete until the content has been checked again.
         let unchecked =
             SharedArchiveStatus { catalogue: None, seconds_left: None, ..record.archive.unwrap_or_default() };
         record.archive = node.services().archive.is_some().then_some(unchecked);
@@ -148,7 +153,7 @@ impl ArchiveWatch {
         }
     }
 
-    /// Notes which archives have everything now. It takes microseconds.
+    /// Records which archives are complete now. Takes only microseconds.
     pub(super) fn poll(&mut self, node: &LocalNode) {
         let is_in_contact = node.services().archive.is_some() && self.is_in_contact(node);
         let now = node.monitor().now();
@@ -168,7 +173,8 @@ impl ArchiveWatch {
         node.monitor().record().archives = sightings;
     }
 
-    /// Returns whether this machine would have heard of new files.
+    /// Returns whether this machine would have learnt of new files: it has synced its catalogue with a connected peer,
+    /// or is the only machine.
     fn is_in_contact(&mut self, node: &LocalNode) -> bool {
         loop {
             match self.catalogue_syncs.try_recv() {
@@ -187,7 +193,7 @@ impl ArchiveWatch {
         is_only_machine || !self.informants.is_empty()
     }
 
-    /// Brings all that is known of the archives up to date. Returns when that is due again.
+    /// Refreshes the status of all archives, and returns the time until the next refresh is due.
     pub(super) async fn review(&mut self, node: &LocalNode) -> Option<Duration> {
         let began = Instant::now();
         let wait = self.review_own(node).await;
@@ -222,7 +228,7 @@ impl ArchiveWatch {
     }
 }
 
-/// Estimates what each archive lacks that cannot say so.
+/// Estimates the missing bytes of each disconnected archive, which cannot report them itself.
 async fn estimate_absent(node: &LocalNode) {
     let catalogue = &node.services().catalogue;
     let archives = known_archives(node, &node.monitor().record());
@@ -235,7 +241,8 @@ async fn estimate_absent(node: &LocalNode) {
     }
 }
 
-/// Returns by how many bytes the names have grown since a time. What was overwritten is not counted.
+/// Returns the bytes by which the stored names have grown since `time`. Data that was overwritten in place is not
+/// counted.
 async fn growth_since(catalogue: &Catalogue, time: u64) -> Result<u64, StoreError> {
     let is_newer = |version: &Publication| version.time_milliseconds >= time.saturating_mul(1000);
     let mut bytes = 0_u64;

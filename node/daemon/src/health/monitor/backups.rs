@@ -1,4 +1,4 @@
-//! What all machines know of a backup: its dates and its state, and neither its target nor a secret.
+//! Shares the status of each backup with all machines. Only dates and state are shared, never the target or a secret.
 
 use std::collections::BTreeMap;
 
@@ -11,14 +11,14 @@ use crate::{
     report::{BackupLine, BackupProgress, BackupState, rfc3339},
 };
 
-/// Times are Unix seconds.
+/// The status of a backup, as published in its writer's status report. Times are Unix seconds.
 #[derive(Clone, PartialEq, Default, Debug, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct SharedBackupStatus {
     complete_at: Option<u64>,
     checked_at: Option<u64>,
     behind_at: u64,
-    /// Never `behind`: each machine sees that for itself, also when the writer is dead.
+    /// Never `behind`. Each machine derives that state from `behind_at`, which works even if the writer has died.
     state: BackupState,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     left_out: Vec<String>,
@@ -56,7 +56,7 @@ impl SharedBackupStatus {
 }
 
 fn left_out(BackupStanding { only, keyless, unrestored, outdated, .. }: &BackupStanding) -> Vec<String> {
-    /// A card is small.
+    /// The maximum number of names listed, to keep the status report small.
     const MAX_NAMED: usize = 3;
     let listed = |names: &[String]| {
         let named = names.iter().take(MAX_NAMED).map(|name| format!("{name:.40}"));
@@ -93,7 +93,7 @@ pub(super) fn own_backup_statuses(node: &LocalNode) -> BTreeMap<String, SharedBa
     standings.iter().map(|standing| (standing.name.clone(), SharedBackupStatus::of(standing))).collect()
 }
 
-/// Returns the backups of all machines, this one's first.
+/// Returns the backups of all machines, starting with this machine's.
 pub(crate) fn backup_lines(node: &LocalNode) -> Vec<BackupLine> {
     let mut lines = Vec::from_iter(node.backups().service.standings().into_iter().map(|own| own_line(node, own)));
     let mut others = Vec::new();
@@ -105,7 +105,8 @@ pub(crate) fn backup_lines(node: &LocalNode) -> Vec<BackupLine> {
     for (peer, name, backup) in others {
         let member_list = node.services().catalogue.member_list();
         let last_seen = member_list.lock().get(&peer).map_or(0, |entry| entry.last_seen);
-        // Another machine has taken it over. After a month, a backup of any name counts as that.
+        // Hide a departed machine's backup once another machine has taken it over under the same name. After a month, a
+        // backup with any name counts as its replacement.
         let is_old = member_list.now().saturating_sub(last_seen) >= p2p_protocol::fresh::MEMBER_TTL.as_secs();
         let is_replaced = member_list.is_given_up(&peer) && lines.iter().any(|line| is_old || line.name == name);
         if !is_replaced {

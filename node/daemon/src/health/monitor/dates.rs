@@ -1,4 +1,4 @@
-//! Keeps the time at which each folder and pin of this machine was last complete, in Unix seconds.
+//! Tracks when each synced folder and pin on this machine was last complete, in Unix seconds.
 
 use std::collections::BTreeMap;
 
@@ -8,14 +8,15 @@ use serde::{Deserialize, Serialize};
 use super::{MonitorRecord, SharedArchiveStatus, backups::SharedBackupStatus, peer_reports::MAX_REPORT_ROWS};
 use crate::{health::verdict::Facts, report::SyncState};
 
-/// A folder that is not up to date, and has made no complete version since then.
+/// A folder that is not up to date, and has not produced a complete version since the time `since`.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct FolderLag {
     since: u64,
     version: Option<u64>,
 }
 
-/// What is complete has no date, so that an idle machine sends no cards. It is complete as of when it was last seen.
+/// The timestamps in a status report. Only incomplete items have one, so that an idle machine sends no new reports. An
+/// item without a timestamp was complete when its machine was last seen.
 #[derive(Clone, PartialEq, Default, Debug, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct PeerReportDates {
@@ -32,8 +33,8 @@ pub(super) fn pin_name(pin: &ResolvedPin) -> String {
 }
 
 impl MonitorRecord {
-    /// Notes what is complete `now`. The rest, unless it has a date, was so at the `last_look`. Returns whether that
-    /// should be saved at once.
+    /// Updates the times since which folders and pins have been incomplete. An item that has just become incomplete was
+    /// last complete at `last_look`. Returns whether the record should be saved immediately.
     pub(super) fn update_dates(&mut self, facts: &Facts, pins: &[ResolvedPin], last_look: u64, now: u64) -> bool {
         let mut lags = BTreeMap::new();
         for folder in &facts.status.folders {
@@ -42,7 +43,7 @@ impl MonitorRecord {
                 continue;
             }
             let since = match self.lags.get(&folder.name) {
-                // A busy folder is never up to date, but each of its versions was.
+                // A constantly changing folder is never up to date, but it was complete when each new version was made.
                 Some(lag) if lag.version != folder.version && has_all_files => now,
                 Some(lag) => lag.since,
                 None if folder.version.is_none() => now,
@@ -64,7 +65,7 @@ impl MonitorRecord {
         self.pins != before
     }
 
-    /// Returns the dates of all folders, and of the pins that have been incomplete for longest.
+    /// Returns the timestamps of all incomplete folders, and of the pins that have been incomplete the longest.
     pub(super) fn dates(&self) -> PeerReportDates {
         let mut pins = Vec::from_iter(&self.pins);
         pins.sort_by_key(|(_, since)| since.unwrap_or(u64::MAX));

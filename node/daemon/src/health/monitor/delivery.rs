@@ -1,4 +1,4 @@
-//! Gives each receiver its messages in order, and tries again until it has taken them.
+//! Delivers alert messages to each receiver in order, retrying until the receiver accepts them.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -15,13 +15,13 @@ use crate::{
     report::{Alert, AlertChange, AlertEvent, AlertReceiverLine},
 };
 
-/// A receiver that takes longer gets the message again.
+/// The timeout of one delivery attempt. A receiver that takes longer is sent the message again.
 const TIMEOUT: Duration = Duration::from_secs(120);
-/// Bounds of the doubling pause between two attempts.
+/// Bounds of the exponential backoff between delivery attempts.
 const MIN_PAUSE: Duration = Duration::from_secs(1);
 const MAX_PAUSE: Duration = Duration::from_secs(120);
 
-/// Makes one attempt to send a message, and returns why it failed.
+/// Makes one attempt to send an alert message. On failure, returns the reason.
 pub type AlertSender = Box<dyn Fn(AlertEvent) -> BoxFuture<'static, Result<(), String>> + Send + Sync>;
 
 impl LocalNode {
@@ -38,7 +38,7 @@ impl LocalNode {
         }
     }
 
-    /// Sends a test message, and waits until each receiver has taken it or failed.
+    /// Sends a test message, and waits until each receiver has accepted it or failed.
     #[boxed]
     pub async fn test_alert(&self) -> Vec<AlertReceiverLine> {
         let monitor = self.monitor();
@@ -102,13 +102,14 @@ impl Worker for AlertDelivery {
             }
         }
         self.monitor.queues_changed.send_replace(());
-        // The status shows each receiver's error.
+        // The failure counts as reported, because the status shows each receiver's error.
         sent.map_err(|why| Setback::new(SetbackKind::Reported, why))?;
         self.monitor.save_soon();
         Ok(NextRound::After(Duration::ZERO))
     }
 
-    /// A test message clears the error, and so ends the pause after a failure.
+    /// Waits until a message is queued and the receiver has no error. A test message clears the error, and so cuts the
+    /// backoff short.
     async fn woken(&mut self) {
         let mut changes = self.monitor.queues_changed.subscribe();
         while self.next_message().is_none() || self.has_failed() {

@@ -1,8 +1,10 @@
-//! Lets one dismissal end a notice that every machine has (`protocol/SPEC.md`, "Status cards").
+//! Propagates dismissals, so that a notice shown on every machine has to be dismissed only once (`protocol/SPEC.md`,
+//! "Status cards").
 //!
-//! A card lists a mark for each event that its user has dismissed. The mark names that very event, so a later one in
-//! the same words is a new notice. A drop is meant to be seen, so two rules keep its author from hiding it: its own
-//! mark does not count, and no notice ends before it has raised its alert.
+//! A status report lists a *mark* (a short hash) for each event that the machine's user has dismissed. A mark
+//! identifies one specific event, so a later event with the same text is a new notice. Users must see that versions
+//! were dropped, so two rules stop the machine that dropped them from hiding the notice: its own mark does not count,
+//! and no notice is dismissed before it has raised its alert.
 
 use std::collections::BTreeSet;
 
@@ -18,14 +20,15 @@ use crate::{
     node::{LocalNode, WeakNode},
 };
 
-/// The latest marks on a card, in 1.2 KB. A notice whose mark has gone is dismissed where it is.
+/// The maximum number of marks in a status report (1.2 KB); the newest are kept. Once its mark has been evicted, a
+/// notice must be dismissed on each machine that still shows it.
 const MAX_MARKS: usize = 64;
 
 fn mark(event: &str) -> String {
     blake3::hash(event.as_bytes()).to_hex()[..16].to_owned()
 }
 
-/// Returns the marks that end a notice, each with the machine that must not be the one to give it.
+/// Returns the marks that dismiss `notice`, each with the machine, if any, from which that mark is not accepted.
 fn marks_of(node: &LocalNode, notice: &SharedNotice) -> Vec<(String, Option<PeerId>)> {
     let of_note = |note: Publication| {
         let name = note.name.unwrap_or_default();
@@ -40,7 +43,7 @@ fn marks_of(node: &LocalNode, notice: &SharedNotice) -> Vec<(String, Option<Peer
     }
 }
 
-/// Puts the marks of the notices that `facts` show on this machine's card.
+/// Adds the marks of the shared notices in `facts` to this machine's status report, so that the peers dismiss them too.
 pub(super) fn tell(node: &LocalNode, facts: &Facts) {
     let verdict = judge(facts, Voice::Label);
     let notices = verdict.findings().filter_map(Finding::shared_notice);
@@ -81,7 +84,8 @@ fn seen_elsewhere(node: &LocalNode) -> Vec<SharedNotice> {
     notices
 }
 
-/// Ends those notices. It has a worker of its own, because a review must not wait for the disk.
+/// Starts the worker that clears notices dismissed on other machines. It is separate from the review worker, because a
+/// review must not wait for the disk.
 pub(super) fn start(node: &LocalNode) {
     let worker = DismissalWorker { node: node.downgrade(), due: node.monitor().dismissals_due.subscribe() };
     node.tasks().drive(WorkerPlan::new("dismissals"), worker);
@@ -96,7 +100,7 @@ impl Worker for DismissalWorker {
     async fn round(&mut self) -> RoundOutcome {
         let Some(node) = self.node.upgrade() else { return Ok(NextRound::Never) };
         for notice in seen_elsewhere(&node) {
-            // The notice itself stays, and says what to do.
+            // The failure counts as reported, because the notice remains visible and says what to do.
             end(&node, notice).await.map_err(|why| Setback::new(SetbackKind::Reported, why))?;
         }
         Ok(NextRound::WhenWoken)

@@ -1,4 +1,5 @@
-//! Spreads the cards and the share links: to each peer when it connects and at each change, and to one peer every hour.
+//! Exchanges status reports and share links with peers: with each peer when it connects and after every change, and
+//! with one peer every hour.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -30,32 +31,35 @@ use crate::{
     shares::ShareTable,
 };
 
-/// Fits all cards and links at their greatest size.
+/// Large enough for all status reports and share links of a message at their maximum size.
 const MAX_MESSAGE_BYTES: u64 = 16 << 20;
-/// Inbound streams that are served at once, and that wait.
+/// The maximum number of inbound streams served concurrently, and also the length of the queue of waiting streams.
 const MAX_INBOUND: usize = 8;
 const TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_DELAY: Duration = Duration::from_secs(10);
-/// The hourly exchange brings the cards of machines that are never connected to this one.
+/// The interval of the periodic exchange, which fetches the status reports of machines that never connect directly to
+/// this one.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(HOUR);
-/// A peer takes up to two seconds for its check.
+/// How long to wait for a peer's verdict. The peer's check takes up to two seconds.
 const VERDICT_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a person waits for a peer to take or confirm a link.
+/// How long a user's command waits for a peer to accept or confirm a share link.
 const LINK_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long an exchange waits for the disk.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Peers that are asked a question at once, so that one that has just died delays nothing.
+/// The number of peers queried in parallel, so that a peer that has just died causes no delay.
 const JUDGES: usize = 3;
-/// Up to so many rows of a digest cost less than the card beside them.
+/// With at most this many members, the full digest is always sent, because it is smaller than the status report that it
+/// accompanies.
 const ALWAYS_LISTED: usize = 8;
-/// Of a burst of new connections, one in this time compares all cards. Each peer of a hundred would say the same.
+/// During a burst of new connections, at most one exchange per this interval compares all status reports. A hundred
+/// peers would all return the same ones.
 const COMPARISON_PAUSE: Duration = Duration::from_secs(5);
 
-/// The cards that an exchange is about.
+/// Which status reports an exchange covers.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum PeerReportScope {
     All,
-    /// Those of its two ends, so that it costs the same in any network.
+    /// Only the reports of the two peers in the exchange, so that the cost does not depend on the size of the network.
     Pair,
 }
 
@@ -66,10 +70,10 @@ struct PeerReportMessage {
     known: PeerReportDigest,
     #[serde(rename = "cards")]
     peer_reports: ReportsByPeer,
-    /// Whether `known` has only the two ends.
+    /// Whether `known` covers only the two peers in the exchange.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pair: bool,
-    /// In a request: whether the peer's card must show its folders as they are now.
+    /// In a request: whether the peer must refresh the folder states in its status report before it responds.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     fresh: bool,
     /// In a request: the fingerprint of the catalogue whose copies are to be checked.
@@ -77,16 +81,17 @@ struct PeerReportMessage {
     check: Option<[u8; 16]>,
     #[serde(skip_serializing_if = "Option::is_none")]
     verdict: Option<SafetyReport>,
-    /// The digest of the sender's links. An earlier release sends none.
+    /// The digest of the sender's share links. Older releases do not send it.
     #[serde(skip_serializing_if = "Option::is_none")]
     links_digest: Option<String>,
-    /// The sender's links, once it knows that the digests differ.
+    /// The sender's share links. They are sent only once the sender knows that the two digests differ.
     #[serde(skip_serializing_if = "Option::is_none")]
     links: Option<ShareTable>,
 }
 
 impl PeerReportMessage {
-    /// Returns this node's digest, with its own card or with those that a peer with the digest `theirs` lacks.
+    /// Builds a message with this node's digest. It carries this node's own status report or, given the peer's digest
+    /// `theirs`, the reports that the peer is missing.
     fn of(node: &LocalNode, peer: PeerId, scope: PeerReportScope, theirs: Option<&PeerReportDigest>) -> Self {
         let local = node.fs().local().to_string();
         let pair = scope == PeerReportScope::Pair;
@@ -106,9 +111,10 @@ impl PeerReportMessage {
         Self { known, peer_reports, pair, links_digest: Some(node.shares().table.borrow().digest()), ..Self::default() }
     }
 
-    /// Takes over the sender's links, and returns this node's if the sender lacks some of them.
+    /// Merges the sender's share links, and returns this node's links if the sender is missing any of them.
     async fn merge_links(&mut self, node: &LocalNode) -> Option<ShareTable> {
-        // The links are merged at once. Only their file can be late, and must not hold up the news of a failing disk.
+        // The links are merged in memory immediately. Only saving them can time out, and it must not delay a report
+        // about a failing disk.
         if let Some(links) = self.links.take()
             && let Ok(Err(error)) = timeout(SAVE_TIMEOUT, node.take_shares(links)).await
         {
@@ -188,7 +194,7 @@ async fn respond(node: &LocalNode, peer: PeerId, mut stream: Stream) -> io::Resu
     }
     let scope = if request.pair { PeerReportScope::Pair } else { PeerReportScope::All };
     let mut response = PeerReportMessage { links, ..PeerReportMessage::of(node, peer, scope, Some(&request.known)) };
-    // A verdict on another catalogue would leave the peer's newest files out.
+    // Give a verdict only if the catalogues match. Otherwise it might not cover the peer's newest files.
     if request.check.is_some_and(|theirs| theirs == node.services().catalogue.fingerprint().0) {
         response.verdict = Some(node.status().verdict_on_copies().await);
     }
@@ -202,7 +208,7 @@ async fn exchange(
     mut scope: PeerReportScope,
     check: Option<[u8; 16]>,
 ) -> io::Result<Option<SafetyReport>> {
-    // An older release would send every card that a digest lacks.
+    // An older release does not support the pair scope, and would send every status report that the digest omits.
     let is_older =
         node.monitor().peer_report(&peer.to_string()).is_none_or(|peer_report| peer_report.trash_seconds.is_none());
     if is_older || node.monitor().member_list.lock().entries().count() <= ALWAYS_LISTED {
@@ -229,9 +235,9 @@ async fn spread(node: WeakNode, monitor: Arc<Monitor>, network: Network, protoco
     let mut table = network.peers();
     let mut peer_report = monitor.report_changed.subscribe();
     let Some(mut links) = node.upgrade().map(|node| node.shares().table.subscribe()) else { return };
-    // The peers that get the current card, each with the epoch of its connection.
+    // The peers that have been, or are being, sent the current status report, each with its connection epoch.
     let mut told = BTreeMap::new();
-    // A peer has one exchange at a time, so that an older card cannot overtake a newer one.
+    // Only one exchange runs per peer at a time, so that an older status report cannot overtake a newer one.
     let mut busy = BTreeSet::new();
     let mut running = FuturesUnordered::new();
     // The peers that have had an exchange on their present connection.
@@ -275,7 +281,8 @@ async fn spread(node: WeakNode, monitor: Arc<Monitor>, network: Network, protoco
     }
 }
 
-/// Returns whether the peer has got the own card, after a pause if not.
+/// Sends this machine's status report to `peer`, and returns whether that succeeded. On failure, waits for
+/// `RETRY_DELAY` before returning.
 async fn tell(node: WeakNode, peer: PeerId, scope: PeerReportScope) -> (PeerId, bool) {
     if let Some(node) = node.upgrade()
         && let Ok(Ok(_)) = timeout(TIMEOUT, exchange(&node, peer, scope, None)).await
@@ -286,7 +293,7 @@ async fn tell(node: WeakNode, peer: PeerId, scope: PeerReportScope) -> (PeerId, 
     (peer, false)
 }
 
-/// Begins an exchange with up to `most` connected peers. Each yields its peer if it succeeds.
+/// Starts an exchange with up to `most` connected peers. Each future yields its peer's id on success.
 fn exchanges(node: &LocalNode, most: usize) -> FuturesUnordered<impl Future<Output = Option<PeerId>>> {
     let table = node.services().network.peers().borrow().clone();
     let protocol = node.monitor().protocol.as_ref();
@@ -298,7 +305,8 @@ fn exchanges(node: &LocalNode, most: usize) -> FuturesUnordered<impl Future<Outp
     peers.take(most).map(|(peer, _)| with(*peer)).collect()
 }
 
-/// Gives all connected peers this node's links, and returns the machines that have not got them.
+/// Sends this node's status report and share links to all connected peers, and returns the members that did not receive
+/// them.
 pub(crate) async fn tell_all(node: &LocalNode) -> Vec<PeerId> {
     let told: Vec<_> = exchanges(node, usize::MAX).collect().await;
     let others = node.members().into_iter().map(|(peer, _)| peer);
@@ -307,20 +315,20 @@ pub(crate) async fn tell_all(node: &LocalNode) -> Vec<PeerId> {
         .collect()
 }
 
-/// Asks a connected peer for a card that is current, and returns whether it has answered.
+/// Asks a connected peer for a fresh status report, and returns whether it answered.
 pub(crate) async fn ask_for_report(node: &LocalNode, peer: PeerId) -> bool {
     let message = PeerReportMessage { fresh: true, ..PeerReportMessage::of(node, peer, PeerReportScope::All, None) };
     node.services().locate.connected().contains(&peer)
         && matches!(timeout(VERDICT_TIMEOUT, request(node, peer, message)).await, Ok(Ok(_)))
 }
 
-/// Takes over the links of the peer that answers first.
+/// Asks a few peers for their share links, and merges those of the first peer to answer.
 pub(crate) async fn ask_any(node: &LocalNode) {
     let mut answers = exchanges(node, JUDGES);
     while let Some(None) = answers.next().await {}
 }
 
-/// Has machines that store copies check them, and returns the first clear verdict.
+/// Asks a few storing peers to check the copies, and returns the first conclusive verdict.
 pub(crate) async fn ask_for_verdict(node: &LocalNode) -> Option<SafetyReport> {
     let catalogue = node.services().catalogue.fingerprint().0;
     let mut judges = node.status().storing_peers();

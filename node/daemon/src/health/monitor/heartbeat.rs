@@ -1,4 +1,5 @@
-//! Tells a service outside that all is well, so that it notices when no machine is left to send an alert.
+//! Sends a periodic heartbeat to an external service while the network is healthy. The service can then raise the alarm
+//! when no machine is left to send an alert.
 
 use std::{sync::Arc, time::Duration};
 
@@ -10,14 +11,15 @@ use super::{Monitor, review::POLL_INTERVAL};
 use crate::node::LocalNode;
 
 const INTERVAL: Duration = Duration::from_secs(300);
-/// One lost request must not look like a dead machine. This is also the time that an attempt may take.
+/// The delay before a failed heartbeat is retried, and the timeout of each attempt. It is short so that one lost
+/// request does not look like a dead machine.
 const RETRY_DELAY: Duration = Duration::from_secs(30);
 
-/// Makes one request, and returns why it failed.
+/// Sends one heartbeat request. On failure, returns the reason.
 pub type HeartbeatSender = Box<dyn Fn() -> BoxFuture<'static, Result<(), String>> + Send + Sync>;
 
 impl LocalNode {
-    /// Calls `send` every five minutes while a recent review has found all well, until the node stops.
+    /// Calls `send` every five minutes until the node stops, as long as a recent review has found the network healthy.
     pub fn send_heartbeats(&self, send: HeartbeatSender) {
         let heartbeat = Heartbeat { monitor: self.monitor().clone(), send, has_warned: false };
         self.tasks().drive(WorkerPlan::periodic("heartbeat", RETRY_DELAY), heartbeat);
@@ -41,7 +43,7 @@ impl Worker for Heartbeat {
             if !std::mem::replace(&mut self.has_warned, true) {
                 tracing::warn!("cannot send the heartbeat, will retry: {why}");
             }
-            // The service outside reports the silence.
+            // The failure counts as reported, because the external service reports the missing heartbeat.
             return Err(Setback::new(SetbackKind::Reported, why));
         }
         self.has_warned = false;

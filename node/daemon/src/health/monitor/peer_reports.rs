@@ -1,4 +1,5 @@
-//! What each machine has last said of itself (`protocol/SPEC.md`, "Status cards").
+//! Defines the status report that each machine publishes about itself, and stores and merges the latest report of each
+//! peer (`protocol/SPEC.md`, "Status cards").
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -15,24 +16,24 @@ use crate::{
     settings::MachineRole,
 };
 
-/// So many of the greatest size fit a message. The next exchange brings the rest.
+/// The number of maximum-size status reports that fit in one message. Any others follow in the next exchange.
 const REPORTS_PER_MESSAGE: usize = 256;
-/// A card has at most so many folders, and as many problems.
+/// The maximum number of folders in a status report, and also the maximum number of problems.
 pub(super) const MAX_REPORT_ROWS: usize = 32;
-/// A card with a few folders has 1 KB.
+/// The maximum encoded size of a status report. A typical report with a few folders is 1 KB.
 const MAX_REPORT_BYTES: usize = 32 * 1024;
 
 #[derive(Clone, PartialEq, Default, Debug, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct PeerReport {
-    /// Rises with each change.
+    /// Increases with each change to the report.
     pub(super) sequence: u64,
     pub(crate) label: String,
     pub(crate) version: String,
     pub(crate) role: MachineRole,
-    /// Whether it is full and not draining.
+    /// Whether the machine stores copies: it has the `full` role and is not draining.
     pub(crate) stores: bool,
-    /// Whether its repair has stopped for lack of room.
+    /// Whether repair on the machine has stopped for lack of free space.
     pub(crate) lacks_room: bool,
     pub(crate) sleeps: bool,
     pub(crate) capacity: u64,
@@ -42,36 +43,37 @@ pub(crate) struct PeerReport {
     pub(crate) problems: Vec<Finding>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) share_origin: Option<String>,
-    /// `None` if an older program has written the card or passed it on. The same goes for the next fields.
+    /// `None` if an older release wrote or forwarded the report. The same applies to the fields below.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) dates: Option<PeerReportDates>,
-    /// Equal for the daemons of one computer.
+    /// An identifier that is the same for all daemons on one computer.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) computer: Option<String>,
-    /// Its trash period. Only a release that knows the roster's notes says it.
+    /// The machine's trash period in seconds. Only releases that support membership notes send it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) trash_seconds: Option<u64>,
-    /// Where it serves links to its local network.
+    /// The address at which the machine serves share links to its local network.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) nearby_origin: Option<String>,
     /// The names with changes that no other machine is known to have.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) unsaved: Option<Vec<String>>,
-    /// The marks of its user's [dismissals](super::dismissals), the latest first.
+    /// The marks of the notices that the machine's user has [dismissed](super::dismissals), newest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) seen: Vec<String>,
 }
 
 impl PeerReport {
-    /// Returns the names with changes that may be only on its machine.
+    /// Returns the names with changes that may exist only on the reporting machine.
     pub(crate) fn unsaved(&self) -> Vec<String> {
-        // Release 0.4 does not list them, and dates each folder that is not complete.
+        // Release 0.4 does not send `unsaved`, but it sends a timestamp for each incomplete folder, so fall back on
+        // those folders.
         let dated = || self.dates.iter().flat_map(|dates| dates.folders.keys().cloned()).collect();
         self.unsaved.clone().unwrap_or_else(dated)
     }
 
-    /// Returns whether the two differ in more than their amounts of space. Other programs change those all the time, so
-    /// they alone are no reason to write to a sleeping disk.
+    /// Returns whether the two reports differ in anything but their space figures. Other programs change the free space
+    /// constantly, which alone is not worth waking a sleeping disk to save the record.
     pub(super) fn differs_beyond_space(&self, other: &Self) -> bool {
         let mut other = Self { sequence: self.sequence, ..other.clone() };
         other.capacity = self.capacity;
@@ -85,7 +87,7 @@ impl PeerReport {
         serde_json::to_vec(self).is_ok_and(|bytes| bytes.len() <= MAX_REPORT_BYTES)
     }
 
-    /// Drops folders, and then problems, until the peers accept it.
+    /// Removes folders, and then problems, until the report fits the size limit that peers enforce.
     pub(super) fn shorten(&mut self) {
         loop {
             if let Some(dates) = &mut self.dates {
@@ -104,7 +106,8 @@ impl PeerReport {
         PeerReportSummary { stores: self.stores, has_duties, has_backups, trash_seconds: self.trash_seconds }
     }
 
-    /// Fills in what an older program has left out, from the card before.
+    /// Restores the fields that an older release dropped when forwarding this report, using the `earlier` report of the
+    /// same machine.
     fn inherit(&mut self, earlier: &KnownPeerReport) {
         let Some(before) = &earlier.peer_report.dates else { return };
         let mut dates = PeerReportDates { folders: BTreeMap::new(), ..before.clone() };
@@ -121,7 +124,7 @@ impl PeerReport {
     }
 }
 
-/// For each peer id, the sequence number of its card and the seconds since any machine saw it.
+/// For each peer id, the sequence number of its status report and the seconds since any machine last saw that peer.
 pub(super) type PeerReportDigest = BTreeMap<String, (u64, u64)>;
 pub(super) type ReportsByPeer = BTreeMap<String, Arc<PeerReport>>;
 
@@ -130,12 +133,12 @@ struct KnownPeerReport {
     #[serde(rename = "card")]
     peer_report: Arc<PeerReport>,
     seen: u64,
-    /// Whether the machine has been watched, and its leaving is yet to be reported.
+    /// Whether the machine was being monitored, so that its departure from the network still has to be reported.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     was_watched: bool,
 }
 
-/// The cards of the other machines, by peer id.
+/// The status reports of the other machines, by peer id.
 #[derive(Default, Debug, Serialize, Deserialize)]
 pub(super) struct PeerReports(BTreeMap<String, KnownPeerReport>);
 
@@ -152,7 +155,7 @@ impl PeerReports {
         self.by_peer().map(|(peer, known)| (peer, &*known.peer_report))
     }
 
-    /// Returns the laptops that store copies, each with the time for which it has been away.
+    /// Returns the storing machines that sleep (such as laptops), each with the time since it was last seen.
     pub(super) fn sleepers(&self, now: u64) -> BTreeMap<PeerId, Duration> {
         let laptops = self.by_peer().filter(|(_, known)| known.peer_report.sleeps && known.peer_report.stores);
         laptops.map(|(peer, known)| (peer, Duration::from_secs(now.saturating_sub(known.seen)))).collect()
@@ -168,12 +171,13 @@ impl PeerReports {
     }
 
     pub(super) fn digest(&self, now: u64) -> PeerReportDigest {
-        // Rounding up keeps two machines from moving a third one's time forward.
+        // Round the age up. Otherwise two machines could keep advancing a third machine's last-seen time by exchanging
+        // digests.
         let row = |known: &KnownPeerReport| (known.peer_report.sequence, now.saturating_sub(known.seen) + 1);
         self.0.iter().map(|(peer, known)| (peer.clone(), row(known))).collect()
     }
 
-    /// Returns the cards that the sender of `digest` lacks.
+    /// Returns the status reports that the sender of `digest` is missing or has in an older version.
     pub(super) fn newer_than(&self, digest: &PeerReportDigest) -> ReportsByPeer {
         let newer = self
             .0
@@ -182,8 +186,9 @@ impl PeerReports {
         newer.take(REPORTS_PER_MESSAGE).map(|(peer, known)| (peer.clone(), known.peer_report.clone())).collect()
     }
 
-    /// Merges what `sender` knows, and returns whether a card has changed in a way that must be saved. The sender's own
-    /// card is always accepted, because its sequence numbers go back when it is restored from a backup.
+    /// Merges the status reports and last-seen times from `sender`, and returns whether a report has changed in a way
+    /// that must be saved. The sender's own report is always accepted, because its sequence number goes backwards when
+    /// the machine is restored from a backup.
     pub(super) fn merge(
         &mut self,
         sender: &str,
@@ -196,7 +201,7 @@ impl PeerReports {
             if let Some(known) = self.0.get(&peer).filter(|_| peer_report.dates.is_none() && peer != sender) {
                 Arc::make_mut(&mut peer_report).inherit(known);
             }
-            // Release 0.3 passes a card on without these fields.
+            // Release 0.3 drops these fields when it forwards a report, so keep the known values.
             if let Some(known) = self.0.get(&peer)
                 && peer_report.trash_seconds.is_none()
                 && peer_report.version == known.peer_report.version
@@ -230,7 +235,7 @@ impl PeerReports {
         }
     }
 
-    /// Tells the roster of the cards, and keeps those of the machines that stay on it.
+    /// Passes the status reports to the member list, and discards the reports of machines that are no longer members.
     pub(super) fn follow(&mut self, member_list: &mut MemberList, now: u64) {
         for (peer, known) in self.by_peer() {
             member_list.on_report(now, peer, known.seen, known.peer_report.summary());
@@ -238,7 +243,7 @@ impl PeerReports {
         member_list.expire(now);
         self.0.retain(|peer, known| {
             let Ok(peer) = peer.parse() else { return false };
-            // One that has gone stays until that is reported.
+            // Keep a departed machine's report until its departure has been announced to the user.
             let Some(entry) = member_list.get(&peer) else {
                 return known.was_watched && has_retired(member_list, &peer);
             };
@@ -248,7 +253,7 @@ impl PeerReports {
         });
     }
 
-    /// Returns the notes of the watched machines that have left since the last call.
+    /// Returns the membership notes of the monitored machines that have left since the last call.
     pub(super) fn take_departures(&mut self, member_list: &MemberList) -> Vec<MembershipNote> {
         let mut notes = Vec::new();
         for (peer, known) in self.0.iter_mut().filter(|(_, known)| known.was_watched) {
@@ -267,7 +272,7 @@ fn has_retired(member_list: &MemberList, peer: &PeerId) -> bool {
     member_list.departure(peer).is_some_and(Departure::ends_storing)
 }
 
-/// The length comes first, because decoding takes time with its square.
+/// Checks the length first, because base58 decoding takes quadratic time.
 fn is_peer_id(text: &str) -> bool {
     text.len() <= 64 && text.parse::<PeerId>().is_ok()
 }

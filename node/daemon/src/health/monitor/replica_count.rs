@@ -1,4 +1,4 @@
-//! Runs one census at a time in the background, so that no verdict waits for a large one.
+//! Runs replica counts in the background, one at a time, so that a verdict never waits for a long count.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -13,22 +13,22 @@ use crate::{
     node::LocalNode,
 };
 
-/// How long after the start of a census callers wait for it.
+/// How long callers wait for a replica count, measured from the start of the count.
 const MAX_WAIT: Duration = Duration::from_secs(1);
-/// An open dashboard asks every second. While nothing changes, a census is followed by a pause of so many times its
-/// duration, within these bounds.
+/// While nothing changes, each replica count is followed by a pause of this multiple of its duration, clamped to the
+/// bounds below. The pause is needed because an open dashboard requests the status every second.
 const PAUSE_FACTOR: u32 = 50;
 const MIN_PAUSE: Duration = Duration::from_secs(1);
 const MAX_PAUSE: Duration = Duration::from_secs(600);
-/// The age at which a result is no evidence any more. Reviews renew it before.
+/// The age at which a result is too old to be trusted. The monitor's reviews refresh it before then.
 const MAX_AGE: Duration = Duration::from_secs(1800);
 
-/// Counts are valid only while this stays the same.
+/// The conditions under which a replica count was taken. Its result is valid only while they stay the same.
 #[derive(Clone, PartialEq, Debug)]
 struct ReplicaCountTerms {
     keepers: BTreeSet<PeerId>,
     peer_changes: u64,
-    /// Whether this machine misses a chunk that no other has.
+    /// Whether this machine is missing a chunk that no other machine has.
     has_unavailable: bool,
 }
 
@@ -46,7 +46,7 @@ struct FinishedReplicaCount {
 pub(super) struct ReplicaCountState {
     running_since: Option<Instant>,
     last: Option<FinishedReplicaCount>,
-    /// Those of `last`, unless a census is running with them.
+    /// The counts behind `last`. A running replica count takes them, and puts them back when it ends.
     counts: ReplicaCount,
 }
 
@@ -56,7 +56,8 @@ impl ReplicaCountState {
     }
 }
 
-/// Returns the census that the facts ask for, and starts one if it is due.
+/// Returns the result of the replica count that `facts` require, if it is available by `deadline`. Starts a new count
+/// if one is due.
 pub(crate) async fn count_replicas(node: &LocalNode, facts: &Facts, deadline: Instant) -> Option<ReplicaCountFacts> {
     let scope = facts.replica_count_scope()?;
     let services = node.services();
@@ -77,7 +78,7 @@ pub(crate) async fn count_replicas(node: &LocalNode, facts: &Facts, deadline: In
             state.running_since = Some(Instant::now());
             start(node, std::mem::take(&mut state.counts), terms.clone(), scope);
         }
-        // Callers wait only for the end.
+        // Do not notify the receivers, because they wait only for a count to end.
         false
     });
     let running_since = shared.borrow().running_since;

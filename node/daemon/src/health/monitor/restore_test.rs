@@ -1,4 +1,4 @@
-//! Runs the drill once a week or on request, and remembers its result.
+//! Runs the restore test once a week or on request, and records its result.
 
 use std::time::Duration;
 
@@ -16,14 +16,15 @@ use crate::{
     report::{MachineReport, MachineState, RestoreTestReport, rfc3339_in},
 };
 
-/// How often the date is looked at.
+/// How often the worker checks whether a restore test is due.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 impl LocalNode {
-    /// Rebuilds random files from the other machines alone. The result goes into the status.
+    /// Runs a restore test, which rebuilds randomly chosen files using only the other machines' copies. The result
+    /// appears in the status.
     ///
     /// # Errors
-    /// Fails if the store does.
+    /// Fails on a store error.
     #[boxed]
     pub async fn drill(&self, progress: &Sender<JobProgress>) -> Result<RestoreTestReport> {
         let report = self.try_restore_test(self.last_failures(), 1, progress).await?;
@@ -31,7 +32,8 @@ impl LocalNode {
         Ok(report)
     }
 
-    /// A drill reads these again, or a sample that misses them would clear the alert.
+    /// Returns the files that failed the last restore test. The next test must read them again, or a random sample that
+    /// skips them would clear the alert.
     fn last_failures(&self) -> Vec<String> {
         self.monitor().last_restore_test().map(|last| last.failed).unwrap_or_default()
     }
@@ -59,7 +61,8 @@ impl LocalNode {
 
     fn record_restore_test(&self, report: RestoreTestReport) {
         let monitor = self.monitor();
-        // What failed while a machine was off is due again at once, so that the alert ends when that returns.
+        // A test that failed while a machine was offline is due again immediately, so that the alert clears when that
+        // machine returns.
         let is_final = report.failed.is_empty() || self.fs().is_all_connected();
         let mut record = monitor.record();
         record.drill = Some(report);
@@ -67,7 +70,7 @@ impl LocalNode {
         monitor.news.send_replace(());
     }
 
-    /// A failed drill is repeated after a day.
+    /// Returns whether a restore test is due: a week after a successful test, or a day after a failed one.
     fn is_restore_test_due(&self) -> bool {
         let record = self.monitor().record();
         let has_failed = record.drill.as_ref().is_some_and(|last| !last.failed.is_empty());
@@ -84,11 +87,14 @@ pub(super) fn start_weekly(node: &LocalNode) {
     node.tasks().drive(plan, WeeklyRestoreTest { node: node.downgrade(), doubt: None });
 }
 
-/// A first failure is not recorded, since a machine may have been asleep, or a file just added. The drill is repeated
-/// after the repair delay when all machines are connected, and otherwise after a day. A second failure is recorded.
+/// The worker that runs the weekly restore test.
+///
+/// A first failure is not recorded, because a machine may have been asleep or a file may have just been added. The test
+/// is repeated after the repair delay if all machines are connected, and otherwise after a day. A second failure is
+/// recorded.
 struct WeeklyRestoreTest {
     node: WeakNode,
-    /// The time of that failure, and the files.
+    /// The time of the unrecorded first failure, and the files that failed.
     doubt: Option<(Instant, Vec<String>)>,
 }
 
@@ -102,12 +108,12 @@ impl Worker for WeeklyRestoreTest {
             Setback::new(SetbackKind::Absence, "some files could not be read, so the restore test will be repeated");
         let suspects = match &self.doubt {
             Some((at, _)) if at.elapsed() < node.monitor().repair_delay => return Err(in_doubt),
-            // The machine that was asleep may be back, although another is off now.
+            // Retry after a day even if a machine is offline, because the one that caused the failure may be back.
             Some((at, _)) if !node.fs().is_all_connected() && at.elapsed().as_secs() < DAY => return Err(in_doubt),
             Some((_, failed)) => failed.clone(),
             None => node.last_failures(),
         };
-        // A name with one copy is not meant to outlast its machine.
+        // Skip names with a single copy, which are not expected to survive the loss of their machine.
         let report = node.try_restore_test(suspects, 2, &Sender::default()).await?;
         if report.failed.is_empty() || self.doubt.is_some() {
             self.doubt = None;

@@ -1,5 +1,5 @@
-//! Takes the verdict whenever something has changed, and updates the own card and the alerts.
-//! It causes traffic only if the facts ask for a census.
+//! Re-evaluates the verdict whenever something changes, and updates this machine's status report and the alerts. Each
+//! evaluation is called a *review*. It causes network traffic only if the facts require a replica count.
 
 use std::{
     cmp::Reverse,
@@ -38,32 +38,37 @@ use crate::{
 };
 
 pub(super) const WORKER: &str = "monitor";
-/// Every wait in a review ends within seconds. After this time, the last one is no evidence any more.
+/// The time after which the review worker counts as hung, and its last result is no longer trusted. Every wait within a
+/// review normally ends within seconds.
 const HANG_LIMIT: Duration = Duration::from_secs(120);
 /// How often the [`VitalSigns`] are read, and the longest time between two reviews.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(3);
 const REVIEW_INTERVAL: Duration = Duration::from_secs(600);
-/// Even a tiny catalogue can take this long to read, if a write is being synced.
+/// Catalogue reads shorter than this are not throttled. Even a tiny catalogue can take this long to read while a write
+/// is being synced to disk.
 const FREE_READING: Duration = Duration::from_millis(20);
-/// Outlasts the first retries of a failed write. A shorter repair delay shortens it.
+/// The delay of alerts with brief patience, long enough to cover the first retries of a failed write. It is capped at
+/// the repair delay.
 const BRIEF: Duration = Duration::from_secs(15);
-/// The time for finding the other machines after a start or a sleep. A shorter repair delay shortens it.
+/// The time allowed for finding the other machines after a start or a sleep. It is capped at the repair delay.
 const SETTLE: Duration = Duration::from_secs(10);
-/// The machine has slept if the date has gained so many seconds on the monotonic clock.
+/// The machine is assumed to have slept if the wall clock has advanced this many seconds more than the monotonic clock.
 const MIN_SLEEP: u64 = 60;
-/// Cards without a new problem are sent in a burst of so many, and then one in so many seconds.
+/// Rate limit for status reports whose problems are unchanged: a burst of `ROUTINE_BURST` reports, then one every
+/// `ROUTINE_SECONDS`.
 const ROUTINE_BURST: u32 = 20;
 const ROUTINE_SECONDS: u32 = 60;
-/// The same for an archive and the writer of a backup, whose cards must follow each save and each run.
+/// Replaces `ROUTINE_SECONDS` on an archive or a machine that writes a backup, whose status report must promptly
+/// reflect each save and each backup run.
 const PRESSING_SECONDS: u32 = 10;
-/// A message has two such lines, and ntfy takes no more than 4,096 bytes.
+/// The maximum length of an alert's summary or details. A message contains both, and ntfy accepts at most 4,096 bytes.
 const MAX_LINE_CHARS: usize = 400;
 
-/// What the heartbeat and the metrics show of the last review.
+/// The result of the last review, as used by the heartbeat and the metrics.
 #[derive(Default, Debug)]
 pub(super) struct ReviewOutcome {
     is_well: bool,
-    /// When the vital signs last showed that it still holds.
+    /// When a poll of the vital signs last confirmed that this result is still valid.
     confirmed_at: Option<Instant>,
     /// The level of each finding, by its summary.
     pub(super) levels: BTreeMap<String, SafetyLevel>,
@@ -75,7 +80,8 @@ impl ReviewOutcome {
     }
 }
 
-/// What takes microseconds to read, and changes when the verdict is likely to.
+/// Indicators that take only microseconds to read, and that change when the verdict is likely to change. A change
+/// triggers a review.
 #[derive(PartialEq)]
 struct VitalSigns {
     folders: u64,
@@ -121,15 +127,16 @@ struct Reviewer {
     news: watch::Receiver<()>,
     member_list: watch::Receiver<()>,
     peers: watch::Receiver<Arc<PeerTable>>,
-    /// Those of the last poll that came to its end.
+    /// The vital signs from the last poll that completed.
     signs: Option<VitalSigns>,
     has_battery: bool,
     computer: Option<String>,
     polled_at: Instant,
-    /// The date of the poll before that one.
+    /// The time of the poll before the one at `polled_at`, in Unix seconds.
     last_look: Option<u64>,
     woke_at: Instant,
-    /// The last reading of the catalogue, its revision then, and the earliest time for the next.
+    /// The result of the last catalogue read, the catalogue's revision at that read, and the earliest time for the next
+    /// read.
     wanted: Option<(WantedCopies, WantedRevision, Instant)>,
     archives: ArchiveWatch,
     routine: TokenBucket,
@@ -137,7 +144,7 @@ struct Reviewer {
     saved_at: Option<Instant>,
 }
 
-/// Writes the first card, and starts the reviews.
+/// Builds this machine's first status report, and starts the review worker.
 pub(super) fn start(node: &LocalNode) {
     let now = Instant::now();
     let routine = TokenBucket::new(now.into_std(), ROUTINE_BURST * ROUTINE_SECONDS, 1);
@@ -168,7 +175,7 @@ pub(super) fn start(node: &LocalNode) {
     super::watchdog::start(node, facts.status.machines[0].clone());
 }
 
-/// Returns once the disk has been seen to fail and to take no writes.
+/// Returns once the disk is reported as failing and not writable.
 async fn until_unwritable(node: &LocalNode) {
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -179,14 +186,15 @@ async fn until_unwritable(node: &LocalNode) {
     }
 }
 
-/// Tells the repair which machines it waits longer for.
+/// Tells the repair loop which machines sleep, so that it waits longer before replacing their copies.
 fn name_sleepers(node: &LocalNode) {
     let mut sleepers = node.monitor().record().others.sleepers(node.monitor().now());
     sleepers.retain(|peer, _| node.monitor().member_list.lock().stores(peer));
     node.services().repair.set_sleepers(sleepers);
 }
 
-/// Sends one message about the watched machines that have left. It opens no alert, since nothing is left to do.
+/// Sends a one-off message about the monitored machines that have left the network. No alert is opened, because the
+/// user has nothing to do.
 fn report_departures(node: &LocalNode) {
     let monitor = node.monitor();
     let notes = monitor.current_record().others.take_departures(&monitor.member_list.lock());
@@ -204,7 +212,7 @@ fn report_departures(node: &LocalNode) {
 }
 
 fn report_folders(facts: &Facts) -> Vec<MachineFolder> {
-    // The date of a complete folder moves all the time, and would make each card a new one.
+    // Omit the timestamp. For a complete folder it advances constantly, which would make every status report look new.
     let undated = |folder: &MachineFolder| MachineFolder { complete_as_of: None, ..folder.clone() };
     facts.status.machines[0].folders.iter().take(MAX_REPORT_ROWS).map(undated).collect()
 }
@@ -214,7 +222,8 @@ fn report_unsaved(facts: &Facts) -> Option<Vec<String>> {
     Some(names.into_iter().take(MAX_REPORT_ROWS).cloned().collect())
 }
 
-/// Puts the present folders on the own card, ahead of the next review. Returns whether that has changed it.
+/// Updates the folder states in this machine's status report without waiting for the next review. Returns whether the
+/// report changed.
 pub(crate) fn refresh_own_report(node: &LocalNode) -> bool {
     let facts = node.status().facts(None);
     let own = &mut node.monitor().record().own;
@@ -227,14 +236,15 @@ pub(crate) fn refresh_own_report(node: &LocalNode) -> bool {
     is_new
 }
 
-/// Gives the peers a card with the present folders. They decide whether a machine that has left is missed, and it may
-/// be off a moment later.
+/// Sends the peers a status report with the current folder states. The folders determine whether peers alert on this
+/// machine's absence, and it may be switched off a moment later.
 pub(crate) async fn tell_folders(node: &LocalNode) {
     refresh_own_report(node);
     super::exchange::tell_all(node).await;
 }
 
-/// Identifies this computer within the network. Machines that were set up from one image differ only in their names.
+/// Returns an identifier for this computer within the network. It includes the host name, because computers cloned from
+/// one image share a machine id.
 fn computer(network: &str) -> Option<String> {
     let parts = [network.as_bytes(), &machine::id().ok()?, machine::host_name().as_bytes()].join(&0);
     Some(blake3::hash(&parts).to_hex()[..16].to_owned())
@@ -249,7 +259,8 @@ impl Worker for Reviewer {
             | self.peers.borrow_and_update().has_changed()
             | self.member_list.borrow_and_update().has_changed();
         let signs = Some(VitalSigns::of(&node));
-        // They are taken, so that a review that panics is repeated, and no poll passes for its success.
+        // Take the old signs out, so that if the review panics, the next poll repeats it instead of assuming that it
+        // succeeded.
         let has_changed = self.signs.take() != signs;
         if has_news || has_changed || self.review_at <= Instant::now() {
             let is_unsaved = self.review(&node).await;
@@ -269,14 +280,15 @@ impl Reviewer {
         let now = monitor.now();
         let mut record = monitor.record();
         let before = std::mem::replace(&mut record.awake, now);
-        // This look dates the connected machines.
+        // Reading the member list updates the last-seen times of the connected machines.
         drop(monitor.member_list.current());
         if now > before + self.polled_at.elapsed().as_secs() + MIN_SLEEP {
             self.woke_at = Instant::now();
             self.review_at = Instant::now();
         }
         self.polled_at = Instant::now();
-        // The time before the first look is that between two runs, which the record has judged when it was loaded.
+        // Skip the first poll. The gap before it is the time between two runs, which was already recorded when the
+        // record was loaded.
         let last_look = self.last_look.replace(before);
         if last_look.is_some() && record.note_absence(before, now) {
             self.review_at = Instant::now();
@@ -287,7 +299,7 @@ impl Reviewer {
         self.review_at = self.review_at.min(Instant::now() + wait);
     }
 
-    /// Returns whether the record has changed.
+    /// Runs one review, and returns whether the record has changed and needs saving.
     async fn review(&mut self, node: &LocalNode) -> bool {
         self.review_at = Instant::now() + REVIEW_INTERVAL;
         let monitor = node.monitor();
@@ -310,7 +322,7 @@ impl Reviewer {
         let absent = facts.status.machines.iter().filter(|machine| !machine.connected);
         monitor.record().alerts.dismissed.retain(|key| absent.clone().any(|machine| key.starts_with(&machine.peer_id)));
         if facts.status.machines.len() < node.members().len() {
-            // One is not listed while it is being dialled for the first time.
+            // A member is not listed while it is being dialled for the first time, so review again soon.
             self.review_within(BRIEF);
         }
 
@@ -325,7 +337,7 @@ impl Reviewer {
         let is_well = facts.check.is_some() && !is_critical && monitor.open_alerts().is_empty();
         monitor.reviewed.send_replace(ReviewOutcome { is_well, confirmed_at: Some(Instant::now()), levels });
 
-        // These can change while the vital signs do not.
+        // Review again soon in these cases, because they can change without any change in the vital signs.
         let is_checked = facts.check.as_ref().is_some_and(CopyFindings::is_conclusive);
         let has_problems = !monitor.record().own.problems.is_empty();
         if !is_checked || has_problems || facts.status.replication.missing > 0 {
@@ -334,9 +346,10 @@ impl Reviewer {
         is_unsaved
     }
 
-    /// Returns whether the record has changed in a way that the card may not show.
+    /// Updates the timestamps of folders and pins. Returns whether the record has changed in a way that the status
+    /// report may not show.
     fn update_dates(&self, node: &LocalNode, facts: &Facts) -> bool {
-        // A failing disk erases no date.
+        // Keep the existing timestamps if the pins cannot be read, as on a failing disk.
         let Ok(pins) = node.services().pin.list_all() else { return false };
         let now = node.monitor().now();
         node.monitor().record().update_dates(facts, &pins, self.last_look.unwrap_or(now), now)
@@ -348,7 +361,7 @@ impl Reviewer {
         let catalogue = services.copy_check.wanted_revision();
         if self.wanted.as_ref().is_none_or(|(_, read, not_before)| *read != catalogue && *not_before <= began) {
             let wanted = services.copy_check.wanted_copies().await?;
-            // Reading a large catalogue takes about a thousandth of the time.
+            // Space the reads out so that a large catalogue uses about a thousandth of the elapsed time.
             self.wanted = Some((wanted, catalogue, began + 1000 * began.elapsed().saturating_sub(FREE_READING)));
         }
         if let Some((_, read, not_before)) = &self.wanted
@@ -359,7 +372,7 @@ impl Reviewer {
         timeout(POLL_INTERVAL, services.copy_check.local_findings(self.wanted.clone()?.0)).await.ok()?
     }
 
-    /// Returns whether the card has changed in a way that must be saved.
+    /// Rebuilds this machine's status report, and returns whether it has changed in a way that must be saved.
     fn update_report(&mut self, node: &LocalNode, facts: &Facts, verdict: &Verdict) -> bool {
         let monitor = node.monitor();
         let now = monitor.now();
@@ -405,7 +418,7 @@ impl Reviewer {
         is_unsaved
     }
 
-    /// Returns whether the record has changed.
+    /// Raises and clears alerts according to `verdict`, and returns whether the record has changed.
     fn update_alerts(&mut self, monitor: &Monitor, facts: &Facts, verdict: &Verdict) -> bool {
         let now = monitor.now();
         let settling = SETTLE.min(monitor.repair_delay).saturating_sub(self.woke_at.elapsed());
@@ -425,7 +438,8 @@ impl Reviewer {
     }
 }
 
-/// Returns one problem for each alert, the most serious first. The `earlier` ones stay where the verdict is undecided.
+/// Returns the problems for the status report, one per alert key, the most serious first. A problem in `earlier` is
+/// kept while the verdict on it is undecided.
 fn report_problems(facts: &Facts, verdict: &Verdict, earlier: &[Finding]) -> Vec<Finding> {
     let undecided = earlier.iter().filter(|problem| problem.key().is_some_and(|key| verdict.is_undecided(&key)));
     let mut by_key = BTreeMap::new();
@@ -449,7 +463,8 @@ fn report_problems(facts: &Facts, verdict: &Verdict, earlier: &[Finding]) -> Vec
     problems
 }
 
-/// Free space changes all the time, so it counts from a hundredth on.
+/// Returns whether `new` differs enough from `old` to be sent. Free space changes constantly, so changes of up to 1% of
+/// the capacity are ignored.
 fn differs(old: &PeerReport, new: &PeerReport) -> bool {
     let settle = |old: u64, new: u64, of: u64| if old.abs_diff(new) <= of / 100 { old } else { new };
     let mut new = PeerReport { sequence: old.sequence, ..new.clone() };
@@ -467,7 +482,7 @@ fn differs(old: &PeerReport, new: &PeerReport) -> bool {
     *old != new
 }
 
-/// Returns the trouble in a verdict by key. Of findings with the same key, the first counts.
+/// Converts findings into problems, indexed by alert key. If several findings have the same key, the first is used.
 pub(super) fn troubles<'a>(
     findings: impl Iterator<Item = &'a Finding>,
     own_label: &str,
@@ -486,7 +501,8 @@ pub(super) fn troubles<'a>(
             };
             let label = if alarm.peer.is_empty() { own_label } else { &alarm.label };
             let summary = sentence(&plain(&finding.report.summary));
-            // A machine's notes name files, which may be encrypted. Those of the network name only folders.
+            // Omit the notes of a finding about one machine, because they name files that may be encrypted. Notes about
+            // the whole network name only folders.
             let notes = if alarm.peer.is_empty() { &finding.report.notes[..] } else { &[] };
             let details = whole_sentences([notes, &finding.report.advice].concat());
             let message = format!("{summary} {}", plain(&details)).trim_end().to_owned();
@@ -503,8 +519,8 @@ pub(super) fn troubles<'a>(
     troubles
 }
 
-/// Says of each folder that is known to sync that it does so again, by the key of its alert. That alert also ends if the
-/// folder is paused or stopped, or its machine is locked out.
+/// Returns a "syncing again" message for each folder that is known to be syncing, indexed by its alert key. Other
+/// folders get none, because the alert also clears when a folder is paused or stopped, or its machine is locked out.
 fn syncing_folders(facts: &Facts) -> BTreeMap<String, String> {
     let mut news = BTreeMap::new();
     for machine in facts.status.machines.iter().filter(|machine| machine.connected) {
@@ -518,7 +534,8 @@ fn syncing_folders(facts: &Facts) -> BTreeMap<String, String> {
     news
 }
 
-/// Joins the sentences that fit a line. Advice that is cut off would give a command without what that destroys.
+/// Joins as many whole sentences as fit in `MAX_LINE_CHARS`. Advice cut off in mid-sentence could recommend a command
+/// without the warning about what it destroys.
 fn whole_sentences(mut sentences: Vec<String>) -> String {
     let mut text = sentences.join(" ");
     while text.chars().count() > MAX_LINE_CHARS {
@@ -528,7 +545,8 @@ fn whole_sentences(mut sentences: Vec<String>) -> String {
     text
 }
 
-/// Makes one short line of a text with names in it.
+/// Turns text that may contain user-chosen names into one short line, by replacing invisible characters and truncating
+/// it.
 fn plain(text: &str) -> String {
     let chars = p2p_protocol::label::classify_chars(text);
     chars.map(|(c, is_visible)| if is_visible { c } else { char::REPLACEMENT_CHARACTER }).take(MAX_LINE_CHARS).collect()

@@ -1,4 +1,5 @@
-//! Writes the monitor's record. Reviews and deliveries never wait for that, since the disk may be what they report.
+//! Saves the monitor's record to disk in the background. Reviews and alert deliveries never wait for a save, because
+//! the problem that they report may be the disk itself.
 
 use std::{sync::Arc, time::Duration};
 
@@ -8,7 +9,7 @@ use tokio::time::timeout;
 use super::{FILE, Monitor};
 use crate::node::LocalNode;
 
-/// How long a command or a stop waits for the disk.
+/// How long a command or a shutdown waits for the record to be saved.
 const MAX_WAIT: Duration = Duration::from_secs(2);
 
 pub(super) fn start(node: &LocalNode) {
@@ -34,7 +35,7 @@ impl Monitor {
         self.unsaved.notify_one();
     }
 
-    /// Writes the record now, or leaves that to the worker if the disk fails or is slow.
+    /// Saves the record now. If the write fails or is slow, leaves it to the background worker.
     pub(crate) async fn save(&self) {
         if !matches!(timeout(MAX_WAIT, self.write()).await, Ok(Ok(()))) {
             self.save_soon();
@@ -52,10 +53,11 @@ impl Monitor {
         let path = self.path.clone();
         let unreadable = self.unreadable.clone();
         let writing = tokio::task::spawn_blocking(move || {
-            // The thread goes on if its caller is cancelled, and must not overwrite a later save.
+            // Hold the lock in this thread, which keeps running if the caller is cancelled and must not overwrite a
+            // later save.
             let _turn = turn;
             match FILE.save_encoded(&path, &bytes, &unreadable) {
-                // That is a finding of its own, whose remedy saves the record.
+                // An unreadable record file is reported as a separate finding, whose remedy saves the record.
                 Err(_) if unreadable.has_file(&path) => Ok(()),
                 saved => saved,
             }

@@ -1,5 +1,5 @@
-//! Raises the alerts that the disk is failing and that the reviews have stopped. The reviews read from the disk, which
-//! may hang; this reads only memory.
+//! Raises an alert if the disk is failing or the reviews have stopped. Reviews read from the disk and can hang on it,
+//! whereas the watchdog reads only from memory.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -15,10 +15,11 @@ use crate::{
     report::{DiskState, MachineReport},
 };
 
-/// Two rounds cover the patience of an alert, so a failing disk is reported within a minute.
+/// The interval between checks. Two intervals exceed the delay before an alert is raised, so a failing disk is reported
+/// within a minute.
 const INTERVAL: Duration = Duration::from_secs(20);
 
-/// `this` is the machine as the first review saw it.
+/// Starts the watchdog. `this` describes this machine as of the first review.
 pub(super) fn start(node: &LocalNode, this: MachineReport) {
     let mut facts = Facts::default();
     facts.status.machines.push(MachineReport { disk: None, ..this });
@@ -44,7 +45,8 @@ impl Worker for MonitorWatchdog {
         if !findings.is_empty() {
             let troubles = troubles(findings.iter(), &label, monitor.repair_delay);
             let times = AlertTimes { now: monitor.now(), settled: 0, calm: 0 };
-            // It knows of no other trouble, and so ends no alert. The next review ends this one.
+            // Treat all other keys as undecided, so that the watchdog clears no alerts. The next review clears the
+            // watchdog's own alert.
             if monitor.record().alerts.update(troubles, &BTreeMap::new(), |_| true, times).is_unsaved {
                 monitor.queues_changed.send_replace(());
                 monitor.news.send_replace(());

@@ -1,4 +1,4 @@
-//! Upkeep of the stored chunks on request: listing, verifying and freeing.
+//! Implements the commands that list, verify and garbage-collect the stored chunks.
 
 use futures::{StreamExt as _, future::OptionFuture, stream, stream::BoxStream};
 use p2p_node_cluster::copies::{
@@ -21,7 +21,7 @@ use crate::{
 /// Index entries read per page. A page is at most a few hundred KiB.
 const PAGE: usize = 1024;
 
-/// The result of `gc`, with the facts for the message about it.
+/// The result of `gc`, with the extra details needed for its human-readable output.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct GcResponse {
     /// The part that `--json` prints.
@@ -30,13 +30,13 @@ pub struct GcResponse {
     /// Bytes of unreferenced chunks whose grace period is running.
     #[serde(default)]
     pub bytes_in_grace: u64,
-    /// End of the first of these grace periods, if the node runs until then.
+    /// When the earliest running grace period ends, assuming that the node keeps running until then.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_expiry: Option<String>,
-    /// Bytes past their grace period that wait for a catch-up with a peer.
+    /// Bytes whose grace period has expired, but which cannot be freed until a catalogue sync with a peer completes.
     #[serde(default)]
     pub bytes_overdue: u64,
-    /// What holds the space of a machine that is light or over its capacity, in words.
+    /// Messages that explain what still uses space on a light machine, or on a machine that is over its capacity.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub held: Vec<String>,
 }
@@ -115,7 +115,8 @@ impl NodeStatus<'_> {
             },
             bytes_in_grace: collected.bytes_in_grace,
             next_expiry: collected.next_expiry.map(rfc3339_in),
-            // `held` has the true reason then.
+            // If unreadable versions block garbage collection, `held` gives that reason, so do not blame catalogue
+            // sync.
             bytes_overdue: if self.services.repair.unreadable_names().is_empty() { collected.bytes_overdue } else { 0 },
         })
     }

@@ -1,4 +1,4 @@
-//! The counts and timings that only the metrics show.
+//! Collects the counters and timings that are exposed only as metrics.
 
 use std::sync::atomic::Ordering;
 
@@ -8,10 +8,10 @@ use p2p_node_util::timing::DurationHistogram;
 use super::NodeStatus;
 use crate::report::SafetyLevel;
 
-/// Counts and timings. The totals begin at the node's start.
+/// Counters and timings for the metrics. Totals are counted from the start of the node.
 #[derive(Debug)]
 pub struct NodeCounters {
-    /// Comparisons with neighbours.
+    /// Statistics of the audits, which compare this node's chunks with those of its neighbours.
     pub audits: AuditStats,
     /// Peers that are connected directly.
     pub direct: usize,
@@ -21,7 +21,7 @@ pub struct NodeCounters {
     pub commits: DurationHistogram,
     /// The part of each commit that syncs chunks to disk.
     pub syncs: DurationHistogram,
-    /// Durations of catch-up sessions.
+    /// Durations of catalogue sync sessions.
     pub sessions: DurationHistogram,
     /// Durations of peer and provider lookups.
     pub lookups: DurationHistogram,
@@ -31,7 +31,7 @@ pub struct NodeCounters {
     pub transferred: [(u64, u64); 2],
     /// Bytes fetched by repair.
     pub repaired_bytes: u64,
-    /// The findings of the monitor's last verdict: warnings, then critical ones.
+    /// The number of warnings and the number of critical findings in the monitor's last verdict.
     pub findings: [usize; 2],
 }
 

@@ -1,4 +1,4 @@
-//! Gathers the facts for a verdict. It decides nothing.
+//! Gathers the facts from which the health verdict is computed. Evaluating them is left to the `verdict` module.
 
 use p2p_node_cluster::copies::copy_check::CopyFindings;
 use p2p_protocol::{catalogue::WriterKind, member_list::Departure};
@@ -15,7 +15,7 @@ use crate::{
 };
 
 impl NodeStatus<'_> {
-    /// Returns the facts that are at hand.
+    /// Returns the facts that are available locally, without waiting for any peer.
     pub(crate) fn facts(self, check: Option<CopyFindings>) -> Facts {
         let mut status = self.report();
         status.machines = machines::list(self.node, &status, check.as_ref());
@@ -60,7 +60,7 @@ impl NodeStatus<'_> {
         facts
     }
 
-    /// Returns the facts with the census that they ask for, if that is there by the `deadline`.
+    /// Returns the facts, including a replica count if they require one and it finishes by `deadline`.
     pub(crate) async fn counted_facts(self, check: Option<CopyFindings>, deadline: Instant) -> Facts {
         let mut facts = self.facts(check);
         facts.replica_count = count_replicas(self.node, &facts, deadline).await;
@@ -75,7 +75,7 @@ impl NodeStatus<'_> {
         let watched = member_list.entries().filter(|(peer, _)| member_list.is_watched(peer)).count();
         let mut outdated = member_list.longest_trash_seconds().err().unwrap_or_default();
         drop(member_list);
-        // One that has just connected has yet to say its release.
+        // Ignore peers that have just connected and have not reported their release yet.
         outdated.retain(|peer| self.node.monitor().peer_report(&peer.to_string()).is_some());
         if !departed.iter().any(|note| catalogue.has_publisher(&note.machine)) {
             outdated.clear();
@@ -128,7 +128,7 @@ impl NodeStatus<'_> {
         let shared = fs.writable(name);
         let line = shared.timeline_by(&fs.local())?;
         let own = line.others().find(|head| head.publisher == fs.local() && head.lineage.yields)?;
-        // A synced folder asks its own question.
+        // A synced folder reports this conflict itself, by asking the user for confirmation.
         if own.writer_kind() == Some(WriterKind::Sync) || own.lineage.has_state {
             return None;
         }

@@ -1,4 +1,4 @@
-//! The state of a synced folder, in words.
+//! Converts the state of a synced folder into its user-facing report.
 
 use std::{collections::BTreeMap, path::Path};
 
@@ -13,7 +13,7 @@ use crate::{
     report::{SkippedFile, SyncLine, SyncState, WaitingLine, WaitingReason, rfc3339},
 };
 
-/// Puts a folder's state into words, and lists up to `max_skipped` unreadable files.
+/// Builds the user-facing report of a synced folder, listing up to `max_skipped` unreadable files.
 pub fn sync_line(fs: &Fs, folder: SyncedFolder, max_skipped: usize) -> SyncLine {
     let offline = matches!(folder.condition, FolderCondition::Failed(FolderSyncError::Offline));
     let lacks_room = folder.lacks_room
@@ -55,7 +55,7 @@ pub fn sync_line(fs: &Fs, folder: SyncedFolder, max_skipped: usize) -> SyncLine 
                 HoldCause::Syncthing => ("only .stignore excludes", "copy its lines into .p2pignore"),
             };
             let question = format!("{what} {first}{more}: send {them} to all machines (if not, {otherwise})?");
-            // Older programs reject a status card with a new state.
+            // Reuse an existing state, because older releases reject a status report that contains an unknown one.
             (SyncState::Apart, question, Some(format!("Send {them}")))
         }
         FolderCondition::Apart(current) => {
@@ -150,7 +150,7 @@ pub fn sync_line(fs: &Fs, folder: SyncedFolder, max_skipped: usize) -> SyncLine 
     }
 }
 
-/// Describes an unexplained difference of the folder at `top`.
+/// Describes an unexplained difference between the folder at `top` and its stored version.
 pub fn difference_line(top: &Path, difference: &Difference) -> SkippedFile {
     let reason = match &difference.kind {
         DifferenceKind::Content => "it differs from the stored version, although no change was detected".to_owned(),

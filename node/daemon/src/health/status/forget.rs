@@ -1,4 +1,4 @@
-//! `network forget`: gives dead machines up, without a new key.
+//! Implements `network forget`, which removes dead machines from the network without changing the network key.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +18,7 @@ use crate::{
 };
 
 impl NodeStatus<'_> {
-    /// Makes the machines with these ids or labels count no longer, and names what only they hold.
+    /// Removes the machines with these ids or labels from the network, and reports the data that only they hold.
     pub async fn forget(
         self,
         code: &RecoveryCode,
@@ -33,7 +33,7 @@ impl NodeStatus<'_> {
             return Err(Error::refused("That is not this network's recovery code")
                 .hint("the network's first machine saved it as recovery.txt in its data directory"));
         }
-        // Right after a start, a running machine would look dead.
+        // Wait for peer discovery, because right after a start a running machine would look dead.
         self.discovered().await;
         let machines = resolve_peers(node, names, false)?;
         self.check_absent(&machines)?;
@@ -46,7 +46,7 @@ impl NodeStatus<'_> {
             Vec::from_iter(machines.union(&forecast.silent).map(|peer| services.locate.display_name(peer)));
         holders.sort();
         let holders = listed(holders);
-        // A refusal would never end if the only machine that knew the names is dead.
+        // Warn instead of refusing. If the only machine that knew the names is dead, a refusal would be permanent.
         if forecast.may_lack_names {
             report.warnings.push(format!(
                 "This machine has not received the full list of folders yet. Some may be only on {holders}: keep the \
@@ -73,10 +73,10 @@ impl NodeStatus<'_> {
         }
         report.lost = forecast.lost;
         report.lost_history = forecast.lost_history;
-        // The search may have taken minutes.
+        // Check again, because a machine may have reconnected during the search, which can take minutes.
         self.check_absent(&machines)?;
         services.leaving.forget(code, machines).await?;
-        // It may have waited for just these machines to tell it the folders.
+        // A joining node may have been waiting for the list of folders from exactly the machines that were forgotten.
         if services.fs.is_joining() && services.fs.absent_members().is_empty() {
             services.catalogue_sync.end_joining().await?;
         }
@@ -95,7 +95,8 @@ impl NodeStatus<'_> {
             }
             let has_published = self.services.catalogue.has_publisher(machine);
             let is_member = self.services.catalogue_sync.members().contains(machine);
-            // A join code has no id, so a machine that has never met its inviter must take the user's word.
+            // A join code contains no peer id, so a machine that has never reached its inviter cannot check the id that
+            // the user gives.
             let may_be_inviter = self.services.fs.is_joining();
             if entry.is_none()
                 && member_list.departure(machine).is_none()

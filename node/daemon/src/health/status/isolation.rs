@@ -103,7 +103,7 @@ async fn log_isolation(node: &LocalNode) {
 
 async fn log_clock(node: &LocalNode) {
     let mut finding = node.wrong_clock();
-    // Labels are known after the first greetings.
+    // Wait for discovery, because peer labels are known only after the first handshakes.
     node.services().locate.discovered().await;
     while finding.wait_for(Option::is_some).await.is_ok() {
         if let Some(message) = wrong_clock(node) {

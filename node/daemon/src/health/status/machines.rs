@@ -72,7 +72,7 @@ pub(super) fn list(node: &LocalNode, status: &StatusReport, findings: Option<&Co
         };
         let is_failing = storing.get(&peer).is_some_and(|(connected, flags)| *connected && flags.failing);
         let mut disk = peer_report.as_ref().map(|peer_report| peer_report.disk.clone());
-        // The greeting is sent from memory, while a disk that hangs can hold the status report up.
+        // Prefer the handshake's flag. It is sent from memory, whereas a hung disk can delay the peer's status report.
         if is_failing && disk.as_ref().is_none_or(|disk| disk.state != DiskState::Failing) {
             disk = Some(DiskStatus { state: DiskState::Failing, writable: false, ..disk.unwrap_or_default() });
         }
@@ -123,7 +123,7 @@ pub(super) fn list(node: &LocalNode, status: &StatusReport, findings: Option<&Co
             node.monitor().now(),
         );
         if state == MachineState::Excluded {
-            // Its last card stays, but nothing on it is synced any more.
+            // A locked-out machine's last status report is kept, but its folders and pins are no longer synced.
             machine.folders.clear();
             machine.pins.clear();
         }
@@ -141,7 +141,8 @@ pub(super) fn list(node: &LocalNode, status: &StatusReport, findings: Option<&Co
     machines
 }
 
-/// Dates a machine's folders and pins. Nothing is known of them for the time that it has been `silent`.
+/// Sets `complete_as_of` on a machine's folders and pins. Nothing is known about them for the `silent` period since the
+/// machine was last seen, so each timestamp is at least that old.
 fn add_dates(machine: &mut MachineReport, dates: Option<&PeerReportDates>, silent: Duration, now: u64) {
     let date = |since: Option<u64>| {
         let behind = Duration::from_secs(now.saturating_sub(since.unwrap_or(now)));

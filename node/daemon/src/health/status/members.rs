@@ -1,4 +1,4 @@
-//! The members of the network: who they are, and the change of key that excludes some.
+//! Lists the members of the network, and rotates the network key to lock machines out.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -49,7 +49,7 @@ impl NodeStatus<'_> {
         path.exists().then(|| path.display().to_string())
     }
 
-    /// Gives the network a new key, which the machines with the ids or labels in `without` do not get.
+    /// Rotates the network key, locking out the machines whose ids or labels are in `without`.
     pub async fn rotate_key(self, code: &RecoveryCode, without: &[String]) -> Result<RotatedKey> {
         let node = self.node;
         let without = resolve_peers(node, without, false)?;
@@ -84,7 +84,7 @@ impl NodeStatus<'_> {
         })
     }
 
-    /// Says what a lock-out has ended, and names the machines on which it has not.
+    /// Returns warnings that say which credentials the lock-out has revoked, and on which machines they still work.
     fn lock_out_warnings(self, excluded: &BTreeSet<PeerId>) -> Vec<String> {
         let mut warnings = Vec::from_iter(self.node.lock_out_notice().map(|notice| format!("{}.", notice.message)));
         for machine in self.facts(None).status.machines {
@@ -103,7 +103,7 @@ impl NodeStatus<'_> {
     }
 }
 
-/// Resolves ids and labels to peers. Naming this node is an error unless it `may_be_local`.
+/// Resolves machine ids and labels to peer ids. Naming this node is an error unless `may_be_local` is set.
 pub(super) fn resolve_peers(node: &LocalNode, names: &[String], may_be_local: bool) -> Result<BTreeSet<PeerId>> {
     let (locate, local) = (&node.services().locate, node.services().network.local());
     let members = Vec::from_iter(node.members().into_iter().map(|(peer, _)| peer));
@@ -117,7 +117,8 @@ pub(super) fn resolve_peers(node: &LocalNode, names: &[String], may_be_local: bo
                     let has =
                         |peer: &PeerId| peer_label(locate, peer).is_some_and(|label| spell(&label) == spell(name));
                     let mut found = Vec::from_iter(members.iter().copied().filter(has));
-                    // A lock-out must not hit the successor of a stolen machine that has left, so both are candidates.
+                    // Include departed machines as candidates. Otherwise, locking out a stolen machine that has left
+                    // would hit its replacement, which has the same label.
                     if !may_be_local || found.is_empty() {
                         found.extend(departed.iter().copied().filter(has));
                     }
@@ -127,7 +128,8 @@ pub(super) fn resolve_peers(node: &LocalNode, names: &[String], may_be_local: bo
                 if exact.is_empty() { labelled(|label| composed(label).to_lowercase()) } else { exact }
             }
         };
-        // A replacement often has the label of the machine that was lost.
+        // If the label is ambiguous, rule out this machine, because a replacement often reuses the label of the lost
+        // machine.
         if !may_be_local && candidates.len() > 1 {
             candidates.retain(|peer| *peer != local);
         }

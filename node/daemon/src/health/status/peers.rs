@@ -1,4 +1,4 @@
-//! The connections to other machines.
+//! Reports on the connections to other machines, and dials new peers.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! What a machine does before its disk is given up: `drain`, and the last save at its stop.
+//! Hands this machine's data to its peers before it goes away: implements `drain` and the final save at shutdown.
 
 use std::time::Duration;
 
@@ -18,11 +18,12 @@ use crate::{
     report::{ConfirmedCopies, DrainReport},
 };
 
-/// How long an ordinary stop sends its last status report.
+/// How long a normal shutdown may spend sending its last status report.
 const STOP_REPORT_TIME: Duration = Duration::from_secs(1);
 
 impl NodeStatus<'_> {
-    /// Saves the synced folders and hands this node's replicas to its peers, or with `cancel` takes replicas again.
+    /// Saves the synced folders and hands this node's replicas over to its peers. With `cancel`, ends the drain so that
+    /// the node accepts replicas again.
     pub async fn drain(self, cancel: bool, progress: &Sender<JobProgress>) -> Result<DrainReport> {
         let began = Instant::now();
         let repair = &self.services.repair;
@@ -36,12 +37,13 @@ impl NodeStatus<'_> {
             )
             .hint("`p2p-node ls --removed` lists them; to discard them, start the daemon with --archive=false"));
         } else {
-            // No peers are known right after a start.
+            // Wait for discovery, because no peers are known right after a start.
             self.services.locate.discovered().await;
             repair.set_draining(true).await?;
             let mut handed = repair.hand_over(progress).await?;
             report.folders = self.node.folders().list().into_iter().map(|folder| folder.name).collect();
-            // The first hand-over may have taken hours, and a save may leave chunks here.
+            // Save the folders only now, because the first hand-over may have taken hours. Then hand over again,
+            // because the save may leave new chunks here.
             report.unsaved = unsaved_lines(&self.save_to_leave().await);
             if !report.folders.is_empty() {
                 handed = repair.hand_over(progress).await?;
@@ -67,7 +69,8 @@ impl NodeStatus<'_> {
         Ok(report)
     }
 
-    /// Sends what only a pin or the outbox has, and names what the other machines cannot read after that.
+    /// Sends the peers any data that exists only in a pin or the outbox, and records in `report` what they still cannot
+    /// read afterwards.
     async fn hand_over_last_copies(self, report: &mut DrainReport, progress: &Sender<JobProgress>) -> Result<()> {
         let fs = &self.services.fs;
         let mut forecast = self.forecast_leaving(progress).await?;
@@ -84,7 +87,8 @@ impl NodeStatus<'_> {
         let only_pinned =
             |pin| format!("{pin}: it was removed, and only a pin on this machine keeps it; get it, then unpin it");
         report.unsaved.extend(forecast.lost_pins.iter().map(only_pinned));
-        // Otherwise they are on the machines that are off, and none was this one's to hand over.
+        // If some machines are offline and nothing here is damaged, the missing files are on those machines, so this
+        // drain does not report them as lost.
         if forecast.silent.is_empty() || self.report().damaged > 0 {
             let earlier = forecast.lost_history.iter().filter(|name| !forecast.lost_pins.contains(name));
             report.lost = forecast.lost_paths;
@@ -104,10 +108,12 @@ impl NodeStatus<'_> {
         self.save_state(&folders, None, SaveCheck::Leave).await
     }
 
-    /// Saves and sends the last changes. Returns a line for each folder of which some may still be only here.
+    /// Saves and sends the last changes before shutdown. Returns a line for each folder whose changes may still exist
+    /// only on this machine.
     ///
     /// # Errors
-    /// Fails for such changes if the machine is ephemeral or drained. Any other sends them after its next start.
+    /// Fails if such changes remain and the machine is ephemeral or drained. Any other machine sends them after its
+    /// next start.
     pub async fn prepare_to_stop(self) -> Result<Vec<String>> {
         if self.services.store.is_ephemeral() || self.is_drained() {
             let unsaved = unsaved_lines(&self.save_to_leave().await);
@@ -117,7 +123,7 @@ impl NodeStatus<'_> {
             return check_saved(&unsaved).map(|()| unsaved);
         }
         let state = self.save_briefly(None).await;
-        // `what-if` on the other machines goes by this machine's last status report.
+        // Send a final status report, because `what-if` on the other machines relies on it.
         if refresh_own_report(self.node) {
             let _stays_outdated = timeout(STOP_REPORT_TIME, tell_all(self.node)).await;
         }
@@ -132,7 +138,7 @@ impl NodeStatus<'_> {
 /// Turns the lines of [`DrainReport::unsaved`] into an error.
 ///
 /// # Errors
-/// Fails if there is any.
+/// Fails if `unsaved` is not empty.
 pub fn check_saved(unsaved: &[String]) -> Result<()> {
     if unsaved.is_empty() {
         return Ok(());

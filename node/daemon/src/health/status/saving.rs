@@ -1,6 +1,8 @@
-//! Answers "is it saved?" for a folder or for this machine. Commands only put the answer into words.
+//! Determines whether the changes to a folder, or all changes on this machine, have been saved. Commands only format
+//! the result.
 //!
-//! The file system knows the journal and the versions. This adds what synced folders have not put into a version yet.
+//! The file system reports on the journal and the versions. This module adds the changes in synced folders that are not
+//! part of a version yet.
 
 use std::time::Duration;
 
@@ -11,17 +13,20 @@ use tokio::{sync::watch::Sender, time::timeout};
 use super::{NodeStatus, sync_line};
 use crate::report::{SyncLine, SyncState, WaitingReason};
 
-/// After a signal, a stop has 5 s for this and for its last status report.
+/// The time limit for a brief save. After a signal, a shutdown has 5 s for this save and its last status report
+/// together.
 const BRIEF_SAVE_TIME: Duration = Duration::from_secs(3);
 
 impl NodeStatus<'_> {
-    /// Returns the state of a stored name, or of this machine. `folders` are the synced folders as the caller has seen
-    /// them, since a command answers only for the changes that were made before it began.
+    /// Returns the save state of the stored name `name`, or of the whole machine if it is `None`. `folders` is the
+    /// caller's snapshot of the synced folders, because a command is responsible only for the changes made before it
+    /// began.
     pub async fn save_state(self, folders: &[SyncLine], name: Option<&str>, check: SaveCheck) -> SaveState {
         self.services.fs.save_state(name, check).await.with_gaps(folder_gaps(folders, name))
     }
 
-    /// Saves and sends the known changes of a name, or all, for as long as a command that must not block can wait.
+    /// Saves and sends the known changes to `name`, or to all names, giving up after `BRIEF_SAVE_TIME`. For commands
+    /// that must not block.
     pub(crate) async fn save_briefly(self, name: Option<&str>) -> SaveState {
         let is_changed = |folder: &SyncedFolder| {
             name.is_none_or(|name| name == folder.name)
@@ -43,12 +48,12 @@ impl NodeStatus<'_> {
         self.services.sync.list().into_iter().map(|folder| sync_line(&self.services.fs, folder, 1)).collect()
     }
 
-    /// Returns the synced folders, after a scan of those that are `wanted`.
+    /// Scans the synced folders that match `wanted`, and then returns the state of all synced folders.
     pub(crate) async fn scan_folders(self, wanted: impl Fn(&SyncedFolder) -> bool) -> Vec<SyncLine> {
         let sync = &self.services.sync;
         let mut lines = Vec::new();
         for mut folder in sync.list() {
-            // A worker that hangs would never answer.
+            // Skip stalled folders, because a hung worker would never answer.
             if wanted(&folder) && !matches!(folder.condition, FolderCondition::Failed(FolderSyncError::Stalled)) {
                 let place = (folder.path.as_path(), folder.name.clone());
                 match sync.keep(place, SyncCommand::default(), Sender::default()).await {
@@ -62,7 +67,8 @@ impl NodeStatus<'_> {
     }
 }
 
-/// Returns the gaps that [`NodeStatus::save_state`] is known to have, without any traffic.
+/// Returns the unsaved changes that [`NodeStatus::save_state`] would report, as far as they are known without network
+/// traffic.
 pub(crate) fn known_gaps(fs: &Fs, folders: &[SyncLine], name: Option<&str>) -> Vec<SaveGap> {
     [folder_gaps(folders, name), fs.known_gaps(name)].concat()
 }
@@ -83,7 +89,8 @@ fn folder_gap(folder: &SyncLine) -> Option<SaveGap> {
         | SyncState::Failed
         | SyncState::Stopped => return gap(GapKind::Blocked, folder.summary.clone()),
     }
-    // A two-way folder also skips what it cannot write, which is no change of this machine.
+    // Count skipped files only if the folder has unsaved changes. A two-way folder also skips incoming files that it
+    // cannot write, which are not local changes.
     let skipped = folder.skipped.first().filter(|_| folder.unsaved);
     if let Some(file) = folder.differing.first().or(skipped) {
         return gap(GapKind::Blocked, format!("{}: {}", file.path, file.reason));
@@ -94,7 +101,8 @@ fn folder_gap(folder: &SyncLine) -> Option<SaveGap> {
     gap(kind, "its last changes are still being saved".to_owned()).filter(|_| folder.unsaved)
 }
 
-/// Returns a line for each gap of a state, or for the cause that it is unknown. There is none if all is saved.
+/// Returns a line for each unsaved change in `state`, or one line that says why the state is unknown. The result is
+/// empty if everything is saved.
 pub fn unsaved_lines(state: &SaveState) -> Vec<String> {
     match state {
         SaveState::Replicated(_) => Vec::new(),

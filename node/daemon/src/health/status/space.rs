@@ -1,4 +1,5 @@
-//! Where this machine's disk went, and the room that the whole network has for content with all its copies.
+//! Reports what uses this machine's disk space, and how much content the whole network can hold, allowing for all
+//! copies.
 
 use std::collections::BTreeSet;
 
@@ -8,10 +9,11 @@ use super::{NodeStatus, StoreSpace};
 use crate::{error::Result, report::DiskUsageReport};
 
 impl NodeStatus<'_> {
-    /// Returns what the chunks on this machine are kept for. It reads a row for each, and asks no peer.
+    /// Breaks this machine's disk usage down by the reason for which each chunk is kept. Reads one row per chunk, and
+    /// contacts no peer.
     ///
     /// # Errors
-    /// Fails if the store does.
+    /// Fails on a store error.
     pub async fn disk_usage(self) -> Result<DiskUsageReport> {
         let services = self.services;
         let shares = services.repair.disk_shares().await?;
@@ -29,7 +31,8 @@ impl NodeStatus<'_> {
         })
     }
 
-    /// Returns the space of all storing machines as they last told it, divided among the copies.
+    /// Returns the network's usable space: the space that the storing machines last reported, divided by the number of
+    /// copies.
     pub fn network_space(self) -> StoreSpace {
         let services = self.services;
         let mut peers = BTreeSet::from_iter(services.locate.storing().into_iter().map(|(peer, ..)| peer));
@@ -42,7 +45,7 @@ impl NodeStatus<'_> {
             peer_report.map(|peer_report| (peer_report.capacity, peer_report.free_bytes)).or_else(handshake)
         };
         let mut machines: Vec<_> = peers.into_iter().filter_map(told).collect();
-        // A light machine that knows no other has its outbox.
+        // A light machine that knows of no storing machine reports the space of its outbox.
         if services.store.takes_copies() || machines.is_empty() {
             let own = services.store.usage();
             machines.push((own.capacity_bytes, own.free_bytes));
@@ -53,11 +56,13 @@ impl NodeStatus<'_> {
     }
 }
 
-/// Returns the content that fits if each copy must be on another machine.
+/// Returns how many bytes of content fit on machines of these sizes, given that each copy must be on a different
+/// machine.
 fn usable(mut machines: Vec<u64>, copies: u8) -> u64 {
     machines.sort_unstable_by(|a, b| b.cmp(a));
     let copies = machines.len().min(copies.into());
-    // If the largest few have a whole copy each, the rest must hold the other copies.
+    // Each of the `largest` machines can hold at most one whole copy, so the other machines must hold the remaining
+    // copies.
     let bound =
         |largest: usize| machines[largest..].iter().copied().fold(0, u64::saturating_add) / (copies - largest) as u64;
     (0..copies).map(bound).min().unwrap_or(0)

@@ -1,4 +1,4 @@
-//! The background tasks, in the user's words.
+//! Describes the background tasks for the status output.
 
 use p2p_node_util::worker::{SetbackKind, Stall, WorkerActivity, WorkerSnapshot};
 
@@ -6,7 +6,8 @@ use super::NodeStatus;
 use crate::report::{TaskReport, rfc3339_ago};
 
 impl NodeStatus<'_> {
-    /// Returns the workers of which a person must hear. It reads no disk, and takes microseconds.
+    /// Returns the stalled workers that must be reported to the user. Does not read the disk, and takes only
+    /// microseconds.
     pub fn stalled_workers(self) -> Vec<(WorkerSnapshot, Stall)> {
         self.services.workers.stalled(self.node.monitor().max_absence)
     }
@@ -33,7 +34,8 @@ pub(super) fn task_report(worker: &WorkerSnapshot) -> TaskReport {
     }
 }
 
-/// Describes a task for people. The names themselves are fixed, because scripts and metrics use them.
+/// Returns the human-readable title of a task. The task names themselves must not change, because scripts and metrics
+/// use them.
 pub(crate) fn task_title(name: &str) -> Option<&'static str> {
     Some(match name {
         "alerts" => "sending alerts",

@@ -1,4 +1,4 @@
-//! `what-if`: the cost of losing machines.
+//! Implements `what-if`, which predicts the consequences of losing the given machines.
 
 use std::collections::BTreeSet;
 
@@ -33,7 +33,7 @@ impl NodeStatus<'_> {
         if forecast.may_lack_names {
             return Err(FsError::missing_names().into());
         }
-        // The machines fetch side by side.
+        // The machines fetch in parallel, so the one with the most to fetch determines the time.
         let time = services.repair.fetch_time(forecast.copied.values().copied().max().unwrap_or(0));
         let report = WhatIfReport {
             lost_bytes: forecast.lost_bytes,
@@ -53,7 +53,8 @@ impl NodeStatus<'_> {
         Ok(WhatIfReport { safety: Some(report.judge()), ..report })
     }
 
-    /// Returns what a machine has that is in no version, or in one that the others have not acknowledged.
+    /// Returns the changes on `peer` that are not in any version yet, or are in a version that other machines have not
+    /// acknowledged.
     async fn unsaved_on(self, peer: PeerId) -> UnsavedMachine {
         let machine = with_labels(self.node, &BTreeSet::from([peer])).remove(0);
         let mut unsaved = UnsavedMachine { machine, folders: Vec::new(), doubt: None, seconds: Some(0) };
@@ -68,7 +69,7 @@ impl NodeStatus<'_> {
             return unsaved;
         }
         let is_connected = self.services.locate.connected().contains(&peer);
-        // An open network has no status reports.
+        // An open network has no status reports, so a connected peer's failure to send one is not a cause for doubt.
         if !ask_for_report(self.node, peer).await && (self.node.membership().is_private() || !is_connected) {
             let member_list = self.services.catalogue.member_list();
             let last_seen = member_list.current().get(&peer).map(|entry| entry.last_seen);

@@ -1,4 +1,4 @@
-//! Findings about archives that have fallen behind or have no room.
+//! Produces the findings about archives that have fallen behind or are full.
 
 use super::{Act, Facts, Finding, FindingKind, Patience, Remedy, obstacles::make_space};
 use crate::{
@@ -23,7 +23,7 @@ impl Facts {
     }
 }
 
-/// Returns what an archive says of itself, on its card.
+/// Returns the findings about this machine's own archive, which go into its status report.
 pub(super) fn own(facts: &Facts) -> Vec<Finding> {
     let this = facts.this();
     let Some(archive) = facts.archive_of(this) else { return Vec::new() };
@@ -40,7 +40,8 @@ pub(super) fn own(facts: &Facts) -> Vec<Finding> {
     found
 }
 
-/// Reports an archive that has lacked something for a day. Its words stay, so that its card does.
+/// Reports an archive that has been incomplete for a day. The wording does not change over time, so that it does not
+/// cause new status reports.
 pub(super) fn behind(facts: &Facts, machine: &MachineReport) -> Option<Finding> {
     let archive = facts.archive_of(machine).filter(|archive| archive.missing_bytes > 0)?;
     let label = machine.name();

@@ -1,4 +1,4 @@
-//! Findings about backups that are damaged, failing, incomplete or behind.
+//! Produces the findings about backups that are damaged, failing, incomplete or behind.
 
 use super::{Act, Facts, Finding, FindingKind, Patience, Remedy, RunOn};
 use crate::{
@@ -9,13 +9,13 @@ use crate::{
     settings::units::human_size,
 };
 
-/// Returns what this machine says of its own backups, on its card.
+/// Returns the findings about this machine's own backups, which go into its status report.
 pub(super) fn own(facts: &Facts) -> Vec<Finding> {
     let this = facts.this();
     let label = this.name();
     let mut found = Vec::new();
     for backup in facts.status.backups.iter().filter(|backup| backup.peer_id == this.peer_id) {
-        // Its settings are unreadable, so nothing is known of its target. That record has the finding.
+        // An empty target means that the backup's settings are unreadable, which is reported as a separate finding.
         if backup.target.as_deref() == Some("") {
             continue;
         }
@@ -69,7 +69,7 @@ pub(super) fn own(facts: &Facts) -> Vec<Finding> {
             let summary = format!("The backup {name} on {label} has not been checked for weeks: {why}");
             let remedy = Remedy::new([Act::PlugInBackup(this.into(), name.clone()), verify]);
             let unchecked = Finding::new(FindingKind::BackupUnchecked, Warning, summary).remedy(remedy);
-            // The check that follows a run may be the one that passes.
+            // Wait a day before alerting, because the check after the next run may succeed.
             found.push(unchecked.alarm(Some(this), &format!("{name}/unchecked"), Patience::Day));
         }
         if let Some(bytes) = prunable_bytes {
@@ -85,7 +85,7 @@ pub(super) fn own(facts: &Facts) -> Vec<Finding> {
             let prune = Remedy::when(condition, [Act::run(this, "backup prune {}", &[name])])
                 .losing("deletes the lock, old snapshots and snapshots of removed folders");
             let locked = Finding::new(FindingKind::BackupLocked, Warning, summary).remedy(prune);
-            // A laptop's night is worth no alert.
+            // Wait a day before alerting, because the lock may belong to a laptop that is only suspended overnight.
             found.push(locked.alarm(Some(this), &format!("{name}/locked"), Patience::Day));
         }
         found.extend(behind(facts, backup, Some(this)));
@@ -93,14 +93,16 @@ pub(super) fn own(facts: &Facts) -> Vec<Finding> {
     found
 }
 
-/// Speaks for the writers that are away, dead or excluded.
+/// Reports the overdue backups of machines that cannot report for themselves because they are offline, dead or locked
+/// out.
 pub(super) fn others(facts: &Facts) -> Vec<Finding> {
     let writer = |backup: &BackupLine| facts.status.machines.iter().find(|machine| machine.peer_id == backup.peer_id);
     let silent = facts.status.backups.iter().filter(|backup| writer(backup).is_none_or(|it| !it.this && !it.connected));
     silent.filter_map(|backup| behind(facts, backup, writer(backup))).collect()
 }
 
-/// Its words stay, so that its card does.
+/// Reports a backup that is behind. The wording does not change over time, so that it does not cause new status
+/// reports.
 fn behind(facts: &Facts, backup: &BackupLine, writer: Option<&MachineReport>) -> Option<Finding> {
     let BackupLine { name, label, complete_as_of, behind_from, problem, .. } = backup;
     if facts.seconds_since(behind_from) <= 0 {

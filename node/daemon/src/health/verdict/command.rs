@@ -1,15 +1,15 @@
-//! A command that a finding advises: its arguments, and the machine to run it on.
+//! Represents a command that a finding advises the user to run: its arguments, and the machine to run it on.
 
 use std::fmt;
 
 use crate::report::MachineReport;
 
-/// A machine that a remedy names.
+/// A machine that a remedy refers to.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NamedMachine {
-    /// Its identity.
+    /// The machine's peer id.
     pub peer_id: String,
-    /// What the text calls it.
+    /// The name by which the advice refers to the machine.
     pub label: String,
 }
 
@@ -22,11 +22,12 @@ impl From<&MachineReport> for NamedMachine {
 /// Where a command is run.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum RunOn {
-    /// Wherever the advice is read. All machines that find the same then say it in the same words.
+    /// On whichever machine the user reads the advice. No machine is named, so all machines word the advice
+    /// identically.
     Any,
-    /// On that machine.
+    /// On the given machine.
     Machine(NamedMachine),
-    /// On one that has no name here, such as "the copy".
+    /// On a machine that can only be described, not named, such as "the copy".
     Described(&'static str),
 }
 
@@ -39,21 +40,21 @@ impl From<&MachineReport> for RunOn {
 /// A command line of `p2p-node`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AdvisedCommand {
-    /// Where it is run.
+    /// The machine to run the command on.
     pub on: RunOn,
-    /// What follows the program's name, without quotes.
+    /// The arguments after the program name, unquoted.
     pub arguments: Vec<String>,
-    /// The ends of arguments that stand for what only the user knows, such as `PATH`.
+    /// The placeholders, such as `PATH`, that the user must fill in. Each one is the end of an argument.
     pub blanks: Vec<&'static str>,
-    /// Which command it is, such as `forget {} --before now`.
+    /// The template that identifies the command, such as `forget {} --before now`.
     pub pattern: &'static str,
-    /// What it acts on.
+    /// The values substituted into `pattern`.
     pub values: Vec<String>,
 }
 
 impl AdvisedCommand {
-    /// Puts one of the `values` for each `{}` of a `pattern` such as `forget {} --before now`, which has its options
-    /// last. Capitals in it are blanks.
+    /// Builds a command by replacing each `{}` in `pattern` with the next of `values`. The pattern, such as `forget {}
+    /// --before now`, must have its options last. Upper-case words in it are placeholders for the user to fill in.
     pub(super) fn new(on: RunOn, pattern: &'static str, values: &[&str]) -> Self {
         debug_assert_eq!(pattern.matches("{}").count(), values.len(), "{pattern}");
         let mut unused = values.iter().copied();
@@ -83,7 +84,7 @@ impl fmt::Display for AdvisedCommand {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("`p2p-node")?;
         for argument in &self.arguments {
-            // Only a NUL cannot be quoted, and no name has one.
+            // Quoting fails only for a NUL byte, which no name contains.
             write!(f, " {}", shlex::try_quote(argument).unwrap_or(argument.into()))?;
         }
         match &self.on {

@@ -1,4 +1,4 @@
-//! Findings about the number of copies: absent machines, too few machines, and the evidence for "Safe".
+//! Produces the findings about the number of copies: offline machines, too few machines, and the evidence for "Safe".
 
 use std::{collections::BTreeSet, ops::RangeBounds};
 
@@ -18,18 +18,19 @@ use crate::{
 pub(super) const UNTIL_COPIED: &str = "until the copies are made";
 const CHECKING: &str = "Checking the copies";
 
-/// The facts, once there are files and a comparison.
+/// The facts about copies, available once the network has files and the copy check has finished.
 struct CopyFacts<'a> {
     facts: &'a Facts,
     check: &'a CopyFindings,
-    /// The bounds of the copies that the versions require.
+    /// The lowest and (in `most`) the highest number of copies that any version requires.
     fewest: usize,
     most: usize,
     keepers: usize,
     awaited: usize,
 }
 
-/// Returns at least one finding. If none is above [`Safe`], the first says on how many machines.
+/// Returns the findings about the copies; there is always at least one. If none is more serious than [`Safe`], the
+/// first says on how many machines the data is safe.
 pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
     if let Some(borrowed) = &facts.borrowed {
         return vec![Finding::reported(borrowed.clone())];
@@ -55,7 +56,7 @@ fn never_connected(facts: &Facts) -> Option<Finding> {
 }
 
 fn lowering(facts: &Facts, name: &str, copies: u8) -> Finding {
-    // A light machine borrows these words.
+    // Use the label instead of "this machine", because a light machine may show this verdict as its own.
     let label = facts.this().name();
     Finding::new(FindingKind::CopiesLowered, Safe, format!("The number of copies of {name} was lowered to {copies}"))
         .note(format!("{label} keeps the higher number until its trash period has passed."))
@@ -115,7 +116,8 @@ impl<'a> CopyFacts<'a> {
         })
     }
 
-    /// Returns the machines that have not confirmed their chunks. A full one need not: the census covers its share.
+    /// Returns the machines that have not confirmed that they hold their chunks. A machine that is out of space need
+    /// not confirm, because the replica count covers its share.
     fn unconfirmed(&self) -> BTreeSet<String> {
         let open = self.check.complete.iter().filter(|(_, complete)| **complete != Some(true));
         let mut open: BTreeSet<_> = open.map(|(peer, _)| peer.to_string()).collect();
@@ -128,7 +130,7 @@ impl<'a> CopyFacts<'a> {
     /// Returns whether there is evidence that the connected machines hold all that they should.
     fn is_confirmed(&self) -> bool {
         let local = &self.check.local;
-        // A machine that connected during the check was not asked.
+        // Check that enough peers were asked, because a machine that connected during the copy check was not.
         let has_asked = self.check.complete.len() + 1 >= self.keepers.min(self.fewest + EXTRA);
         let is_counted = match self.facts.replica_count_scope() {
             Some(u8::MAX) => {
@@ -136,12 +138,13 @@ impl<'a> CopyFacts<'a> {
             }
             _ => !local.indexing,
         };
-        // What a full machine was fetching stays in its queue.
+        // On a machine that is out of space, the chunks that it was fetching stay queued as missing, so ignore them.
         let has_own_share = local.storing && (local.missing == 0 || local.is_full);
         has_asked && is_counted && has_own_share && self.unconfirmed().is_empty()
     }
 
-    /// This node has rows only for the chunks to which it is among the k + EXTRA nearest.
+    /// Returns whether this node's check covers all chunks. It has reference table rows only for the chunks to which it
+    /// is among the `k + EXTRA` nearest peers.
     fn sees_all(&self) -> bool {
         self.keepers <= self.fewest + EXTRA && !self.check.wanted.partial
     }
@@ -163,7 +166,8 @@ impl<'a> CopyFacts<'a> {
             if assigned.contains(&machine.peer_id) || self.keepers + self.awaited < self.most {
                 found.push(absence(self.facts, machine, level, &effect));
             } else {
-                // It stays an alert, or the spare machines would be used up unnoticed.
+                // Raise an alert even though repair has replaced the copies, or the spare machines could die one by one
+                // unnoticed.
                 found.push(absence(self.facts, machine, Safe, "its copies are now on the other machines"));
             }
         }
@@ -188,7 +192,7 @@ impl<'a> CopyFacts<'a> {
     }
 
     fn copying(&self) -> Option<Finding> {
-        // What is nowhere is not being copied, and the census names it.
+        // A chunk that no machine has is not being copied. The replica count reports it as lost instead.
         let local = &self.check.local;
         let waits_for_lost = |machine: &MachineReport| {
             if machine.this {
@@ -199,9 +203,10 @@ impl<'a> CopyFacts<'a> {
         };
         let mut copying = self.facts.in_state(&[Copying]);
         copying.retain(|machine| !waits_for_lost(machine));
-        // Where no peer was asked, the audits tell whether one lacks its copies.
+        // If no peer was asked, rely on the audits to tell whether a peer is missing copies.
         let audits_decide = self.check.complete.is_empty() && self.facts.replica_count_scope().is_none();
-        // They compare with the stored counts, which a complete pair never reaches.
+        // Audits compare against the requested number of copies, which a two-machine network never reaches even when it
+        // is complete. Use them only if there are enough machines.
         let has_machines =
             self.awaited == 0 && self.check.wanted.counts.iter().all(|n| self.keepers >= usize::from(*n));
         let summary = if !copying.is_empty() {
@@ -213,7 +218,8 @@ impl<'a> CopyFacts<'a> {
         };
         let copying = match self.facts.lowered.first_key_value() {
             None => Finding::new(FindingKind::Copying, Warning, summary).remedy(Act::Wait(UNTIL_COPIED)),
-            // A machine that obeys the lower number will never fetch the others.
+            // A machine that already applies the lowered number will never fetch the extra copies, so waiting would not
+            // help.
             Some((name, copies)) => {
                 let summary = format!("Some files have fewer copies than {} expects", self.facts.this().name());
                 Finding::new(FindingKind::CopiesLowered, Warning, summary).remedy(agree(self.facts, name, *copies))
@@ -222,7 +228,8 @@ impl<'a> CopyFacts<'a> {
         Some(copying.alarm(None, "/repair", Patience::Day))
     }
 
-    /// Counts the absent machines too, so that this finding neither hides nor repeats those about them.
+    /// Reports that the network has too few machines for the requested copies. Offline machines are counted too, so
+    /// that this finding neither hides nor repeats the findings about them.
     fn too_few_machines(&self) -> Option<Finding> {
         let total = self.keepers + self.facts.in_state(&[Away]).len();
         let most = self.most;
@@ -237,7 +244,7 @@ impl<'a> CopyFacts<'a> {
         };
         let level = if total == 0 { Critical } else { Warning };
         let mut few = Finding::new(FindingKind::TooFewMachines, level, summary).remedy(self.facts.add_machine());
-        // One copy on one machine is the user's choice.
+        // If the user asked for one copy and has one machine, raise no alert.
         if total >= most {
             return Some(few);
         }
@@ -249,7 +256,7 @@ impl<'a> CopyFacts<'a> {
         Some(few.alarm(None, "", Patience::Day))
     }
 
-    /// Names what asks for one copy, or for fewer than this machine gives to new names.
+    /// Reports the names that request only one copy, or fewer copies than this machine's default for new names.
     fn few_wanted(&self) -> Vec<Finding> {
         let usual = usize::from(self.facts.status.replication.factor).max(2).min(self.keepers);
         let counts = self.check.wanted.counts.iter().map(|wanted| usize::from(*wanted));
@@ -276,9 +283,11 @@ impl<'a> CopyFacts<'a> {
         listed(names.into_iter().cloned().collect())
     }
 
-    /// Returns a command for each of the first names that want so many `copies`. Unnamed content has none.
+    /// Returns commands that set `new` copies for the first few names whose requested count is in `copies`. Unnamed
+    /// content gets no command.
     fn copies_commands(&self, copies: impl RangeBounds<usize>, new: usize) -> Vec<Act> {
-        /// More would not fit an alert. The finding then stays, and names the next ones.
+        /// More commands would not fit in an alert. If names remain after these are run, the finding persists and lists
+        /// the next ones.
         const MAX_COMMANDS: usize = 3;
         let matching = self.check.wanted.names.iter().filter(|(wanted, _)| copies.contains(&usize::from(**wanted)));
         let names: BTreeSet<_> = matching.flat_map(|(_, names)| names).collect();
@@ -286,7 +295,7 @@ impl<'a> CopyFacts<'a> {
         names.into_iter().take(MAX_COMMANDS).map(command).collect()
     }
 
-    /// Says "Safe" if there is evidence for it. No other rule has found copies to be missing.
+    /// Returns "Safe" if there is evidence for it. Called only if no other rule has found missing copies.
     fn evidence(&self) -> Finding {
         let fewest = self.fewest;
         if !self.check.local.storing {
@@ -300,7 +309,7 @@ impl<'a> CopyFacts<'a> {
         if !self.is_confirmed() {
             return self.checking();
         }
-        // The second machine is away, and nothing asks for it.
+        // Some content wants only one copy, and the second machine is offline, so no earlier rule has reported that.
         if fewest < 2 {
             return self.wants_only(fewest, 2);
         }

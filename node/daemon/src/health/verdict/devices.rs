@@ -1,4 +1,5 @@
-//! Devices that are silent or refused, and a certificate that they will refuse. Their apps fail quietly.
+//! Produces the findings about devices that have stopped syncing or whose uploads are refused, and about an HTTPS
+//! certificate that devices will reject. The apps on such devices usually fail silently.
 
 use super::{Act, Facts, Finding, FindingKind, Patience, Remedy, obstacles::make_space};
 use crate::{
@@ -9,16 +10,16 @@ use crate::{
 
 pub(crate) struct DeviceFacts {
     pub(crate) login: LoginLine,
-    /// Set once its writes have been refused for a day.
+    /// Set once the device's writes have been refused for a day.
     pub(crate) shortage: Option<DeviceShortage>,
-    /// One of its names that is in the trash.
+    /// A folder that the device is limited to and that is now in the trash.
     pub(crate) removed: Option<String>,
     pub(crate) claimed: Option<ClaimedName>,
-    /// A name that it may not open, and has tried to write for over a day.
+    /// A name outside the login's scope, which the device has been trying to write to for over a day.
     pub(crate) outside: Option<String>,
 }
 
-/// A name of a device that another writer has.
+/// A name that a device writes to, but that another writer has claimed.
 pub(crate) struct ClaimedName {
     pub(crate) name: String,
     pub(crate) machine: String,
@@ -55,7 +56,7 @@ fn silence(facts: &Facts, login: &LoginLine) -> Option<Finding> {
     let finding = Finding::new(FindingKind::DeviceSilent, Warning, summary)
         .remedy(Act::OpenApp(login.label.clone()))
         .remedy(end_login(facts, login, "If it is no longer in use"));
-    // This machine may have been off.
+    // Delay the alert, because the device may seem silent only because this machine was off.
     Some(finding.alarm(Some(facts.this()), &login.id, Patience::RepairDelay))
 }
 
@@ -131,7 +132,8 @@ fn certificate(facts: &Facts) -> Option<Finding> {
         Act::RenewCertificate(this.into()).into()
     };
     let summary = format!("HTTPS on {} needs attention: {why}", this.name());
-    // A renewer writes its two files one after the other.
+    // Delay the alert, because a renewal tool writes the certificate and the key one after the other, so they briefly
+    // do not match.
     let patience = Patience::RepairDelay;
     Some(Finding::new(FindingKind::CertificateUnfit, Warning, summary).remedy(remedy).alarm(
         Some(this),

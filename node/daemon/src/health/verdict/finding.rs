@@ -1,60 +1,64 @@
-//! One part of the verdict, with the alert that it raises if it lasts.
+//! Defines a finding, which is one item of the health verdict, and the alarm that turns it into an alert if it
+//! persists.
 
 use serde::{Deserialize, Serialize};
 
 use super::{FindingKind, Remedy};
 use crate::report::{MachineReport, SafetyLevel, SafetyReport};
 
-/// What is the case with one name, folder or machine, and what to do about it.
+/// A statement about the health of one name, folder or machine, and what to do about it.
 ///
-/// Only its words and its alarm go on a card. So every release reads it, and no peer can supply a command as data.
+/// Only its text and its alarm are sent in a status report. Every release can therefore parse it, and a peer cannot
+/// inject a command that this machine would treat as a remedy.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Finding {
-    /// What it is about.
+    /// What the finding is about.
     #[serde(skip)]
     pub kind: FindingKind,
-    /// The ways to end it, of which one is enough.
+    /// Alternative ways to resolve the finding. Any one of them is enough.
     #[serde(skip)]
     pub remedies: Vec<Remedy>,
-    /// The label of the other machine on whose card it was read.
+    /// The label of the other machine whose status report contained the finding.
     #[serde(skip)]
     pub reporter: Option<String>,
-    /// Whether it is part of an ordinary day, such as a laptop that is closed, and so gets no advice by default.
+    /// Whether the condition is an everyday one, such as a closed laptop. Routine findings get no advice by default.
     #[serde(skip)]
     pub(crate) is_routine: bool,
-    /// For an absent machine: what its absence means for the files.
+    /// For an offline machine: the effect of its absence on the files.
     #[serde(skip)]
     pub(super) effect: String,
-    /// Its words. The advice has a sentence for each remedy.
+    /// The finding's text. Its advice has one sentence per remedy.
     pub report: SafetyReport,
-    /// A finding without one passes by itself, or is the user's own doing. It is not told to other machines.
+    /// Describes the alert to raise. `None` if the condition resolves itself or the user caused it deliberately; such a
+    /// finding is not sent to other machines.
     pub(crate) alarm: Option<Alarm>,
 }
 
-/// Peer, kind and subject identify an alert.
+/// Describes the alert that a finding raises. The alert is identified by `peer`, `kind` and `subject`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Alarm {
-    /// The machine that has the trouble. Both are empty if it is the whole network's.
+    /// The peer id of the affected machine. This and `label` are empty if the problem affects the whole network.
     pub(crate) peer: String,
     pub(crate) label: String,
-    /// As [`Alert::kind`](crate::report::Alert::kind). It is text, since a later release may have more.
+    /// See [`Alert::kind`](crate::report::Alert::kind). It is a string because later releases may add kinds.
     pub(crate) kind: String,
     pub(crate) subject: String,
     pub(crate) patience: Patience,
 }
 
-/// How long trouble must last before a person is told. Older programs reject a card with any other value.
+/// How long a problem must last before its alert is raised. Do not add variants: older releases reject a status report
+/// with an unknown value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Patience {
     Brief,
     RepairDelay,
     Day,
-    /// It is not raised, but stays open if it was.
+    /// The alert is never raised, but stays open if it was raised earlier.
     Endless,
 }
 
-/// A notice of an event that all machines learn of.
+/// A notice about an event that all machines learn of, so that all of them show it.
 pub(crate) enum SharedNotice {
     /// A user has dropped versions of this name.
     Dropped { name: String },
@@ -88,7 +92,7 @@ impl Finding {
         self
     }
 
-    /// Adds one more way to end it. Those that destroy nothing come first.
+    /// Adds an alternative remedy. Callers add non-destructive remedies first.
     pub(crate) fn remedy(mut self, remedy: impl Into<Remedy>) -> Self {
         let remedy = remedy.into();
         self.report.advice.push(remedy.to_string());
@@ -102,24 +106,26 @@ impl Finding {
         Self { alarm: Some(Alarm { peer, label, kind, subject: subject.into(), patience }), ..self }
     }
 
-    /// Returns it as it is read from a card, so that a saved card equals the same one made anew.
+    /// Returns the finding as it would be after decoding from a status report, so that a saved report compares equal to
+    /// a freshly built one.
     pub(crate) fn on_report(&self) -> Self {
-        // The notes name files, which may be encrypted.
+        // Drop the notes, because they name files that may be encrypted.
         let report = SafetyReport { notes: Vec::new(), ..self.report.clone() };
         Self { alarm: self.alarm.clone(), ..Self::reported(report) }
     }
 
-    /// Returns whether it has a remedy if it is a trouble, and none otherwise: no test would follow that.
+    /// Returns whether the finding has a real remedy exactly if its kind is in `FindingKind::TROUBLES`. The tests
+    /// follow the remedies of those kinds only.
     pub(super) fn has_fitting_remedies(&self) -> bool {
         FindingKind::TROUBLES.contains(&self.kind) == self.remedies.iter().any(|remedy| !remedy.only_inspects())
     }
 
-    /// Returns what identifies its alert, while the words change.
+    /// Returns the key that identifies the finding's alert. The key stays the same when the wording changes.
     pub(crate) fn key(&self) -> Option<String> {
         self.alarm.as_ref().map(|alarm| format!("{}/{}/{}", alarm.peer, alarm.kind, alarm.subject))
     }
 
-    /// Returns whether it is about chunks that the network lacks, which any machine can find or mend.
+    /// Returns whether the finding is about chunks missing from the network, which any machine can detect or repair.
     pub(crate) fn is_about_chunks(&self) -> bool {
         self.alarm.as_ref().is_some_and(|alarm| matches!(&*alarm.kind, "lost" | "copies"))
     }

@@ -1,4 +1,5 @@
-//! The kinds of finding. They are in no card and no JSON, so a new one breaks no other program.
+//! Defines the kinds of finding. They appear in neither status reports nor JSON output, so adding one breaks no other
+//! program.
 
 /// Defines the enum and its tables from one list, so that no kind can be missing from [`FindingKind::TROUBLES`].
 macro_rules! finding_kinds {
@@ -6,7 +7,8 @@ macro_rules! finding_kinds {
         remarks { $($(#[$remark_doc:meta])+ $remark:ident,)+ }
         troubles { $($(#[$trouble_doc:meta])+ $trouble:ident => $alert:literal,)+ }
     ) => {
-        /// What a finding is about. A *trouble* has a remedy that ends it. A *remark* at most says where to look.
+        /// What a finding is about. The kinds in `TROUBLES` have a remedy that resolves them. The others are
+        /// informational, and at most say where to look.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
         pub enum FindingKind {
             $($(#[$remark_doc])+ $remark,)+
@@ -14,10 +16,10 @@ macro_rules! finding_kinds {
         }
 
         impl FindingKind {
-            /// The kinds that have a remedy. A test must follow that of each.
+            /// The kinds that have a remedy. Each must have a test that follows its remedy.
             pub const TROUBLES: &[Self] = &[$(Self::$trouble),+];
 
-            /// Returns its [`Alert::kind`](crate::report::Alert::kind), on which users' scripts rely.
+            /// Returns the corresponding [`Alert::kind`](crate::report::Alert::kind), on which users' scripts rely.
             pub(super) fn alert_kind(self) -> &'static str {
                 match self {
                     $(Self::$remark)|+ => "setup",
@@ -30,26 +32,27 @@ macro_rules! finding_kinds {
 
 finding_kinds! {
     remarks {
-        /// The words of another machine. Its own findings have the kind and the remedies.
+        /// A finding received as text from another machine. Only that machine knows the real kind and the remedies.
         #[default]
         Reported,
-        /// A card has no room for all problems.
+        /// A machine has more problems than fit in its status report.
         MoreProblems,
-        /// All copies are there.
+        /// All copies exist.
         Safe,
         /// Nothing is stored.
         NoFiles,
         /// The copies are still being checked, or cannot all be checked here.
         Unchecked,
-        /// This machine has no connection. Only the overview says so, in place of the consequences.
+        /// This machine has no connection. Used only in the overview, where it replaces the findings that result from
+        /// being offline.
         Offline,
         /// A configured listen address does not exist yet.
         AddressAwaited,
-        /// A machine is full, and the others take its share.
+        /// A machine is out of space, but the other machines store its share.
         FullButCovered,
         /// Several daemons run on one computer.
         SharedComputer,
-        /// A machine has left, or the roster or the key is near a limit.
+        /// A machine has left, or the member list or the number of key rotations is near its limit.
         MemberList,
     }
     troubles {
@@ -57,7 +60,7 @@ finding_kinds! {
         NeverConnected => "away",
         /// A machine that stores copies is not connected.
         MachineOffline => "away",
-        /// A machine no longer stores copies, and the others have not replaced them yet.
+        /// A machine no longer stores copies, and the other machines have not replaced its copies yet.
         MachineLeft => "away",
 
         /// Missing copies are being made.
@@ -66,7 +69,7 @@ finding_kinds! {
         TooFewMachines => "copies",
         /// A name asks for fewer copies than usual.
         FewCopiesWanted => "copies",
-        /// Another machine has lowered a name's copies, and this one does not obey yet.
+        /// Another machine has lowered a name's number of copies, and this machine does not apply the new number yet.
         CopiesLowered => "copies",
         /// Files of a name have fewer copies than it asks for.
         CopiesShort => "copies",
@@ -78,21 +81,21 @@ finding_kinds! {
         /// Files cannot be rebuilt without this machine.
         RestoreTestFailed => "drill",
 
-        /// This machine was excluded from the network.
+        /// This machine was locked out of the network.
         Excluded => "setup",
         /// Another machine was locked out, so this one has a new token and new passwords.
         TokenReplaced => "setup",
-        /// That token cannot be saved, so none works.
+        /// The new token after a lock-out cannot be saved, so no token works.
         TokenUnsaved => "setup",
-        /// A link for friends has ended before its time.
+        /// A share link was revoked before its expiry.
         LinkEnded => "setup",
         /// This machine is a copy of another.
         IdentityCopied => "setup",
         /// A copy of this machine runs elsewhere.
         CopyElsewhere => "setup",
-        /// The catalogue has no room for all publications.
+        /// The catalogue is too small to hold all publications.
         CatalogueFull => "setup",
-        /// This machine hands its copies to the others.
+        /// This machine is handing its copies over to the other machines.
         Draining => "setup",
 
         /// This machine's disk hangs or gives errors.
@@ -103,84 +106,84 @@ finding_kinds! {
         DiskFull => "disk",
         /// Chunks on this machine are damaged.
         DataDamaged => "disk",
-        /// This machine cannot read what it has noted for itself.
+        /// This machine cannot read some of its own local records or state files.
         RecordsUnreadable => "disk",
         /// This machine holds more than its capacity.
         OverCapacity => "disk",
         /// A machine's capacity is used up, and the others cannot take its share.
         MachineFull => "disk",
-        /// This machine frees no space, because it cannot read which chunks a version needs.
+        /// This machine cannot free space, because it cannot read which chunks a version needs.
         VersionUnreadable => "disk",
         /// A machine has failed an audit.
         MachineUnreliable => "disk",
 
         /// A two-way folder is not at its path.
         FolderMissing => "folder",
-        /// A synced folder waits for an answer.
+        /// A synced folder is waiting for the user to confirm something.
         FolderAsks => "folder",
         /// A synced folder has been paused for a week.
         FolderPaused => "folder",
-        /// The new files of a synced folder do not fit.
+        /// The new files of a synced folder do not fit in the store.
         FolderLacksSpace => "folder",
-        /// A synced folder reaches no machine that stores copies.
+        /// A synced folder cannot reach any machine that stores copies.
         FolderOffline => "folder",
         /// A synced folder makes no progress, or its worker has panicked.
         FolderStalled => "folder",
-        /// A synced folder is not saved, for another reason.
+        /// A synced folder cannot be saved, for a reason that no other kind covers.
         FolderFails => "folder",
-        /// A synced folder leaves out files that it cannot read or write.
+        /// A synced folder skips files that it cannot read or write.
         FilesSkipped => "folder",
         /// Files of a synced folder differ from the store, although no change was seen.
         FilesDiffer => "folder",
-        /// The machine of a synced folder has been silent for a week.
+        /// A machine with a synced folder has not been heard from for a week.
         FolderSilent => "folder",
 
         /// A background task has crashed, hangs or keeps failing.
         WorkStopped => "work",
-        /// A background task has long waited for machines that are away.
+        /// A background task has been waiting a long time for offline machines.
         WorkWaits => "work",
 
         /// A pin of this machine has been incomplete for a week.
         PinIncomplete => "pin",
-        /// The machine of a pin has been silent for a week.
+        /// A machine with a pin has not been heard from for a week.
         PinSilent => "pin",
 
         /// Acknowledged writes are only on this machine.
         WritesUnsaved => "unsaved",
-        /// A version of this machine conflicts with the current one.
+        /// A version made on this machine conflicts with the current version.
         Conflict => "unsaved",
-        /// A write is lost, or has ended up elsewhere than it was meant to.
+        /// A write was lost, or was stored somewhere other than intended.
         WriteAstray => "unsaved",
-        /// Another machine has dropped versions, or asks for that.
+        /// Another machine has dropped versions, or has requested that they be dropped.
         VersionsDropped => "dropped",
         /// A synced folder or a drive has rewritten many files at once, or a device has deleted them.
         FilesRewritten => "rewritten",
 
-        /// A device has sent no request for as long as its login allows.
+        /// A device has not sent a request within the `warn_after` period of its login.
         DeviceSilent => "device",
-        /// A device's writes have found no room for a day.
+        /// A device's writes are being refused, for example for a day for lack of space.
         DeviceRefused => "device",
-        /// The certificate for HTTPS is unusable, is about to end, or names an address that is gone.
+        /// The HTTPS certificate is unusable, is about to expire, or is for an address that the machine no longer has.
         CertificateUnfit => "certificate",
 
-        /// This archive has no room.
+        /// This machine is an archive and is out of space.
         ArchiveFull => "archive",
-        /// An archive lacks something.
+        /// An archive is missing some content.
         ArchiveBehind => "archive",
 
         /// A check has found damage in a backup.
         BackupDamaged => "backup",
-        /// A backup's last run has failed in a way that will not pass.
+        /// A backup's last run failed with an error that will not resolve itself.
         BackupFailed => "backup",
-        /// No check of a backup has come to its end for weeks.
+        /// No check of a backup has completed for weeks.
         BackupUnchecked => "backup",
-        /// A backup lacks files that could not be read.
+        /// A backup is missing files that could not be read.
         BackupIncomplete => "backup",
         /// A backup has had no complete run for too long.
         BackupBehind => "backup",
-        /// Old snapshots take so much of a backup that only a person drops them.
+        /// Old snapshots make up so much of a backup that they are pruned only at the user's request.
         BackupPrunable => "backup",
-        /// A stale lock of restic keeps old snapshots from being removed.
+        /// A stale restic lock prevents old snapshots from being removed.
         BackupLocked => "backup",
     }
 }

@@ -1,4 +1,5 @@
-//! Remarks about the roster and the key: departures, and the limits that years of use come near.
+//! Produces informational findings about membership and the network key: machines that have left, and limits that a
+//! network can approach after years of use.
 
 use p2p_protocol::{admission::MAX_ROTATIONS, member_list::MAX_MACHINES};
 
@@ -8,31 +9,31 @@ use crate::{
     report::{MachineReport, SafetyLevel::Safe},
 };
 
-/// The last rotations, which must each lock a machine out.
+/// The number of final key rotations that are reserved for locking machines out.
 pub(crate) const RESERVED_ROTATIONS: usize = 8;
 const FIRST_WARNED_ROTATION: usize = 48;
 pub(crate) const NEW_NETWORK: &str = "to remove a dead machine, use `p2p-node network forget`. To start a new \
     network, pin everything on one machine and run `p2p-node network create --keep-content` there, then \
     `p2p-node network join CODE --keep-content=own` on the others";
 
-/// What the roster adds to the list of machines.
+/// Facts from the member list that the status's list of machines does not contain.
 #[derive(Default)]
 pub(crate) struct MemberFacts {
     pub(crate) key_version: usize,
     /// Whether this machine's token is older than a lock-out or a change of the network.
     pub(crate) has_old_token: bool,
-    /// The references of the saves that a lock-out keeps out of the current versions.
+    /// The references of a locked-out machine's versions that were not applied to the current versions.
     pub(crate) set_aside: Vec<String>,
     pub(crate) watched: usize,
     /// The labels of all machines that have left.
     pub(crate) former_labels: Vec<String>,
-    /// Those that were forgotten, and so have handed nothing over.
+    /// The labels of the machines that were removed with `network forget`, and so did not hand over their data.
     pub(crate) forgotten: Vec<String>,
     /// Whether this machine's own drain is finished.
     pub(crate) is_drained: bool,
-    /// Those that were drained or forgotten within a day.
+    /// The labels of the machines that were drained or forgotten within the last day.
     pub(crate) just_left: Vec<String>,
-    /// The machines whose release keeps the versions of those that have left from being thinned.
+    /// The machines whose old release prevents the versions of departed machines from being pruned.
     pub(crate) outdated: Vec<String>,
 }
 
@@ -54,7 +55,7 @@ fn replaces_its_token(version: &str) -> bool {
     Vec::from_iter(version.split('.').map_while(|number| number.parse::<u32>().ok()))[..] >= [0, 4][..]
 }
 
-/// Returns the advice for a machine whose release keeps its token through a lock-out.
+/// Returns a warning if `machine` may run a release that does not replace its token after a lock-out.
 pub(crate) fn old_release_warning(machine: &MachineReport) -> Option<String> {
     (!machine.version.as_deref().is_some_and(replaces_its_token)).then(|| {
         let name = machine.name();

@@ -1,4 +1,5 @@
-//! Findings about machines: what they have reported, what shows from outside, and their silence.
+//! Produces the findings about machines: the problems that they report, the problems that peers can observe, and
+//! prolonged absence.
 
 use std::collections::BTreeMap;
 
@@ -20,12 +21,13 @@ pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
         }
         if !machine.this {
             let reported = facts.reported.get(&machine.peer_id).into_iter().flatten();
-            // What it said about the network may have changed since it left, or since it counted.
+            // Ignore a machine's claims about missing chunks if it is disconnected or this machine has its own full
+            // replica count, because they may be outdated.
             let is_witness = machine.connected && !has_counted;
             let believed = reported.filter(|problem| is_witness || !problem.is_about_chunks());
             found.extend(believed.map(|problem| Finding { reporter: Some(machine.name()), ..problem.clone() }));
         }
-        // A greeting also says "full" for a disk that cannot be written, which the machine reports itself.
+        // The handshake also sets "full" for an unwritable disk, which the machine reports as a separate problem.
         let has_sound_disk = machine.disk.as_ref().is_none_or(|disk| disk.state == DiskState::Ok);
         if machine.state == MachineState::Full && has_sound_disk {
             full.push(machine);
@@ -52,7 +54,7 @@ pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
     found
 }
 
-/// `subject` is the machine at the start of a sentence.
+/// Returns the finding for a failing disk. `subject` names the machine at the start of a sentence.
 pub(crate) fn failing_disk(machine: &MachineReport, subject: &str) -> Finding {
     Finding::new(FindingKind::DiskFailing, Critical, format!("{subject}'s disk is failing"))
         .remedy(Act::inspect(machine, "status --all", &[], "the cause"))
@@ -60,8 +62,8 @@ pub(crate) fn failing_disk(machine: &MachineReport, subject: &str) -> Finding {
         .alarm(Some(machine), "failing", Patience::Brief)
 }
 
-/// Says how to end the problems on the card of a light machine that has been silent for a week. Their own advice needs
-/// that machine, and nothing else misses it.
+/// Advises how to clear the problems reported by a light machine that has been offline for a week. Their own advice can
+/// be followed only on that machine, and no other finding reports its absence.
 fn absent_reporter(facts: &Facts, machine: &MachineReport) -> Option<Finding> {
     let has_problems = facts.reported.get(&machine.peer_id)?.iter().any(|problem| !problem.is_about_chunks());
     if !has_problems || machine.state != MachineState::NotStoring || !facts.is_week_old(&machine.last_seen) {
@@ -72,7 +74,8 @@ fn absent_reporter(facts: &Facts, machine: &MachineReport) -> Option<Finding> {
     Some(absent.remedy(Act::SwitchOn(vec![machine.into()])).remedy(facts.if_gone(machine)))
 }
 
-/// Names a machine that is off and no longer stores copies, but is still in the quorums. Nothing else misses it.
+/// Reports a machine that is offline and no longer stores copies, but still counts in quorums. No other finding reports
+/// its absence.
 fn unfinished_drain(facts: &Facts, machine: &MachineReport) -> Option<Finding> {
     let is_member = facts.status.members.contains(&machine.peer_id);
     (facts.status.private && is_member && machine.state == MachineState::NotStoring).then(|| {
@@ -81,7 +84,8 @@ fn unfinished_drain(facts: &Facts, machine: &MachineReport) -> Option<Finding> {
     })
 }
 
-/// Speaks for a machine that cannot say that its folders and pins have fallen behind.
+/// Reports the folders and pins of an offline machine that have not been up to date for a week, since the machine
+/// cannot report that itself.
 fn silence(facts: &Facts, machine: &MachineReport) -> Vec<Finding> {
     let label = machine.name();
     let folders = machine.folders.iter().map(|folder| {
@@ -103,7 +107,8 @@ fn silence(facts: &Facts, machine: &MachineReport) -> Vec<Finding> {
     found
 }
 
-/// A full machine needs a person only if the others cannot take its share.
+/// Reports the machines that are out of space. They need the user's attention only if the other machines cannot store
+/// their share.
 fn lack_of_space(facts: &Facts, full: &[&MachineReport]) -> Vec<Finding> {
     let with_space = facts.in_state(&[MachineState::Online, MachineState::Copying, MachineState::Away]).len();
     let most = facts.check.as_ref().and_then(|check| check.wanted.counts.last().copied());

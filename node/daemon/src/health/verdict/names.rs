@@ -1,4 +1,4 @@
-//! Findings about the names that the census found short of copies, or unreadable.
+//! Produces the findings about names that the replica count found to be short of copies or unreadable.
 
 use std::collections::BTreeSet;
 
@@ -13,14 +13,14 @@ use crate::{
     },
 };
 
-/// Names with the same trouble that get a finding, and so an alert, of their own.
+/// The maximum number of names with the same problem that each get their own finding and alert. The rest share one.
 const MAX_NAMES: usize = 5;
 
 pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
     let Some(replica_count) = &facts.replica_count else { return Vec::new() };
     let mut found = Vec::new();
     for alike in replica_count.names.ailing.chunk_by(|a, b| a.health == b.health) {
-        // The finding about the absent machine says that already.
+        // The finding about the absent machine already reports the missing copies.
         if alike[0].health == NameHealth::Short && facts.awaited() > 0 {
             continue;
         }
@@ -42,7 +42,7 @@ fn describe(facts: &Facts, name: &AilingName, subject: &str) -> Finding {
         return short(facts, name, subject);
     }
     let away = facts.in_state(&[MachineState::Away]);
-    // Sleep explains it only if all copies of a chunk can be on the machines that sleep.
+    // Wait longer before alerting only if enough machines are asleep to hold all copies of a chunk.
     let asleep = away.iter().filter(|machine| facts.is_asleep(machine)).count();
     let patience = if asleep >= name.wanted.into() { Patience::Day } else { Patience::RepairDelay };
     let reference = &name.reference;
@@ -55,7 +55,7 @@ fn describe(facts: &Facts, name: &AilingName, subject: &str) -> Finding {
     };
     let switch_on = facts.switch_on_absent().map(Remedy::from);
     lost = switch_on.iter().cloned().chain(from_backup(facts, name)).fold(lost, Finding::remedy);
-    // Nothing is to be given up while it may come back.
+    // Do not suggest accepting the loss while an offline machine may still bring the data back.
     if switch_on.is_some() {
         return lost;
     }
@@ -73,7 +73,7 @@ fn describe(facts: &Facts, name: &AilingName, subject: &str) -> Finding {
     }
     let find = Act::inspect(RunOn::Any, "verify {}", &[reference], "which files are affected");
     let give_up = Remedy::when("To accept the loss", [find, Act::run(RunOn::Any, "rm FILE", &[])]);
-    // Both other remedies edit the name, which needs its directories and its list of chunks.
+    // The other two remedies edit the name, which fails if its directories or its manifest are lost too.
     let remove = Remedy::when(
         "If that fails because the folder's list of files is also lost",
         [Act::run(RunOn::Any, "rm {}", &[reference])],
@@ -92,7 +92,8 @@ fn from_backup(facts: &Facts, name: &AilingName) -> Option<Remedy> {
     Some(Remedy::when(format!("If the backup {} contains them", backups.join(" or ")), [restore]))
 }
 
-/// Returns a machine with versions of the name that is not connected. A light one is not "away".
+/// Returns a disconnected, non-storing machine that has published versions of the name. A light machine never has the
+/// state `Away`.
 fn absent_publisher<'a>(facts: &'a Facts, name: &AilingName) -> Option<&'a MachineReport> {
     let mut absent = facts.in_state(&[MachineState::NotStoring]).into_iter().filter(|machine| !machine.connected);
     absent.find(|machine| name.publishers.iter().any(|publisher| publisher.to_string() == machine.peer_id))
@@ -134,7 +135,8 @@ fn drop_history(facts: &Facts, name: &AilingName) -> Remedy {
         false => ("forget {} --before now", "deletes all earlier versions, including readable ones"),
     };
     let mut acts = Vec::new();
-    // Elsewhere the command is only a request, which a publisher obeys after its trash period.
+    // Run the command on each publisher. On any other machine it is only a request, which the publisher obeys after its
+    // trash period.
     for publisher in name.publishers.iter().map(ToString::to_string) {
         if let Some(machine) = facts.status.machines.iter().find(|of| of.connected && of.peer_id == publisher) {
             acts.push(Act::run(machine, pattern, &[&name.reference]));

@@ -1,10 +1,11 @@
-//! The remedies that many findings share: for machines that are away, and for those without room.
+//! Builds the remedies that many findings share: bringing offline machines back, and making space on full ones.
 
 use super::{Act, Facts, NamedMachine, Remedy, RunOn};
 use crate::report::{DiskState, MachineReport, MachineState};
 
 impl Facts {
-    /// Returns what lets copies be made and read again, as far as the facts show anything in the way.
+    /// Returns the actions that remove the known obstacles to making and reading copies: offline, full and failing
+    /// machines.
     pub(super) fn obstacles(&self) -> Vec<Act> {
         let mut acts = Vec::from_iter(self.switch_on_absent());
         acts.extend(make_space(&[self.in_state(&[MachineState::Full]), self.failing()].concat()));
@@ -18,7 +19,7 @@ impl Facts {
         machines
     }
 
-    /// Returns the remedy for work that ends by itself once nothing is in its way.
+    /// Returns the remedy for work that finishes by itself: remove any obstacles, or else just wait.
     pub(super) fn let_finish(&self, how_long: &'static str) -> Remedy {
         let obstacles = self.obstacles();
         if obstacles.is_empty() { Act::Wait(how_long).into() } else { Remedy::new(obstacles) }
@@ -33,9 +34,9 @@ impl Facts {
         Act::AddMachine { is_private: self.status.private }
     }
 
-    /// Returns what names a machine in a command.
+    /// Returns the label or peer id that identifies `machine` unambiguously in a command.
     fn argument<'a>(&self, machine: &'a MachineReport) -> &'a str {
-        // A machine that was set up again has the label of the one that it replaces.
+        // The label may be ambiguous, because a reinstalled machine has the label of the machine that it replaces.
         let is_unique = self.status.machines.iter().filter(|other| other.label == machine.label).count() == 1;
         match &machine.label {
             Some(label) if is_unique && !self.member_list.former_labels.contains(label) => label,
@@ -58,7 +59,7 @@ impl Facts {
     }
 }
 
-/// Returns what lets these machines take copies again.
+/// Returns the actions that let these machines accept copies again.
 pub(super) fn make_space(machines: &[&MachineReport]) -> Vec<Act> {
     let mut machines = machines.to_vec();
     machines.sort_by_key(|machine| machine.name());
@@ -78,7 +79,7 @@ pub(super) fn make_space(machines: &[&MachineReport]) -> Vec<Act> {
     acts
 }
 
-/// Sorts them, since two machines that find the same must say it in the same words.
+/// Converts `machines` to a list sorted by label, so that all machines word the same finding identically.
 pub(super) fn named(machines: &[&MachineReport]) -> Vec<NamedMachine> {
     let mut named = Vec::from_iter(machines.iter().copied().map(NamedMachine::from));
     named.sort_by(|a, b| a.label.cmp(&b.label));

@@ -1,19 +1,19 @@
-//! Many machines that are away are one finding.
+//! Merges the findings about many offline machines into a single finding.
 
 use super::{Act, Facts, Finding, FindingKind, obstacles::named};
 use crate::{messages::listed, report::MachineState};
 
-/// From so many on, absent machines are told of together.
+/// The number of offline machines at which they are reported together instead of individually.
 pub(crate) const MANY_MACHINES: usize = 3;
 
-/// Says that the machines with these labels are away.
+/// Formats the message that the machines with these labels are offline.
 pub(crate) fn many_are_offline(mut labels: Vec<String>) -> String {
     labels.sort();
     format!("{} machines are offline ({})", labels.len(), listed(labels))
 }
 
-/// Replaces the findings about absent machines by one, if they are many. Returns those that it replaced, whose alarms
-/// stay apart: a further machine's death must not hide in an alert that is open already.
+/// If many machines are offline, replaces their findings with one combined finding. Returns the replaced findings,
+/// whose alarms stay separate so that an alert that is already open cannot hide the failure of a further machine.
 pub(super) fn merge(facts: &Facts, findings: &mut Vec<Finding>) -> Vec<Finding> {
     let is_absence = |finding: &Finding| finding.kind == FindingKind::MachineOffline;
     let away = facts.in_state(&[MachineState::Away]);

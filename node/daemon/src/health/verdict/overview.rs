@@ -7,10 +7,10 @@ use std::{cmp::Reverse, collections::BTreeSet};
 use super::{Act, Facts, Finding, FindingKind, Remedy, sentence};
 use crate::report::{IdentityFault, MachineState, SafetyLevel, StatusOverview};
 
-/// Further findings are only counted.
+/// The maximum number of findings listed below the headline. The rest are only counted.
 const MAX_OTHERS: usize = 5;
 
-/// `findings` have their final levels. There is at least one.
+/// Builds the overview. `findings` must not be empty, and must have their final levels.
 pub(super) fn overview(facts: &Facts, mut findings: Vec<Finding>) -> StatusOverview {
     if let Some(isolation) = isolation(facts, &findings) {
         let is_excluded = facts.status.identity == Some(IdentityFault::ShutOut);
@@ -48,7 +48,7 @@ pub(super) fn overview(facts: &Facts, mut findings: Vec<Finding>) -> StatusOverv
     }
 }
 
-/// Returns the one finding that stands for all consequences of having no connection.
+/// If this machine has no connection, returns one finding that replaces all findings caused by that.
 fn isolation(facts: &Facts, findings: &[Finding]) -> Option<Finding> {
     let absent = facts.in_state(&[MachineState::Away]);
     if facts.status.peers > 0 || absent.is_empty() {
@@ -76,7 +76,7 @@ fn isolation(facts: &Facts, findings: &[Finding]) -> Option<Finding> {
     Some(offline)
 }
 
-/// Returns the best remedy, or all if they are the answers to one question.
+/// Returns the best remedy, or all remedies if the user has to choose between them.
 fn next_steps(finding: &Finding) -> Vec<String> {
     if finding.is_routine {
         return Vec::new();
@@ -87,7 +87,7 @@ fn next_steps(finding: &Finding) -> Vec<String> {
     }
     match timely.into_iter().find(|remedy| !remedy.only_inspects()) {
         Some(best) => vec![best.to_string()],
-        // Another machine's finding has only the sentences.
+        // A finding from another machine has no structured remedies, only the text of its advice.
         None => finding.report.advice.iter().take(1).cloned().collect(),
     }
 }

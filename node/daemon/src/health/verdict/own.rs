@@ -1,4 +1,4 @@
-//! This machine's own problems, in words for its own screen or for others.
+//! Produces the findings about this machine's own problems, worded either for local display or for other machines.
 
 use p2p_node_store::DiskState;
 use p2p_node_util::io_reason::SkipCause;
@@ -21,7 +21,7 @@ use crate::{
     settings::{MachineRole, units::human_size},
 };
 
-/// What a text calls this machine.
+/// How messages refer to this machine: as "this machine", or by its label.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Voice {
     ThisMachine,
@@ -32,7 +32,7 @@ struct FaultList<'a> {
     facts: &'a Facts,
     status: &'a StatusReport,
     this: &'a MachineReport,
-    /// The machine at the start of a sentence, and within one.
+    /// How to name this machine at the start of a sentence. `machine` is the form used within a sentence.
     subject: String,
     machine: String,
     /// Empty, or " on LABEL".
@@ -89,7 +89,7 @@ impl FaultList<'_> {
             let is_drained = self.facts.member_list.is_drained;
             let verb = if is_drained { "has handed" } else { "is handing" };
             let summary = format!("{} {verb} its copies over to the other machines", self.subject);
-            // What was written since may be only here.
+            // Data written since the drain may exist only on this machine.
             let is_done = is_drained && status.unpublished.writes == 0 && status.peers > 0;
             let finish = (!is_done).then(|| Act::run(this, "drain", &[]));
             let draining = Finding::new(FindingKind::Draining, Warning, summary)
@@ -109,7 +109,7 @@ impl FaultList<'_> {
             }
             IdentityFault::Copied => {
                 let summary = format!("{subject} is a copy of another machine and cannot add files");
-                // The original may have the same label.
+                // Say "the copy" instead of using the label, because the original machine may have the same label.
                 Finding::new(FindingKind::IdentityCopied, Critical, summary).remedy(renew(RunOn::Described("the copy")))
             }
             IdentityFault::CopyElsewhere => {
@@ -146,7 +146,7 @@ impl FaultList<'_> {
 
     fn space(&mut self) {
         let Self { facts, status, this, .. } = *self;
-        // Without capacity, there is still room for the outbox.
+        // A machine with zero capacity may still use the space of its outbox.
         let allowed = if status.capacity == 0 { p2p_node_store::OUTBOX_BYTES } else { status.capacity };
         if status.disk_bytes > allowed {
             let [bytes, capacity] = [status.disk_bytes, status.capacity].map(human_size);
@@ -176,7 +176,7 @@ impl FaultList<'_> {
         let dated = self.facts.this().folders.iter().find(|dated| dated.name == *name);
         let is_old =
             dated.and_then(|dated| dated.complete_as_of.as_ref()).is_some_and(|time| self.facts.is_week_old(time));
-        // Files that are left out keep the date old, and have a finding of their own.
+        // Skipped files keep the folder's timestamp old, but are reported in their own finding.
         let is_running = matches!(folder.state, SyncState::InStep | SyncState::Saving);
         let is_stale = is_old && folder.state != SyncState::InStep && (!is_running || folder.skipped.is_empty());
         let trouble = format!("{name}{place} needs attention: {summary}");
@@ -184,7 +184,7 @@ impl FaultList<'_> {
             self.raise(self.unsaved_folder(folder, trouble), name, Brief);
         } else if is_stale {
             let stale = format!("{name}{place} has not been saved for a week: {summary}");
-            // After a long sleep, it may be about to finish.
+            // Delay the alert unless the folder is paused, because after a long sleep the save may be about to finish.
             let patience = if folder.state == SyncState::Paused { Brief } else { RepairDelay };
             self.raise(self.unsaved_folder(folder, stale), name, patience);
         } else if folder.needs_attention() {
@@ -200,7 +200,7 @@ impl FaultList<'_> {
         }
     }
 
-    /// Returns another machine that syncs a folder under the name that this one-way folder has lost.
+    /// If this one-way folder has lost its stored name, returns another machine that syncs a folder under that name.
     fn rival_of(&self, folder: &SyncLine) -> Option<&MachineReport> {
         if folder.two_way || folder.state != SyncState::Apart {
             return None;
@@ -209,7 +209,7 @@ impl FaultList<'_> {
         others.find(|machine| machine.folders.iter().any(|other| other.name == folder.name))
     }
 
-    /// Returns a finding with the kind and the remedies for what holds a folder up.
+    /// Builds the finding for a folder that is not being saved, choosing the kind and the remedies by the cause.
     fn unsaved_folder(&self, folder: &SyncLine, summary: String) -> Finding {
         let Self { facts, this, .. } = *self;
         let finding = |kind| Finding::new(kind, Warning, summary);
@@ -221,21 +221,21 @@ impl FaultList<'_> {
             } else if folder.state == SyncState::DeletionsWait && folder.two_way {
                 asks = asks.remedy(Remedy::when("To get the files back", [run("sync {} --undo")]));
             } else if let Some(rival) = self.rival_of(folder) {
-                // A confirmation would only pass the question to that machine.
+                // Offer to stop syncing, because confirming would only raise the same question on the other machine.
                 let condition = format!("If {} should keep the name for its own folder", rival.name());
                 asks = asks.remedy(Remedy::when(condition, [run("sync {} --stop")]));
                 asks = asks.note(
                     "Two one-way folders cannot share a name. Sync the other with --name, or both with --two-way.",
                 );
             }
-            // To start over is a first sync, which refuses to merge without --yes.
+            // Starting over is an initial sync, which refuses to merge without `--yes`.
             let confirm =
                 if folder.state == SyncState::Failed { "sync {} --confirm --yes" } else { "sync {} --confirm" };
             asks.remedy(Remedy::when(format!("To confirm (\"{answer}\")"), [run(confirm)]).answering(answer))
         } else if folder.state == SyncState::Paused {
             finding(FindingKind::FolderPaused).remedy(run("sync {} --resume"))
         } else if folder.lacks_room {
-            // A folder that fails as a whole saves no deletion either.
+            // A folder that fails as a whole does not save deletions either, so the files must be removed with `rm`.
             let free = [run("rm {}/PATH"), run("forget {} --before now")];
             let free = Remedy::when(
                 "Deletions in the folder are not saved either. To free the space of files that you have deleted",
@@ -259,13 +259,15 @@ impl FaultList<'_> {
         }
     }
 
-    /// Adds the remedies for files that do not fit. `free` deletes versions, which does not help against a failing disk.
+    /// Adds the remedies for files that do not fit in the store. `free` is the remedy that deletes versions; it is
+    /// omitted if the cause is a failing disk.
     fn with_space_remedies(&self, finding: Finding, free: Remedy) -> Finding {
         let failing = self.facts.failing();
         if !failing.is_empty() {
             return finding.remedy(Remedy::new(make_space(&failing)));
         }
-        // A machine that refuses a large file need not be full, so any of them may be the cause.
+        // A machine can refuse a large file without being full, so if none is full, any storing machine may be the
+        // cause.
         let full = self.facts.in_state(&[MachineState::Full]);
         let cramped = [full, self.facts.keepers()].into_iter().find(|machines| !machines.is_empty());
         let more_space = Remedy::new(make_space(&cramped.unwrap_or(vec![self.this])));
@@ -323,7 +325,7 @@ impl FaultList<'_> {
         for pin in &facts.this().pins {
             if facts.is_week_old(&pin.complete_as_of) && facts.is_pin_complete(&pin.name) != Some(true) {
                 let summary = format!("The pin {}{} has been incomplete for a week", pin.name, self.place);
-                // A light machine is never listed as full.
+                // Check the local flag, because a light machine never has the state `Full`.
                 let lacks_room = facts.check.as_ref().is_some_and(|check| check.local.is_full);
                 let complete =
                     if lacks_room { Remedy::new(make_space(&[self.this])) } else { facts.let_finish(UNTIL_COPIED) };
@@ -357,7 +359,7 @@ impl FaultList<'_> {
             let has_sound_disk = this.disk.as_ref().is_none_or(|disk| disk.state == DiskState::Ok);
             let remedy = if has_sound_disk { facts.let_finish(UNTIL_COPIED) } else { Remedy::new(make_space(&[this])) };
             let stuck = Finding::new(FindingKind::WritesUnsaved, Warning, summary).note(format!("Cause: {why}."));
-            // Offline, writes are meant to wait.
+            // Raise no alert while this machine is offline, because writes are then expected to wait.
             let patience = if *known_peers == 0 { Endless } else { RepairDelay };
             self.raise(stuck.remedy(remedy), name, patience);
         }
@@ -394,7 +396,8 @@ impl FaultList<'_> {
                     "`p2p-node web` prints the new link; --password prints the drive's password, and --logins lists \
                      the devices.",
                 );
-                // The dashboard is logged out before its user can read the answer of the lock-out.
+                // Repeat the lock-out's warnings here, because the dashboard is logged out before its user can read the
+                // command's response.
                 let others =
                     self.status.machines.iter().filter(|other| !other.this && other.state != MachineState::Excluded);
                 let replaced = others.filter_map(old_release_warning).fold(replaced, Finding::note);
@@ -415,7 +418,8 @@ impl FaultList<'_> {
                 continue;
             }
             if notice.kind == "dropped" {
-                // Every machine notices the same drop, which is one alert.
+                // Attribute the alarm to the network, not to this machine, so that all machines raise the same alert
+                // for one drop.
                 let mut dropped = Finding::new(FindingKind::VersionsDropped, Warning, &notice.message).remedy(dismiss);
                 if let Some(archive) = self.status.archives.first() {
                     dropped = dropped.note(format!("The archive {} keeps them longer.", archive.label));
@@ -424,7 +428,8 @@ impl FaultList<'_> {
                 continue;
             }
             if notice.kind == "rewritten" {
-                // Each is an alert of its own, so that last week's reformatting does not hide today's ransomware.
+                // Give each notice its own alert, so that an open alert for last week's bulk edit does not hide today's
+                // ransomware.
                 let earlier =
                     self.status.notices[..at].iter().filter(|of| of.kind == notice.kind && of.name == notice.name);
                 let subject = format!("{}/{}", notice.name, earlier.count());
@@ -434,12 +439,12 @@ impl FaultList<'_> {
             }
             let summary = match &*self.place {
                 "" => notice.message.clone(),
-                // Its message names a file, which may be encrypted.
+                // Do not send the notice's message to other machines, because it names a file that may be encrypted.
                 place if notice.kind == "lost" => format!("A file that was written to {}{place} is lost", notice.name),
                 _ => format!("{} reports: {}", self.machine, notice.message),
             };
             let finding = if notice.kind == "conflict" {
-                // Without sides, it has ended since the notices were read.
+                // If there are no conflicting versions, the conflict was resolved after the notices were read.
                 let Some(sides) = self.facts.sides.get(&notice.name).filter(|sides| !sides.is_empty()) else {
                     continue;
                 };
@@ -476,7 +481,7 @@ impl FaultList<'_> {
     }
 }
 
-/// Ends a conflict. The other sides stay in the history.
+/// Returns the remedy that resolves a conflict in favour of the version `side`. The other versions stay in the history.
 fn choose(side: &str) -> Remedy {
     Remedy::when(format!("To choose {side}"), [Act::run(RunOn::Any, "restore {}", &[side])])
 }

@@ -1,14 +1,15 @@
-//! Law 22: the records and state files that this machine cannot read.
+//! Produces the finding about local records and state files that this machine cannot read.
 
 use std::collections::BTreeSet;
 
 use super::{Act, Facts, Finding, FindingKind, Patience, Remedy, Voice};
 use crate::{messages::listed, report::SafetyLevel::Warning};
 
-/// Files that are named. The finding must fit a card, and `status --json` has them all.
+/// The maximum number of files named in the finding, which must fit in a status report. `status --json` lists them all.
 const MAX_FILES: usize = 8;
 
-/// Returns one finding for all of them, because one command sets them all aside, and must name every loss.
+/// Returns a single finding for all unreadable records, because one command sets them all aside and its advice must
+/// list everything that would be lost.
 pub(super) fn findings(facts: &Facts, voice: Voice) -> Vec<Finding> {
     let records = &facts.status.unreadable_records;
     if records.is_empty() {

@@ -1,59 +1,61 @@
-//! Law 21: what ends a finding, as data. The advice that a person reads is made from it here.
+//! Represents the remedies for findings as data, so that tests can follow them, and renders them as advice for the
+//! user.
 
 use std::fmt;
 
 use super::{AdvisedCommand, NamedMachine, RunOn};
 use crate::messages::listed;
 
-/// One thing that a person does.
+/// One step of a remedy, carried out by the user.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Act {
     /// Runs a command, which must succeed.
     Run(AdvisedCommand),
-    /// Runs a command to see this, such as "which files". It may well end with an error.
+    /// Runs a command to obtain information, which the string describes (such as "which files"). The command may exit
+    /// with an error.
     Inspect(AdvisedCommand, &'static str),
-    /// Leaves the machines running for so long, such as "until the copies are made".
+    /// Leaves the machines running for the stated time, such as "until the copies are made".
     Wait(&'static str),
-    /// Starts machines and their daemons, within reach of the others.
+    /// Starts the machines and their daemons where the other machines can reach them.
     SwitchOn(Vec<NamedMachine>),
     /// Switches a machine off for good.
     SwitchOff(NamedMachine),
     /// Stops a daemon and starts it again.
     Restart(NamedMachine),
-    /// Lets a machine that reaches no other reach them.
+    /// Restores the connection of a machine that cannot reach any other.
     Connect(NamedMachine),
     /// Starts a new machine in this network.
     AddMachine {
-        /// Whether that takes a join code.
+        /// Whether the network is private, so that joining requires a join code.
         is_private: bool,
     },
     /// Gives a machine the current join code.
     JoinAgain(NamedMachine),
-    /// Lets machines store more.
+    /// Raises the storage capacity of the machines.
     RaiseCapacity(Vec<NamedMachine>),
-    /// Lets a machine's catalogue hold more.
+    /// Raises the limit on a machine's catalogue entries.
     RaiseCatalogueEntries(NamedMachine),
-    /// Deletes other programs' files from the disk of a data directory.
+    /// Deletes other programs' files from the disk that holds the machine's data directory.
     FreeDisk(NamedMachine),
-    /// Mounts the disk of a data directory for writing.
+    /// Remounts the disk that holds the machine's data directory as writable.
     MakeWritable(NamedMachine),
-    /// Moves a data directory to a sound disk.
+    /// Moves the machine's data directory to a healthy disk.
     ReplaceDisk(NamedMachine),
-    /// Puts the synced folder of this name at its path again.
+    /// Moves the named synced folder back to its path.
     PutFolderBack(NamedMachine, String),
-    /// Removes what keeps the synced folder of this name from being read or written.
+    /// Fixes whatever prevents the named synced folder from being read or written.
     FixFolder(NamedMachine, String),
-    /// Does the same for the files that it skips, or excludes them.
+    /// Fixes or excludes the files that the named synced folder skips.
     FixSkippedFiles(NamedMachine, String),
-    /// Closes the program that has files of that folder open.
+    /// Closes the program that has files in the named synced folder open.
     CloseProgram(NamedMachine, String),
-    /// Gives a file in that folder a new modification time, so that it is saved.
+    /// Updates the modification time of a file in the named synced folder, so that the file is saved.
     TouchFile(NamedMachine, String),
-    /// Makes the target of the backup of this name reachable.
+    /// Makes the target of the named backup reachable.
     PlugInBackup(NamedMachine, String),
-    /// Removes the cause for which that target refuses a run.
+    /// Fixes whatever makes the target of the named backup refuse a run.
     FixBackupTarget(NamedMachine, String),
-    /// Has the device of this name connect.
+    /// Opens the app on the named device, so that it connects.
     OpenApp(String),
     /// Puts a valid certificate and its key into the files that a daemon reads.
     RenewCertificate(NamedMachine),
@@ -65,7 +67,8 @@ impl Act {
         Self::Run(AdvisedCommand::new(on.into(), pattern, values))
     }
 
-    /// Scans a synced folder. Without the option, `sync` would prefer a namesake in the working directory.
+    /// Returns the command that scans a synced folder. Without `--resume`, `sync` would prefer a directory of the same
+    /// name in the working directory.
     pub(crate) fn scan(on: impl Into<RunOn>, name: &str) -> Self {
         Self::run(on, "sync {} --resume", &[name])
     }
@@ -126,18 +129,18 @@ impl fmt::Display for Act {
     }
 }
 
-/// One way to end a finding. It is shown as one sentence.
+/// One way to resolve a finding. It is shown as one sentence.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Remedy {
-    /// When to choose it, such as "If nas is gone for good".
+    /// The condition under which the remedy applies, such as "If nas is gone for good".
     pub condition: Option<String>,
     /// What to do, in this order.
     pub acts: Vec<Act>,
-    /// What it destroys, such as "drops all earlier versions". Without this, it destroys nothing.
+    /// What the remedy destroys, such as "drops all earlier versions". `None` if it destroys nothing.
     pub loss: Option<String>,
-    /// If it agrees to a folder's question: the words for that, such as "Remove them".
+    /// If the remedy confirms a folder's pending question, the text of that answer, such as "Remove them".
     pub answer: Option<String>,
-    /// Whether it is too early to suggest it, so that only `status --all` and alerts do.
+    /// Whether it is too early to recommend the remedy. If so, only `status --all` and alerts show it.
     pub is_premature: bool,
 }
 
@@ -160,7 +163,7 @@ impl Remedy {
         Self { loss: Some(loss.into()), ..self }
     }
 
-    /// Returns whether it only says where to look, and so ends nothing.
+    /// Returns whether the remedy only shows information, and so does not resolve the finding.
     pub fn only_inspects(&self) -> bool {
         self.acts.iter().all(|act| matches!(act, Act::Inspect(..)))
     }

@@ -1,4 +1,4 @@
-//! Tables of facts, and the summaries and alarms that follow.
+//! Table-driven tests of the summaries and alarms that given facts produce.
 
 use p2p_node_util::io_reason::SkipCause;
 use p2p_node_vfs::{AilingName, NameHealth};
@@ -20,8 +20,8 @@ const EIGHT_DAYS_AGO: &str = "2020-01-22T00:00:00Z";
 
 type FactsChange = fn(&mut Facts);
 
-/// Builds machines called a, b, c, … of which a is the local one, and a name k2 that wants 2 copies, and so on. Absent
-/// machines are within the repair delay.
+/// Builds the facts for machines called a, b, c, … (a is the local one), and one name per entry of `wanted`: k2 wants 2
+/// copies, and so on. Offline machines are still within the repair delay.
 fn network(states: &[MachineState], wanted: &[u8]) -> Facts {
     let mut facts = Facts { now: NOW.parse().expect("a time"), ..Facts::default() };
     let check = facts.check.insert(CopyFindings::default());
@@ -295,7 +295,7 @@ fn no_finding_hides_another() {
     let summary = facts.summary();
     assert!(["copies k1 2`", "copies k4 3`"].iter().all(|command| summary.advice.concat().contains(command)));
 
-    // Another machine that finds the same adds no sentence.
+    // The same finding reported by another machine must not appear twice in the summary.
     facts.reported.insert(facts.status.machines[1].peer_id.clone(), names::findings(&facts));
     assert_eq!(facts.summary(), summary);
 }

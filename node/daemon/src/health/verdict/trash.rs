@@ -1,15 +1,16 @@
-//! Law 20: trash whose period is over, and which waits for an absent writer.
+//! Produces the findings about names that stay in the trash past the trash period because their writer is offline.
 
 use super::{Act, Facts, Finding, FindingKind, NamedMachine, Remedy, RunOn};
 use crate::{messages::listed, report::SafetyLevel::Safe};
 
-/// A machine that is not connected and has not left, with the names that only it can take out of the trash.
+/// A member that is offline, with the names that only it can delete from the trash.
 pub(crate) struct AwaitedWriter {
     pub(crate) machine: NamedMachine,
     pub(crate) names: Vec<String>,
 }
 
-/// These raise no alert: no file is in danger, and a laptop may only be asleep.
+/// Returns a finding for each awaited writer. They raise no alert, because no file is in danger and the writer may just
+/// be a sleeping laptop.
 pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
     if facts.is_travelling() {
         return Vec::new();
@@ -25,7 +26,7 @@ fn finding(facts: &Facts, AwaitedWriter { machine, names }: &AwaitedWriter) -> F
     );
     let forget = match facts.status.machines.iter().find(|listed| listed.peer_id == *peer_id) {
         Some(listed) => facts.if_gone(listed),
-        // A light machine leaves the list after a month.
+        // A light machine is dropped from the list of machines after a month offline.
         None => Remedy::when(
             format!("If {label} is gone for good"),
             [Act::run(RunOn::Any, "network forget {}", &[peer_id])],

@@ -1,9 +1,10 @@
-//! Law 22: versions that this machine cannot read, and for whose sake it frees no space.
+//! Produces the finding about unreadable versions, which stop this machine from freeing space because they may
+//! reference any of its chunks.
 
 use super::{Act, AdvisedCommand, Facts, Finding, FindingKind, Patience, Remedy};
 use crate::{messages::listed, report::SafetyLevel::Warning};
 
-/// Names that one remedy gives up. The finding then names the next.
+/// The maximum number of names in one `gc --give-up` remedy. After it is run, the finding lists the next names.
 const MAX_NAMES: usize = 20;
 
 pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
@@ -19,7 +20,7 @@ pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
     if let Some(switch_on) = facts.switch_on_absent() {
         finding = finding.remedy(switch_on);
     }
-    // A laptop that reaches no peer cannot tell what is gone, and need not wake its user.
+    // A laptop that cannot reach any peer cannot tell whether the version is lost, so it raises no alert.
     let patience = if facts.is_travelling() { Patience::Endless } else { Patience::RepairDelay };
     let mut command = AdvisedCommand::new(this.into(), "gc", &[]);
     command.arguments.extend(names.iter().flat_map(|name| match name.starts_with('-') {

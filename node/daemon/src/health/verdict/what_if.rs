@@ -1,4 +1,4 @@
-//! The verdict on a loss that has not happened.
+//! Produces the verdict of `what-if`, on a hypothetical loss of machines.
 
 use super::{report, sentence};
 use crate::{
@@ -12,7 +12,7 @@ use crate::{
 };
 
 impl WhatIfReport {
-    /// Puts the counts into words. A loss has the level that `status` would give it.
+    /// Summarises the forecast as a safety report. Each loss gets the level that `status` would give it.
     pub fn judge(&self) -> SafetyReport {
         let mut losses = Vec::new();
         if !self.lost.is_empty() {
@@ -54,7 +54,7 @@ impl WhatIfReport {
     }
 
     fn loss(&self) -> String {
-        // The list of a folder's files may be out of reach too.
+        // With machines offline, the count is a lower bound, because a folder's list of files may be unreachable too.
         let bound = if self.away.is_empty() { "" } else { " or more" };
         let size = human_size(self.lost_bytes);
         let names = self.lost.join(", ");

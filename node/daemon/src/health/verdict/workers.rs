@@ -1,4 +1,5 @@
-//! Law 20: background work that has crashed, hangs, keeps failing, or has waited too long for other machines.
+//! Produces the findings about background workers that have crashed, hang, keep failing, or have waited too long for
+//! other machines.
 
 use std::collections::BTreeMap;
 
@@ -11,10 +12,11 @@ use crate::{
     report::{DiskState, IdentityFault, MachineState, SafetyLevel::Warning},
 };
 
-/// Returns one finding for all workers of a name that have stalled in the same way.
+/// Returns one finding for each group of workers that have the same name and have stalled in the same way.
 pub(crate) fn findings(facts: &Facts) -> Vec<Finding> {
     let mut groups = BTreeMap::<_, Vec<_>>::new();
-    // Such a machine may not publish. Its identity has a finding, with the only remedy that helps.
+    // A locked-out or copied machine may not publish, so its workers are bound to fail. The finding about its identity
+    // gives the only remedy that helps.
     let is_barred = matches!(facts.status.identity, Some(IdentityFault::ShutOut | IdentityFault::Copied));
     for (worker, stall) in &facts.stalled {
         if is_barred && matches!(stall, Stall::Failing | Stall::Blocked) {
@@ -43,12 +45,12 @@ fn finding(facts: &Facts, stall: Stall, workers: &[&WorkerSnapshot]) -> Finding 
         Stall::Failing => stopped("every attempt fails").remedy(restart),
         Stall::Blocked => blocked(facts, &undone),
     };
-    // The cause may name an encrypted file, and a note stays on this machine.
+    // Put the cause in a note, because it may name an encrypted file and notes are not sent to other machines.
     if let Some(streak) = &workers[0].setbacks {
         finding = finding.note(format!("Cause: {}.", streak.last.cause));
     }
     let patience = match stall {
-        // The disk has its own alert.
+        // Raise no second alert, because the disk problem has its own.
         _ if is_due_to_disk => Patience::Endless,
         Stall::Blocked => facts.patience_with_others(),
         _ => Patience::Brief,
@@ -71,7 +73,7 @@ fn blocked(facts: &Facts, undone: &str) -> Finding {
     }
 }
 
-/// Says what does not get done.
+/// Describes the work that is not being done because these workers have stalled.
 fn undone_work(workers: &[&WorkerSnapshot], machine: &str) -> String {
     let subjects = listed(workers.iter().filter_map(|worker| worker.subject.clone()).collect());
     let what = match workers[0].name {
