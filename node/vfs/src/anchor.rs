@@ -1,4 +1,6 @@
-//! A reference that means the same on every machine and for a long time: no namesake can take it over.
+//! Anchors: long-lived references to a path, as used by share links.
+//!
+//! An anchor resolves to the same content on every machine, and never to an unrelated folder that reuses the name.
 
 use std::collections::VecDeque;
 
@@ -20,28 +22,28 @@ use crate::{
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct PathAnchor {
     name: Option<String>,
-    /// Where the timeline began, each as `FOUNDER/GENERATION`.
+    /// The origins that identify the timeline, each as `FOUNDER/GENERATION`.
     origins: Vec<String>,
     /// The number of the version in which the anchor was made.
     since: u64,
-    /// The CID of the version, unless the anchor follows the current one.
+    /// The root CID of the version that the anchor is fixed to. `None` if the anchor follows the current version.
     root: Option<String>,
     path: TreePath,
 }
 
-/// What has been at an anchor's path, as far as [`Fs::follow_anchor`] has read.
+/// The history of an anchor's path, over the versions that [`Fs::follow_anchor`] has examined so far.
 #[derive(Clone, Default, Debug)]
 pub struct AnchorTrail {
-    /// The highest number that was read.
+    /// The highest version number examined.
     examined: u64,
-    /// The last version that had the path, and what it had there.
+    /// The last version that contained the path, and the CID at that path.
     last: Option<(Publication, Cid)>,
     is_absent: bool,
     is_taken_over: bool,
 }
 
 impl AnchorTrail {
-    /// Returns whether the entry has left its path, and something else has come there.
+    /// Returns whether the original entry was moved or deleted, and different content has since appeared at its path.
     pub fn is_taken_over(&self) -> bool {
         self.is_taken_over
     }
@@ -56,7 +58,8 @@ impl AnchorTrail {
     }
 }
 
-/// Returns whether a save of the file at `path`, or its conflict, may move the old one `to` this path.
+/// Returns whether a move from `path` to `to` looks like part of saving the file: a rename to a backup, a temporary
+/// file or a conflict copy in the same folder.
 fn is_backup_of(path: &[String], to: &[String]) -> bool {
     let [above @ .., name] = path else { return false };
     let [place @ .., other] = to else { return false };
@@ -70,12 +73,12 @@ pub(crate) fn origins(version: &Publication) -> impl Iterator<Item = String> {
 }
 
 impl PathAnchor {
-    /// Returns the name that it is in, unless its content has none.
+    /// Returns the name that the anchor points into, or `None` for unnamed content.
     pub fn name(&self) -> Option<&str> {
         self.name.as_deref()
     }
 
-    /// Returns whether this is its timeline, and not known only as it was before the anchor.
+    /// Returns whether `line` is the anchor's timeline and has a version at least as new as the anchor.
     fn is_in(&self, line: &Timeline) -> bool {
         let is_related = |version| origins(version).any(|origin| self.origins.contains(&origin));
         line.versions().iter().any(|version| version.version >= self.since && is_related(version))
@@ -83,15 +86,16 @@ impl PathAnchor {
 }
 
 impl Fs {
-    /// Anchors a reference, and also returns its short form. One with a version, a time or a CID stays at that version.
+    /// Creates an anchor for `reference`, and returns it with a short form of the reference for display. If the
+    /// reference specifies a version, a time or a CID, the anchor is fixed to that version.
     ///
     /// # Errors
-    /// As [`view_entry`](Self::view_entry).
+    /// Fails as [`view_entry`](Self::view_entry) does.
     #[boxed]
     pub async fn anchor(&self, reference: &str) -> Result<(PathAnchor, String)> {
         let ViewedEntry { view, path, .. } = self.view_entry(reference).await?;
         let version = &view.tree().head;
-        // Names and paths may have an `@` of their own.
+        // Names and paths may contain `@`, so only an additional `@` in the reference selects a version.
         let signs = |text: &str| text.to_ascii_lowercase().replace("@latest", "").matches('@').count();
         let plain = join_path(&view.tree().name, &path);
         let follows = self.find_version(reference).is_ok() && signs(reference) <= signs(&plain);
@@ -107,10 +111,10 @@ impl Fs {
         Ok((anchor, shown))
     }
 
-    /// Returns what an anchor denotes now. Cancel-safe.
+    /// Returns the entry that an anchor currently points to. Cancel-safe.
     ///
     /// # Errors
-    /// Fails if that was removed or moved, or cannot be read.
+    /// Fails if the entry was removed or moved, or cannot be read.
     #[boxed]
     pub async fn view_anchor(&self, anchor: &PathAnchor) -> Result<ViewedEntry> {
         if let Some(name) = &anchor.name {
@@ -123,10 +127,11 @@ impl Fs {
         self.view_in(self.anchored_version(anchor).ok_or_else(unknown)?, anchor.path.clone()).await
     }
 
-    /// Extends the `trail` of an anchor that follows the current version.
+    /// Extends `trail` with the versions not yet examined. Does nothing if the anchor is fixed to one version.
     ///
     /// # Errors
-    /// Fails at an unreadable version, unless the current one has the content that the trail ends with.
+    /// Fails if a version is unreadable, unless the current version has the same content at the path as the end of the
+    /// trail.
     #[boxed]
     pub async fn follow_anchor(&self, anchor: &PathAnchor, trail: &mut AnchorTrail) -> Result<()> {
         let PathAnchor { name: Some(name), root: None, path, since, .. } = anchor else { return Ok(()) };
@@ -140,22 +145,22 @@ impl Fs {
             if now == trail.last.as_ref().map(|(_, before)| *before) {
                 return Ok(());
             }
-            // What is lost will never tell, and its maker must hear that the link is shut.
+            // A lost version can never be examined, so the link is ended and its creator gets a notice.
             trail.is_taken_over |= self.is_lost(&why);
             return Err(why);
         }
         Ok(())
     }
 
-    /// Notes the next `version`. After an error the trail is unchanged.
+    /// Appends the next `version` to `trail`. On error, the trail is unchanged.
     async fn extend_trail(&self, anchor: &PathAnchor, trail: &mut AnchorTrail, version: Publication) -> Result<()> {
         let found = self.link_in(&version, &anchor.path).await?.map(|link| link.cid);
         let has_left = match &trail.last {
             None => found.is_none() && version.version > anchor.since,
-            // A machine that was behind has deleted nothing.
+            // This version was made without knowledge of `last`, so a path missing from it was not deleted.
             Some((last, _)) if !version.continues(last) => return Ok(()),
             Some((_, before)) if trail.is_absent || found == Some(*before) => false,
-            // One that was thinned out while this machine slept has no chunks to compare.
+            // `last` may have been pruned while this machine was asleep, in which case it cannot be compared.
             Some((last, _)) => match self.new_place(&anchor.path, last, &version).await {
                 Ok(Some(to)) => !is_backup_of(&anchor.path, &to),
                 Err(why) if self.deps.catalogue.is_live(last) => return Err(why),
@@ -166,7 +171,8 @@ impl Fs {
         Ok(())
     }
 
-    /// Returns a path at which `new` has what `old` had at `path`. An empty entry looks like any other.
+    /// Finds where the entry at `path` in `old` was moved to in `new`. Returns `None` for an empty file or folder,
+    /// because empty entries are indistinguishable.
     async fn new_place(&self, path: &[String], old: &Publication, new: &Publication) -> Result<Option<TreePath>> {
         let old = self.view_of(old)?;
         let new = self.view_of(new)?;
@@ -181,7 +187,7 @@ impl Fs {
             if link.cid == root.cid {
                 return Ok(Some(place));
             }
-            // Only a folder that is larger can have it.
+            // Only a folder that is larger than the entry can contain it.
             let may_have_it = link.cid.codec != Codec::Raw && link.tsize > root.tsize && !place.starts_with(path);
             if may_have_it && new.is_directory(&place).await? {
                 let inside = new.links(&place).await?;
@@ -191,14 +197,16 @@ impl Fs {
         Ok(None)
     }
 
-    /// Tells a person that a link to an anchor has ended, because its path [is taken over](AnchorTrail::is_taken_over).
+    /// Notifies the user that an anchor's share link has ended, because its path [was taken
+    /// over](AnchorTrail::is_taken_over) by other content.
     pub async fn note_ended_link(&self, anchor: &PathAnchor) {
         let name = anchor.name.clone().unwrap_or_default();
         let notice = crate::FsNotice::LinkEnded { path: join_path(&name, &anchor.path), name };
         let _logged_in_any_case = self.notice_board().give(notice).await;
     }
 
-    /// Returns whether an anchor's name was removed and has left the trash. Unrelated content may then get its origin.
+    /// Returns whether an anchor's name was removed and is no longer in the trash. From then on, unrelated content may
+    /// reuse the anchor's origin.
     pub fn is_abandoned(&self, anchor: &PathAnchor) -> bool {
         let is_gone = |line: &Timeline| anchor.is_in(line) && !line.is_active() && !line.is_in_trash();
         anchor.name.as_ref().is_some_and(|name| self.named(name).timelines().iter().any(is_gone))

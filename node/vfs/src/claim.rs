@@ -1,7 +1,7 @@
-//! Law 8: a writer's claim binds every way in.
+//! Enforces writer claims, which give one writer exclusive access to a name across all frontends.
 //!
-//! A version names its writer: a synced folder, restic or a drive on its publisher. Machines that know of the claim
-//! refuse other changes. If two machines write all the same, their versions are heads in conflict.
+//! A version records its sole writer: a synced folder, restic or a drive on the publishing machine. Machines that know
+//! of the claim refuse changes from anyone else. If two machines write anyway, their versions become conflicting heads.
 
 use std::path::PathBuf;
 
@@ -14,16 +14,16 @@ use p2p_protocol::{
 
 use crate::{Fs, FsError, Result, side_effects::has_only_side_effects, tree::EditableTree};
 
-/// The claim of a drive that has locked a file, and written none.
+/// The claim of a drive that has locked a file but has not written any.
 pub(crate) const LOCK_CLAIM: SoleWriter = SoleWriter { kind: WriterKind::Drive, sequence: 0 };
 
-/// The writes that this machine acknowledged before it lost its claim. They are published without one, or a machine
-/// that returns would take the name from the one in use.
+/// Writes that this machine acknowledged before it lost its claim. They are published without a claim; otherwise a
+/// machine that comes back online would take the name from the machine now using it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LateWrites {
-    /// Their kind, and the number of the last.
+    /// The kind of writer, and the sequence number of the last such write.
     pub(crate) last: SoleWriter,
-    /// The root of the newest version that was made of them.
+    /// The root of the newest version made from these writes.
     pub(crate) root: Option<Cid>,
 }
 
@@ -33,7 +33,7 @@ pub(crate) fn is_desktop_trash(name: &str) -> bool {
     is_of_user || name == ".Trash" || name == ".Trashes"
 }
 
-/// The way in of a transaction.
+/// The kind of client that a transaction comes from.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Author {
     /// A command, the dashboard or the library. It claims nothing.
@@ -44,7 +44,7 @@ pub enum Author {
     Restic,
     /// A program that uses the store as a drive, and may save a file in several requests.
     Drive,
-    /// A program that has the drive mounted. Each of its writes is a whole save.
+    /// A program that writes through the mount. Each of its writes is a complete save.
     Mount,
 }
 
@@ -59,29 +59,29 @@ impl Author {
     }
 }
 
-/// The folder on this machine that a name follows.
+/// A local folder that is synced to a name.
 #[derive(Clone, Debug)]
 pub struct SyncedSource {
     /// The name.
     pub name: String,
-    /// Its absolute path.
+    /// The absolute path of the folder.
     pub path: PathBuf,
-    /// Its exclude patterns.
+    /// The folder's exclude patterns.
     pub exclude: Vec<String>,
-    /// Set if a name on its disk may stand for another.
+    /// Set if file names on the local disk may be substitutes for different stored names.
     pub stand_ins: Option<std::sync::Arc<dyn StandInNames>>,
 }
 
-/// Knows the names that a folder has in place of those that its disk refuses.
+/// Maps the substitute file names that a synced folder uses where its file system rejects the stored names.
 pub trait StandInNames: std::fmt::Debug + Send + Sync {
-    /// Changes the `names` of a path in `folder` to those that they are stored under. Blocks.
+    /// Replaces the components `names` of a path in `folder` with their stored names. Blocks.
     fn to_stored_names(&self, folder: &std::path::Path, names: &mut [String]);
 }
 
 pub(crate) type SourceLookup = dyn Fn() -> Vec<SyncedSource> + Send + Sync;
 
 impl Fs {
-    /// Says how to find the folders that names follow. Only the first call counts.
+    /// Registers the function that lists this machine's synced folders. Later calls are ignored.
     pub fn find_synced_with(&self, lookup: impl Fn() -> Vec<SyncedSource> + Send + Sync + 'static) {
         let _earlier = self.shared.synced.set(Box::new(lookup));
     }
@@ -107,7 +107,7 @@ impl Fs {
         head.lineage.writer.filter(|_| head.publisher == self.local())
     }
 
-    /// Checks that this machine may change `head` as a writer of this `kind`, or with `None` by a command.
+    /// Checks that this machine may change `head` as a writer of this `kind`. `None` stands for a command.
     pub(crate) fn check_claim(&self, head: &Publication, kind: Option<WriterKind>) -> Result<()> {
         let name = || head.name.clone().unwrap_or_default();
         let machine = || self.machine_name(&head.publisher);
@@ -115,11 +115,11 @@ impl Fs {
         if !is_local && !self.shares_names() {
             return Err(ReadError::OtherPublisher { reference: name(), publishers: vec![machine()] }.into());
         }
-        // Its mark is for older programs alone.
+        // In a two-way name, the writer field is set only for older releases and is ignored here.
         if head.lineage.has_state {
             return if matches!(kind, None | Some(WriterKind::Drive)) { Ok(()) } else { Err(FsError::TwoWay(name())) };
         }
-        // A restored repository is for restic alone, through whichever machine comes first.
+        // Only restic may write to a restored repository. The first machine to do so gets the claim.
         let restored =
             (kind != Some(WriterKind::Restic) && self.is_restored_repository(head)).then_some(WriterKind::Restic);
         let claimed = head.writer_kind().or(restored);
@@ -131,7 +131,7 @@ impl Fs {
         if is_local && (theirs == WriterKind::Drive || kind == Some(theirs)) {
             return Ok(());
         }
-        // Every machine's file manager needs it, and each writes files of its own there.
+        // The desktop trash folder is shared: every machine's file manager needs it, and each writes separate files.
         if theirs == WriterKind::Drive && is_desktop_trash(&name()) {
             return Ok(());
         }
@@ -141,7 +141,8 @@ impl Fs {
         })
     }
 
-    /// Returns the kind and the machine of the writer whose claim keeps this machine's drive out of a name.
+    /// Returns the kind and machine name of the writer whose claim prevents this machine's drive from writing to
+    /// `name`.
     pub fn claim_against_drive(&self, name: &str) -> Option<(WriterKind, String)> {
         let shared = self.named(name);
         let head = shared.timeline_by(&self.local()).or(shared.active().next())?.current();
@@ -149,13 +150,14 @@ impl Fs {
         Some((head.writer_kind()?, self.machine_name(&head.publisher)))
     }
 
-    /// Returns whether this machine's drive may write to `tree`, as far as claims and keys go.
+    /// Returns whether the claim and the encryption key of `tree` allow this machine's drive to write to it.
     pub fn takes_drive_writes(&self, tree: &EditableTree) -> bool {
         self.check_claim(&tree.head, Some(WriterKind::Drive)).is_ok()
             && (tree.head.lineage.has_state || self.check_key(tree).is_ok())
     }
 
-    /// Ends this machine's claim on a name whose last lock has ended, if its drive has changed nothing.
+    /// Releases this machine's claim on `name` if its drive only locked files and changed nothing. Call it after the
+    /// last lock in the name is released.
     ///
     /// # Errors
     /// Fails if the name is unknown, or if the store fails.
@@ -170,7 +172,8 @@ impl Fs {
         Ok(())
     }
 
-    /// Returns whether `head` brings back a version that restic wrote. A restoration has neither writer nor terms.
+    /// Returns whether `head` restores a version that restic wrote. A restored version has neither a `writer` nor
+    /// `terms`.
     pub(crate) fn is_restored_repository(&self, head: &Publication) -> bool {
         let is_restoration = head.lineage.writer.is_none() && head.lineage.terms.is_none();
         let Some(name) = head.name.as_ref().filter(|_| is_restoration) else { return false };
@@ -179,8 +182,9 @@ impl Fs {
         same.max_by_key(|old| old.version).is_some_and(|old| old.writer_kind() == Some(WriterKind::Restic))
     }
 
-    /// Returns whether writes that were acknowledged to a writer of this `kind` may still go into `head`. Two drives
-    /// or two restic servers that did not know of each other write different files, as a rule, and both are wanted.
+    /// Returns whether writes already acknowledged to a writer of this `kind` may still be applied to `head`. Two
+    /// drives or two restic servers that were unaware of each other usually write different files, and both sets should
+    /// be kept.
     pub(crate) fn takes_late_writes(&self, head: &Publication, kind: Option<WriterKind>) -> bool {
         let is_alike = kind == head.writer_kind() && kind != Some(WriterKind::Sync);
         is_alike || self.check_claim(head, kind).is_ok()
@@ -198,14 +202,14 @@ impl Fs {
         let Some(line) = shared.timeline_of(head) else { return false };
         let last_own = line.by(self.local()).find(|own| head.continues(own));
         let Some(claimed) = last_own.filter(|own| own.lineage.writer.is_some()) else { return false };
-        // The first of these has released the name. A write's number is its date.
+        // The first of these later versions released the claim. A write's sequence number is its timestamp.
         let mut later =
             line.versions().iter().filter(|other| other.publisher != self.local() && other.continues(claimed));
         later.all(|other| other.time_milliseconds > writer.sequence)
     }
 
-    /// Checks that a command may remove `path` of `head`. A folder that is synced here allows it for a path that its
-    /// next scan would not put back.
+    /// Checks that a command may remove `path` from `head`. If the name is synced from a local folder, removal is
+    /// allowed only for an excluded path, which the next scan would not add again.
     pub(crate) async fn check_removal(&self, head: &Publication, path: &[String]) -> Result<()> {
         let Err(refusal) = self.check_claim(head, None) else { return Ok(()) };
         let Some(SyncedSource { path: folder, exclude, .. }) = self.synced_source(head) else { return Err(refusal) };

@@ -1,7 +1,8 @@
-//! Law 1: the one way in which a version is published and confirmed.
+//! Publishes and confirms new versions. All frontends commit through this module.
 //!
-//! A [`whole`] tree, a set of [`edits`] and a two-way state each make their tree, and hand it to the one [`body`].
-//! [`NewVersion::publish`] then decides the policy and the retention, and [`Fs::confirm`] tells the peers.
+//! A [`whole`] tree, a set of [`edits`] and a two-way state each build their tree, and pass it to the shared commit
+//! [`body`]. [`NewVersion::publish`] then applies the name's policy and retention, and [`Fs::confirm`] stores the
+//! publication on peers.
 
 mod body;
 mod edits;
@@ -28,19 +29,19 @@ pub(crate) use self::{
 };
 use crate::{Fs, Result, SaveState, past::rules::periods::RetentionRule, tree::Placed};
 
-/// The copies that a commit waits for. The default is all that the name has.
+/// How many copies a commit waits for. The default is the name's full number of copies.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct CopyWait {
-    /// Number of copies that suffices.
+    /// The number of copies that is sufficient.
     pub copies: Option<u8>,
-    /// Store only on this node, and ask no other.
+    /// Whether to store only on this node, without contacting any peer.
     pub local: bool,
     /// As [`ReplicationOptions::leaves_slow`].
     pub leaves_slow: bool,
 }
 
 impl CopyWait {
-    /// For a save that no command waits for. Its version is trusted like one that has all copies.
+    /// For a background save that no command waits for. The resulting version is trusted as if it had all its copies.
     pub const BACKGROUND: Self = Self { copies: None, local: false, leaves_slow: true };
 
     /// Returns the options for a name with `wanted` copies.
@@ -49,22 +50,23 @@ impl CopyWait {
     }
 }
 
-/// What a commit has achieved.
+/// The result of a commit.
 #[derive(Clone, Debug)]
 pub struct Receipt {
     /// The version that was changed, if there was one.
     pub before: Option<Publication>,
-    /// The new version, mark or removal. It is the old version if nothing changed, or if the write is in the journal.
+    /// The new version, trash marker or removal. It is the old version if nothing changed, or if the write is still in
+    /// the journal.
     pub publication: Publication,
-    /// The copies of the new chunks, if there are any.
+    /// The replication report for the new chunks, if there are any.
     pub report: Option<ReplicationReport>,
-    /// The machines that have the publication on disk, and how many should. `None` if none was asked.
+    /// The machines that have the publication on disk, and the expected number. `None` if no machine was asked.
     pub confirmation: Option<(Confirmation, u8)>,
-    /// Whether another machine has the changes of this commit. `None` if this machine has published none.
+    /// Whether another machine has the changes of this commit. `None` if this machine did not publish any changes.
     pub saved: Option<SaveState>,
     /// The outcome of each group of edits.
     pub placed: Vec<Result<Placed>>,
-    /// What the user should know about the version's place among the others.
+    /// Notices for the user about how the version relates to other versions.
     pub remarks: Vec<VersionRemark>,
 }
 
@@ -85,46 +87,47 @@ impl Receipt {
 /// A fact about a new version that its author may not expect.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum VersionRemark {
-    /// The tree is outdated, so this other version stays current.
+    /// The new tree was based on an outdated version, so the given version remains current.
     Yields(Box<Publication>),
     /// The name is in conflict: this head has changes that the version lacks.
     Conflict(Box<Publication>),
-    /// This version of unrelated content has the name too.
+    /// The given version has the same name but unrelated content.
     Namesake(Box<Publication>),
-    /// The name now stands for several folders, as this text explains.
+    /// The name now refers to several folders. The string is the explanation for the user.
     Ambiguous(String),
-    /// The tree replaces this version of the same machine, which its folder never had.
+    /// The new tree replaces the given version from the same machine, although the source folder was not based on it.
     Replaces(Box<Publication>),
-    /// The tree did not come from this version of a two-way name, so its files were added to those.
+    /// The new tree was not based on the given version of a two-way name, so its files were added to that version's.
     MixedIn(Box<Publication>),
-    /// A part of the unchanged content is on no reachable machine, for this reason.
+    /// Some of the unchanged content is not on any reachable machine. The string is the cause.
     Incomplete(String),
     /// The version is from before the name was encrypted.
     Unsealed,
-    /// The name is a backup of a folder, which is unchanged. It has this path if it is on this machine.
+    /// The name is a backup of a folder, and the folder itself was not changed. Holds its path if it is on this
+    /// machine.
     FolderStays(Option<std::path::PathBuf>),
-    /// The earlier versions of this name went to the trash with it.
+    /// The earlier versions went to the trash together with the given name.
     HistoryStays(String),
 }
 
 /// A stored tree that is about to be published.
 pub(crate) struct NewVersion {
-    /// Its `keep` is not set.
+    /// The draft to publish. Its `keep` field is filled in on publication.
     pub(crate) draft: PublicationDraft,
     pub(crate) writer: Option<SoleWriter>,
-    /// Their policy is not set.
+    /// The version's terms. Their `policy` field is filled in on publication.
     pub(crate) terms: VersionTerms,
-    /// How older versions are dropped, if not by the rule for this writer. A count from the user comes first.
+    /// Overrides the writer's default rule for dropping older versions. `keep` takes precedence over both.
     pub(crate) rule: Option<RetentionRule>,
-    /// The count of versions that the user asks for.
+    /// The number of versions that the user asked to keep.
     pub(crate) keep: Option<u64>,
-    /// Whether the user asks for modes and times, or for none.
+    /// Whether to store modes and times, if the user specified it.
     pub(crate) preserve: Option<bool>,
     /// The number of copies that the user asks for.
     pub(crate) copies: Option<u8>,
     /// The policy of the name that the tree was copied from.
     pub(crate) copied: Option<NamePolicy>,
-    /// Unix milliseconds.
+    /// The time of the version, in Unix milliseconds.
     pub(crate) time: u64,
 }
 
@@ -148,7 +151,7 @@ impl NewVersion {
         let Self { mut draft, writer, terms, rule, keep, preserve, copies, copied, time } = self;
         let catalogue = &fs.deps.catalogue;
         let Some(name) = draft.name.clone() else { return Ok(catalogue.publish(draft).await?) };
-        // A data directory from a backup gets its later versions and their policy back first.
+        // A data directory restored from a backup must first receive its later versions and their policy from peers.
         catalogue.wait_for_first_catalogue_sync().await;
         let shared = catalogue.writable(&name);
         match fs.continued(&shared, &draft.parent) {
@@ -164,7 +167,7 @@ impl NewVersion {
         let wait = CopyWait { local: terms.is_uncopied, ..CopyWait::default() };
         draft.keep = fs.past().retain(&name, fs.continued(&shared, &draft.parent), rule, policy, time, wait).await?;
         let lineage = Lineage { writer, terms: Some(VersionTerms { policy, ..terms }), ..Lineage::default() };
-        // A user who asks for all versions does not mean to lose the oldest.
+        // A `keep` of 0 means all versions, so it must not drop the snapshots of the oldest ones.
         let has_count = keep.is_some_and(|keep| keep > 0);
         let publish = async {
             let publication = catalogue.publish_marked(draft, lineage, time).await?;
@@ -173,7 +176,8 @@ impl NewVersion {
             }
             Ok(publication)
         };
-        // A nightly add that repeats its count only thins.
+        // Only a changed count lists the dropped versions as restorable. Repeating it, as a nightly add does, is
+        // routine pruning.
         if has_count && keep != inherited.keep { fs.past().with_way_back(&name, publish).await } else { publish.await }
     }
 }
@@ -194,8 +198,8 @@ impl Fs {
         }
     }
 
-    /// Stores a receipt's publication on the storing peers nearest to its entry. A named entry also goes to enough
-    /// peers for every fresh read to see it.
+    /// Stores a receipt's publication on the storing peers nearest to its catalogue entry. A named entry is also sent
+    /// to enough peers for every quorum read to see it.
     #[p2p_node_util::boxed]
     pub(crate) async fn confirm(&self, mut receipt: Receipt, wait: CopyWait) -> Receipt {
         let is_ephemeral = self.deps.store.is_ephemeral();
@@ -212,7 +216,8 @@ impl Fs {
                 candidates.sort_by_cached_key(is_avoided);
                 expected = expected.min(QUICK_COPIES);
             }
-            // What only an ephemeral machine has is as good as lost, however few machines it has seen.
+            // Data held only by an ephemeral machine is as good as lost, so expect one copy even if it has seen no
+            // peer.
             expected = expected.max(is_ephemeral.into());
             receipt.confirmation =
                 Some((self.deps.catalogue_sync.confirm(publication, candidates, expected).await, expected));

@@ -1,4 +1,6 @@
-//! The copy that a Nextcloud client uploads when its edit has lost. To the store it is an ordinary file.
+//! Recognises the "conflicted copy" files that a Nextcloud client uploads when its edit loses a conflict.
+//!
+//! They are stored as ordinary files.
 
 use std::collections::BTreeMap;
 
@@ -11,12 +13,12 @@ use crate::{
 };
 
 const MARK: &str = " (conflicted copy ";
-/// Each `0` stands for a digit.
+/// The format of the timestamp in the file name. Each `0` stands for a digit.
 const TIME_PATTERN: &str = "0000-00-00 000000";
-/// Those of one name that are listed.
+/// Maximum number of conflicted copies listed for one name.
 const MAX_LISTED: usize = 1000;
 
-/// What `essay (conflicted copy Ben 2026-05-03 101500).odt` says.
+/// The parts of a file name such as `essay (conflicted copy Ben 2026-05-03 101500).odt`.
 pub(crate) struct ConflictedCopy<'a> {
     pub(crate) original: String,
     pub(crate) device: &'a str,
@@ -25,7 +27,7 @@ pub(crate) struct ConflictedCopy<'a> {
 impl<'a> ConflictedCopy<'a> {
     pub(crate) fn parse(name: &'a str) -> Option<Self> {
         let (stem, rest) = name.rsplit_once(MARK)?;
-        // The client replaces the brackets in a device's name.
+        // The client replaces parentheses in a device's name, so the first `)` ends the marker.
         let (inside, extension) = rest.split_once(')')?;
         let (device, time) = inside.split_at_checked(inside.len().checked_sub(TIME_PATTERN.len())?)?;
         let device = if device.is_empty() { "a device" } else { device.trim() };
@@ -34,13 +36,14 @@ impl<'a> ConflictedCopy<'a> {
     }
 }
 
-/// Returns the name of the file that `name` is such a copy of, or else `name`.
+/// Returns the original file name if `name` is a conflicted copy, and otherwise `name` itself.
 pub fn original_name(name: &str) -> String {
     ConflictedCopy::parse(name).map_or_else(|| name.to_owned(), |copy| copy.original)
 }
 
 impl Fs {
-    /// Finds these copies in a version that has no two-way state. The search reads each directory once in a run.
+    /// Finds the conflicted copies in a version that has no two-way state. The search reads each directory only once
+    /// while the node runs.
     pub(crate) async fn conflicted_copies(&self, version: &Publication) -> Result<BTreeMap<TreePath, FileConflict>> {
         let view = self.view_of(version)?;
         let top = self.resolve(&self.exact_reference(version), false).await?;

@@ -1,7 +1,7 @@
-//! Law 5: a published version is whole.
+//! Checks and renews the copies of a version's chunks, so that every published version is complete.
 //!
 //! A commit trusts a version that was acknowledged with its copies and is still live, because no machine frees its
-//! chunks and repair keeps their copies. It has the holders renew every other chunk.
+//! chunks and repair maintains their copies. For every other chunk, the commit asks the holders to renew it.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,7 @@ use p2p_protocol::{ChunkRef, PeerId, catalogue::Publication};
 
 use crate::{CopyWait, Fs, FsError, Result};
 
-/// Chunks checked per step, which fit one request.
+/// Number of chunks checked per step, chosen to fit in one request.
 const RENEWAL_BATCH: usize = 1024;
 
 impl Fs {
@@ -28,12 +28,14 @@ impl Fs {
         self.deps.baselines.query(version.name.as_deref(), &version.label, wait.replication(version.replicas))
     }
 
-    /// Returns whether the machines that can be reached have all of a version, and makes the copies that it lacks. A
-    /// writer that has the files sends them again otherwise. This costs a comparison with the neighbours if the
-    /// version is this machine's baseline, and else a question for each chunk.
+    /// Returns whether the reachable machines have every chunk of `version`, and creates any missing copies. If this
+    /// returns `false`, a writer that still has the files sends them again.
+    ///
+    /// If the version is this machine's baseline, the check costs one comparison with the neighbouring peers. Otherwise
+    /// it queries each chunk.
     ///
     /// # Errors
-    /// Fails if the store does.
+    /// Fails if the store fails.
     #[boxed]
     pub async fn has_copies(&self, version: &Publication) -> Result<bool> {
         let query = self.baseline(version, CopyWait::default());
@@ -51,25 +53,25 @@ impl Fs {
         Ok(true)
     }
 
-    /// Sends what this machine, which takes no copies, has of a version to the holders. Returns whether each of those
-    /// chunks is on one of them now.
+    /// Sends the chunks of `version` that are on this non-storing machine to their replica sets. Returns whether each
+    /// of those chunks is now on at least one storing peer.
     ///
     /// # Errors
-    /// Fails if the version's list of chunks cannot be read, or if there is no room.
+    /// Fails if the version's manifest cannot be read, or if there is not enough free space.
     #[boxed]
     pub async fn hand_over(&self, version: &Publication) -> Result<bool> {
         let is_here = |chunk: &ChunkRef| self.deps.references.holds(chunk).unwrap_or(false);
         Ok(self.renew(version, is_here).await? > 0)
     }
 
-    /// Has the holders keep the `wanted` chunks of `version`, and returns their fewest copies. A chunk that no holder
-    /// has is fetched from any peer. Fails at the first that is nowhere.
+    /// Asks the holders to keep the `wanted` chunks of `version`, and returns the lowest number of copies among them. A
+    /// chunk that no holder has is fetched from any peer. Fails at the first chunk that cannot be found.
     pub(crate) async fn renew(&self, version: &Publication, wanted: impl Fn(&ChunkRef) -> bool) -> Result<u8> {
         let job = self.deps.replicate.begin_renewal(version.replicas).await;
         let name = version.name.as_ref().unwrap_or(&version.label);
         let fetching = self.deps.fetch.begin(version.root, vec![version.publisher], version.replicas);
         let mut chunks = PublicationChunks::new(version, name, &fetching);
-        // Chunks that have all their copies are not counted by the job.
+        // The job does not count chunks that already have all their copies, so tell it how many copies those have.
         job.assume_copies(
             self.deps.locate.ranked_cached(&p2p_protocol::Key([0; 32]), version.replicas.into()).len() as u8
         );
@@ -87,7 +89,8 @@ impl Fs {
         }
     }
 
-    /// Keeps the chunks of these versions stored until the future is dropped, also if they are withdrawn meanwhile.
+    /// Keeps the chunks of these versions stored until the future is dropped, even if the versions are withdrawn
+    /// meanwhile.
     #[boxed]
     pub async fn hold(&self, versions: Vec<Publication>) {
         loop {
@@ -100,7 +103,7 @@ impl Fs {
         }
     }
 
-    /// Returns whether an error means that a chunk is gone, rather than on a machine that is away.
+    /// Returns whether an error means that a chunk is permanently lost, rather than on an offline machine.
     pub(crate) fn is_lost(&self, why: &FsError) -> bool {
         matches!(why, FsError::Unavailable(_) | FsError::Read(ReadError::Missing { .. })) && self.is_all_connected()
     }
@@ -114,7 +117,7 @@ impl Fs {
     pub fn absent_members(&self) -> Vec<PeerId> {
         let connected = self.deps.locate.connected();
         let mut members = BTreeSet::from_iter(self.deps.catalogue_sync.members());
-        // The quorum drops a member after 30 days of silence, which say nothing about its disk (law 23).
+        // A member drops out of the quorum after 30 days of silence, but its disk may still hold copies.
         members.extend(self.deps.catalogue.member_list().current().dialled());
         members.retain(|member| !self.deps.catalogue.is_excluded(member) && !connected.contains(member));
         Vec::from_iter(members)

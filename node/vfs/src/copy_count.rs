@@ -1,4 +1,6 @@
-//! Law 16: shows and sets the number of copies of all versions of a name. No file is read: repair makes the copies.
+//! Reads and sets the number of copies for all versions of a name.
+//!
+//! No file is read here: the repair loop creates the copies.
 
 use std::collections::HashSet;
 
@@ -9,22 +11,23 @@ use p2p_protocol::catalogue::{Publication, SharedName, Timeline};
 
 use crate::{CopyWait, Fs, FsError, Receipt, Result};
 
-/// The copies of a name.
+/// The number of copies configured for a name.
 #[derive(Clone, Debug)]
 pub struct CopyCount {
     /// The name.
     pub name: String,
-    /// The number that was asked for last.
+    /// The most recently requested number of copies.
     pub copies: u8,
-    /// A higher number that machines keep to for their trash period: this one, or after a change the others.
+    /// The previous, higher number, which machines keep applying for their trash period. After a query it refers to
+    /// this machine, and after a change to the other machines.
     pub lowered_from: Option<u8>,
-    /// The copies of the setting, if it was changed.
+    /// The receipt for publishing the setting, if it was changed.
     pub receipt: Option<Receipt>,
 }
 
 impl Fs {
     /// Returns the current version of the name `reference`, or of every name that this machine may change. Names in the
-    /// trash count, because they take room and `status` misses their copies too.
+    /// trash are included, because they use space and `status` also reports their missing copies.
     ///
     /// # Errors
     /// Fails if the reference is not a whole name.
@@ -64,10 +67,10 @@ impl Fs {
         Ok(vec![version])
     }
 
-    /// Returns the copies of the timeline of `version`.
+    /// Returns the number of copies configured for the timeline of `version`.
     ///
     /// # Errors
-    /// Fails if it has left the trash.
+    /// Fails if the timeline was removed and is no longer in the trash.
     #[boxed]
     pub async fn copy_count(&self, version: &Publication) -> Result<CopyCount> {
         let line = self.with_latest_setting(version).await?;
@@ -77,10 +80,10 @@ impl Fs {
         Ok(CopyCount { name, copies, lowered_from: (applied > copies).then_some(applied), receipt: None })
     }
 
-    /// Sets the copies of the timeline of `version`, whatever claims it.
+    /// Sets the number of copies for the timeline of `version`, regardless of any writer's claim.
     ///
     /// # Errors
-    /// Fails if this machine may not change it, or if a storing machine's program would not obey.
+    /// Fails if this machine may not change the name, or if a storing machine runs a release that ignores the setting.
     #[boxed]
     pub async fn set_copy_count(&self, version: &Publication, copies: u8) -> Result<CopyCount> {
         if !self.may_change(version) {
@@ -93,7 +96,7 @@ impl Fs {
         let line = self.with_latest_setting(version).await?;
         let before = line.versions().iter().filter(|old| old.is_content()).map(|old| old.replicas).max();
         let note = self.deps.catalogue.set_copies(&line, Some(copies)).await?;
-        // No reference reaches an earlier folder of this name that is in the trash.
+        // Also update earlier folders of this name that are in the trash, because no reference can select them.
         let shared = self.writable(&note.label);
         for trashed in shared.timelines().iter().filter(|other| other.is_in_trash() && **other != line) {
             self.deps.catalogue.set_copies(trashed, Some(copies)).await?;
@@ -106,7 +109,7 @@ impl Fs {
         })
     }
 
-    /// Returns the timeline of `version`, after asking the peers for its setting.
+    /// Returns the timeline of `version`, after asking the peers for its latest copy setting.
     async fn with_latest_setting(&self, version: &Publication) -> Result<Timeline> {
         let name = version.name.clone().unwrap_or_default();
         let line =
@@ -118,7 +121,8 @@ impl Fs {
         Ok(line)
     }
 
-    /// Ends the settings of timelines that have left the trash. Other content of their name takes over their origins.
+    /// Clears the copy settings of timelines that are no longer in the trash, because new content under the same name
+    /// reuses their origins.
     pub(crate) async fn end_copy_settings(&self, shared: &SharedName) -> Result<()> {
         for line in shared.timelines() {
             if !line.is_active() && !line.is_in_trash() && self.deps.catalogue.copy_setting(line).is_some() {
@@ -128,7 +132,7 @@ impl Fs {
         Ok(())
     }
 
-    /// Changes a timeline's setting, if it has one, to the number that a user has given with a new version.
+    /// Updates a timeline's copy setting, if it has one, to the number that the user `asked` for with a new version.
     pub(crate) async fn update_copy_setting(&self, line: &Timeline, asked: Option<u8>) -> Result<()> {
         if asked.is_some() && self.deps.catalogue.copy_setting(line).is_some_and(|set| Some(set) != asked) {
             self.deps.catalogue.set_copies(line, asked).await?;

@@ -1,10 +1,12 @@
-//! An SQLite database is whole through every front: its logs go with it, and never stay beside another one.
+//! Keeps an SQLite database together with its log files, whichever frontend moves, replaces or reads it.
 //!
-//! `NAME-wal` has the last transactions of `NAME`, and `NAME-journal` undoes half of one. SQLite applies them to
-//! whatever file it finds under that name. So [`edits`] of a database are extended to its logs, [`arrivals`] pairs
-//! those that a front brings one by one, and a reader learns the [`references`] of them.
+//! `NAME-wal` holds the latest transactions of `NAME`, and `NAME-journal` rolls back an unfinished one. SQLite applies
+//! them to whatever file it finds under that name, so a log must never be left beside a different database. [`edits`]
+//! extends the edits of a database to its logs, [`arrivals`] pairs files that a frontend uploads separately, and
+//! [`references`] finds the logs for a reader.
 //!
-//! The mount is exempt. SQLite itself makes and removes these files there, and must find what a disk would show.
+//! The mount is exempt. SQLite itself creates and removes these files there, and must see the behaviour of a normal
+//! disk.
 
 mod arrivals;
 mod edits;
@@ -24,7 +26,7 @@ use crate::{
     tree::{DraftNodes, TreePath},
 };
 
-/// The logs that lie beside one database.
+/// The log files of one database.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct DatabaseLogs(Vec<(DatabaseLog, ChildLink)>);
 
@@ -33,20 +35,20 @@ impl DatabaseLogs {
         self.0.is_empty()
     }
 
-    /// Returns the path that each has beside `database`, with its root.
+    /// Returns each log's path next to `database`, and the link to its content.
     pub fn beside<'a>(&'a self, database: &'a [String]) -> impl Iterator<Item = (TreePath, ChildLink)> + 'a {
         self.0.iter().map(|(log, link)| (with_ending(database, log.ending()), *link))
     }
 }
 
-/// Returns the database that a log or an index at `path` would belong to.
+/// Returns the path of the database that a log or WAL index at `path` would belong to.
 pub fn database_of(path: &[String]) -> Option<TreePath> {
     let (name, above) = path.split_last()?;
     let database = scanner::database_of(name).filter(|database| !database.is_empty())?;
     Some([above, &[database.to_owned()]].concat())
 }
 
-/// As [`database_of`], but not for an index, which holds no data.
+/// Like [`database_of`], but returns `None` for a WAL index, which holds no data.
 pub(crate) fn database_of_log(path: &[String]) -> Option<TreePath> {
     database_of(path).filter(|_| path.last().is_some_and(|name| !name.ends_with(scanner::DATABASE_INDEX)))
 }
@@ -60,11 +62,13 @@ fn with_ending(path: &[String], ending: &str) -> TreePath {
 }
 
 impl Fs {
-    /// Returns whether `files`, which are named like a database and its logs, are such. Names alone do not tell:
-    /// `travel-journal` is no part of `travel`. One header suffices, because an encrypted database has none of its own.
+    /// Returns whether `files`, which are named like a database and its logs, really are SQLite files. The names are
+    /// not enough: `travel-journal` may be unrelated to `travel`. One SQLite header among the files is sufficient,
+    /// because an encrypted database has no recognisable header.
     ///
     /// # Errors
-    /// Fails if that depends on a file whose machines are away. A lost file blocks no change.
+    /// Fails if the answer depends on a file held only by offline machines. A lost file is skipped, so that it blocks
+    /// no change.
     pub(crate) async fn are_database(&self, nodes: &DraftNodes<FetchJob>, files: &[Cid]) -> Result<bool> {
         let mut answer = Ok(false);
         for file in files {
@@ -79,10 +83,10 @@ impl Fs {
 }
 
 impl View {
-    /// Returns the logs of the entry at `path`, if that is a database.
+    /// Returns the logs of the entry at `path`, if the entry is a database.
     ///
     /// # Errors
-    /// Fails if it has such neighbours, and none can be read.
+    /// Fails if files named like its logs exist, and neither they nor the entry can be read.
     #[boxed]
     pub async fn logs_of(&self, path: &[String]) -> Result<DatabaseLogs> {
         if path.is_empty() {
@@ -99,7 +103,8 @@ impl View {
         Ok(if is_database { DatabaseLogs(logs) } else { DatabaseLogs::default() })
     }
 
-    /// Gives those `entries` of the directory `above` that are databases their logs, as far as these can be read.
+    /// Sets the `log` field of each database among `entries`, which are in the directory `above`. Unreadable logs are
+    /// skipped.
     #[boxed]
     pub async fn note_logs(&self, above: &[String], entries: &mut [FsEntry]) {
         for entry in entries {
@@ -118,7 +123,7 @@ impl View {
         }
     }
 
-    /// Returns the link at `path`, unless that is known to be no file.
+    /// Returns the link at `path`, unless the entry is known not to be a file.
     async fn file_at(&self, path: &[String]) -> Result<Option<ChildLink>> {
         match self.lookup(path).await {
             Err(why) if self.fs().is_lost(&why) => self.link(path).await,

@@ -1,7 +1,8 @@
-//! All names as one tree with the operations of POSIX (`docs/dev/mount.md`).
+//! Presents all names as one tree with POSIX operations (`docs/dev/mount.md`).
 //!
-//! Each call stands alone: it takes paths and [tokens](FileToken), and leaves nothing open. So a caller in another
-//! process goes on after a restart of the node. [`read`] and [`mod@write`] work inside a name, and [`top`] on names.
+//! Calls are stateless: each takes paths and [tokens](FileToken), and leaves nothing open. A caller in another process
+//! can therefore continue after the node restarts. [`read`] and [`mod@write`] work inside a name, and [`top`] works on
+//! the names themselves.
 
 mod read;
 mod top;
@@ -22,28 +23,29 @@ use crate::{
     tree::TreePath,
 };
 
-/// How long a call waits for news from other machines. It then goes on as it does offline.
+/// How long a call waits for updates from other machines before it continues as if offline.
 pub(crate) const PEER_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The drive of a node. It only caches.
+/// The POSIX-style view of a node's names. It holds no state other than caches.
 #[derive(Debug)]
 pub struct Drive {
     fs: Fs,
-    /// The time that the top shows.
+    /// The modification time reported for the root directory.
     started: FileTime,
-    /// Each knows how fast its peers have been.
+    /// Recently read files. They are kept open because each tracks how fast its peers have been.
     files: RecentValues<FileToken, Arc<StoredFile>, 16>,
     nodes: RecentNodes,
-    /// By reference, with the time at which that was resolved.
+    /// Recently resolved version references, each with the time at which it was resolved.
     versions: RecentValues<String, (ViewedEntry, Instant), 4>,
-    /// The state of the catalogue in which the heads of a two-way name were last merged.
+    /// For each two-way name, the catalogue fingerprint at which its heads were last merged.
     merged: RecentValues<String, Fingerprint, 16>,
 }
 
-/// A place in the drive.
+/// A path in the drive.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct DrivePath {
-    /// The reference to a version, which cannot be changed. Without one, the path starts with a name.
+    /// The reference to a read-only version that `path` is relative to. If `None`, the first component of `path` is a
+    /// name.
     pub version: Option<String>,
     /// The components.
     pub path: TreePath,
@@ -58,22 +60,22 @@ pub enum DriveKind {
     Symlink,
 }
 
-/// What `stat` says of an entry.
+/// The attributes that `stat` returns for an entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct DriveStatus {
     /// Its type.
     pub kind: DriveKind,
-    /// The bytes of a file, or of a link's target.
+    /// The length in bytes of a file, or of a symbolic link's target.
     pub size: u64,
     /// Its permission bits.
     pub mode: u32,
-    /// Its time.
+    /// Its modification time.
     pub modified: FileTime,
-    /// Differs if a file's content, mode or time does.
+    /// A value that changes whenever a file's content, mode or modification time changes.
     pub tag: u64,
 }
 
-/// An entry with the means to read it.
+/// An entry's attributes, and the token or target needed to read it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct DriveEntry {
     /// Its attributes.
@@ -87,25 +89,25 @@ pub struct DriveEntry {
 /// The entries of a directory.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct DriveListing {
-    /// The listing is exact while the directory has this [revision](Drive::revision). Without one, only the names and
-    /// kinds count.
+    /// The listing is valid as long as the directory has this [revision](Drive::revision). If `None`, only the names
+    /// and kinds are reliable.
     pub revision: Option<u64>,
     /// Sorted by name.
     pub entries: Vec<(String, DriveStatus)>,
 }
 
-/// A file as a program has written it.
+/// A file with a program's unsaved writes.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct FileDraft {
-    /// What was at its path when it was opened or last saved.
+    /// The content at the file's path when it was opened or last saved.
     pub seen: Option<FileToken>,
-    /// What the patch applies to.
+    /// The content that `patch` applies to.
     pub base: Option<FileToken>,
     /// The writes.
     pub patch: FilePatch,
     /// Its permission bits.
     pub mode: u32,
-    /// Its time.
+    /// Its modification time.
     pub modified: FileTime,
 }
 
@@ -140,14 +142,14 @@ impl DrivePath {
         self.version.is_none() && self.path.is_empty()
     }
 
-    /// Returns whether it is the current root of a name.
+    /// Returns whether the path is the root of a name's current version.
     pub fn is_name(&self) -> bool {
         self.version.is_none() && self.path.len() == 1
     }
 }
 
 impl DriveStatus {
-    /// Returns the status of an empty entry with the usual mode.
+    /// Returns the status of an empty entry with the default mode for its kind.
     pub fn plain(kind: DriveKind, modified: FileTime) -> Self {
         let mode = match kind {
             DriveKind::File => 0o644,
@@ -164,7 +166,7 @@ impl From<DriveStatus> for DriveEntry {
     }
 }
 
-/// Returns the date.
+/// Returns the current wall-clock time.
 pub fn file_time_now() -> FileTime {
     let now = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
     (now.as_secs().cast_signed(), now.subsec_nanos())

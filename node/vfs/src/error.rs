@@ -6,7 +6,7 @@ use p2p_node_store::StoreError;
 use p2p_node_util::blocking::BlockingError;
 use p2p_protocol::catalogue::WriterKind;
 
-/// Why a name was not read or changed. The texts are names, or paths that start with their name.
+/// Why a name could not be read or changed. String fields hold a name, or a path that starts with its name.
 #[derive(Clone, Debug, thiserror::Error)]
 #[allow(missing_docs)] // The messages document the variants.
 pub enum FsError {

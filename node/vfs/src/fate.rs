@@ -1,4 +1,4 @@
-//! What has become of a folder that something outside the network remembers.
+//! Finds out whether a folder that is recorded outside the network is still stored, was renamed or was removed.
 
 use std::collections::BTreeSet;
 
@@ -10,12 +10,13 @@ use p2p_protocol::{
 
 use crate::{Fs, anchor::origins};
 
-/// A version of a name, as it was written down.
+/// Identifies a version of a name in an external record.
 #[derive(Clone, Debug)]
 pub struct FolderTrace {
     /// The name at that time, in any Unicode form.
     pub name: String,
-    /// See [`origin_of`](Self::origin_of). Without it, any folder of that name will do, and a stored one first.
+    /// See [`origin_of`](Self::origin_of). If `None`, any folder of that name matches, and a stored one is preferred to
+    /// a removed one.
     pub origin: Option<String>,
     /// The version's number.
     pub version: u64,
@@ -24,16 +25,16 @@ pub struct FolderTrace {
 /// Where a folder is now.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum FolderFate {
-    /// With its current version, which may have another name.
+    /// The folder is stored. Holds its current version, which may have a different name.
     Stored(Box<Publication>),
-    /// This machine has its removal, which was made at this time, in Unix milliseconds.
+    /// The folder was removed at this time, in Unix milliseconds.
     Removed(u64),
-    /// This machine has not heard of it, or of the name that it was given.
+    /// This machine does not know the folder, or the name that it was renamed to.
     Unknown,
 }
 
 impl FolderTrace {
-    /// Returns a text that tells a version's folder from its namesakes.
+    /// Returns a string that distinguishes a version's folder from unrelated folders with the same name.
     pub fn origin_of(version: &Publication) -> String {
         origins(version).next().unwrap_or_default()
     }
@@ -63,8 +64,8 @@ impl Fs {
         }
     }
 
-    /// Returns whether a folder is stored without the version of the `trace`, or any that has replaced it. Without
-    /// its `publisher`, any will do. `is_it` tells that version by its content.
+    /// Returns whether the folder is stored but has neither the version in `trace` nor a successor of it. If
+    /// `publisher` is `None`, any publisher matches. `is_it` recognises the traced version by its content.
     pub fn has_missed(
         &self,
         trace: &FolderTrace,
@@ -73,7 +74,7 @@ impl Fs {
     ) -> bool {
         let writer = |version: &Publication| publisher.unwrap_or(version.publisher);
         let follows = |version: &Publication| version.contains(&writer(version), trace.version);
-        // A machine that was put back from an image uses its numbers again.
+        // A machine that was restored from a disk image reuses its version numbers.
         let has_its_number =
             |version: &Publication| version.version == trace.version && version.publisher == writer(version);
         let forms = p2p_node_util::plain_text::unicode_forms(&trace.name);
@@ -81,7 +82,7 @@ impl Fs {
         let from_start = FolderTrace { version: 0, ..trace.clone() };
         let lines =
             Vec::from_iter(shared.iter().flat_map(|shared| shared.active()).filter(|line| from_start.is_in(line)));
-        // Without an origin, it may be in any of several namesakes.
+        // If the trace has no origin, the version may be in any of several folders with this name.
         !lines.is_empty()
             && lines.into_iter().all(|line| {
                 let versions = || line.versions().iter();
@@ -90,8 +91,8 @@ impl Fs {
             })
     }
 
-    /// Returns the timeline that a folder went to after its `version`, if `line` has only taken its place. A name that
-    /// has left the trash gives its origin to the next folder.
+    /// Returns the timeline that the folder was renamed to after `version`, if `line` is a different folder that reuses
+    /// the old name. Once a name has left the trash, the next folder with that name gets the same origin.
     fn renamed_before_reuse(&self, line: &Timeline, version: u64) -> Option<Timeline> {
         let catalogue = &self.deps.catalogue;
         let notes = catalogue.rename_entries(line).into_iter().flat_map(|entry| catalogue.current_with_name(&entry));

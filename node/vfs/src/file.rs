@@ -1,4 +1,4 @@
-//! A stored file that is read at any offset, whatever has become of its path.
+//! Random-access reads of a stored file, independent of later changes to its path.
 
 pub mod patch;
 
@@ -23,13 +23,13 @@ use crate::{Fs, FsError, Result, recent::RecentValues};
 
 /// Size hint for an inner node.
 const NODE_BYTES: u64 = 64 << 10;
-/// Parts of a node that are read at once.
+/// Maximum number of a DAG node's children that are read concurrently.
 const CONCURRENT_PARTS: usize = 16;
 
-/// Inner nodes, and the leaves of which a read took only a part: at most 32 MiB.
+/// A cache of inner nodes and of partly read leaves. It holds at most 32 MiB.
 pub(crate) type RecentNodes = Arc<RecentValues<Cid, Arc<OnceCell<Arc<DagNode>>>, 16>>;
 
-/// All that it takes to read one content of a file. It stays valid when the node restarts.
+/// Everything needed to read one version of a file's content. It stays valid when the node restarts.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 pub struct FileToken {
     /// Its path, for errors.
@@ -38,18 +38,19 @@ pub struct FileToken {
     size: u64,
     tsize: u64,
     wrapped_key: Option<Vec<u8>>,
-    /// The root and the publisher of a version, by which holders are found.
+    /// The root and the publisher of a version that contains the file, used to locate peers that hold its chunks.
     version: (Vec<u8>, Vec<u8>),
     replicas: u8,
     pub(crate) standing: FileStanding,
 }
 
-/// What protects the chunks of a file.
+/// What protects the chunks of a file from garbage collection.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 pub(crate) enum FileStanding {
-    /// A version or the journal.
+    /// A version or the journal references the chunks.
     Committed,
-    /// Only their grace period, except for those of the committed root that it was made from.
+    /// Only the grace period protects the new chunks. Holds the committed root that the file was derived from, whose
+    /// chunks are referenced.
     Staged(Option<Vec<u8>>),
 }
 
@@ -76,7 +77,7 @@ impl FileToken {
         self.parsed(Cid::from_bytes(&self.root))
     }
 
-    /// Returns the committed root that this is, or was made from.
+    /// Returns the file's root if it is committed, and otherwise the committed root that it was derived from.
     pub(crate) fn origin(&self) -> Option<Vec<u8>> {
         match &self.standing {
             FileStanding::Committed => Some(self.root.clone()),
@@ -115,12 +116,12 @@ impl StoredFile {
         Ok(Self { token, link, key, source: source.impatient(), nodes })
     }
 
-    /// Returns the same file for a reader that goes through all of it.
+    /// Returns a handle to the same file for a reader that streams all of it.
     pub(crate) fn streaming(&self) -> Self {
         Self { source: self.source.clone().streaming(self.link.size), ..self.clone() }
     }
 
-    /// Returns the bytes of `range` that the file has, in pieces.
+    /// Reads the part of `range` that lies within the file, in pieces.
     pub(crate) async fn read_at(&self, range: Range<u64>) -> Result<Vec<Bytes>> {
         let range = within(&range, 0, self.link.size);
         if range.is_empty() { Ok(Vec::new()) } else { self.read_part(self.link, range, 0).await }
@@ -157,7 +158,7 @@ impl StoredFile {
         Ok(pieces)
     }
 
-    /// Returns a node of the file, which has the size that `link` declares.
+    /// Returns a DAG node of the file, after checking that it has the size that `link` declares.
     pub(crate) async fn node(&self, link: DagLink) -> Result<Arc<DagNode>> {
         let cell = self.nodes.get(&link.cid).unwrap_or_else(|| self.nodes.insert(link.cid, Arc::default()));
         self.checked(link, cell.get_or_try_init(|| self.fetch(link)).await?.clone())
@@ -183,7 +184,7 @@ impl StoredFile {
     }
 }
 
-/// Returns the part of `range` that lies in the `length` bytes from `start`, counted from there.
+/// Returns the intersection of `range` with `start..start + length`, relative to `start`.
 pub fn within(range: &Range<u64>, start: u64, length: u64) -> Range<u64> {
     range.start.saturating_sub(start).min(length)..range.end.saturating_sub(start).min(length)
 }

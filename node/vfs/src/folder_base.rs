@@ -1,7 +1,7 @@
-//! Remembers the version of a name that each local folder or file was last in step with.
+//! Records which version of a name each local folder or file last matched.
 //!
-//! The next add of that folder continues this version, and not whichever the node has heard of since. A lost record is
-//! harmless: the add then continues only what this machine's last version did.
+//! The next add of that folder uses this version as its parent, rather than a newer version that the node has learnt of
+//! since. Losing a record is harmless: the add then continues only the history of this machine's last version.
 
 use std::{cmp::Reverse, fs, path::Path};
 
@@ -11,7 +11,7 @@ use p2p_node_store::{RecordKind, RecordTable, StoreError, StoredFormats};
 use p2p_node_util::boxed;
 use p2p_protocol::catalogue::BaseVersion;
 
-/// Unix seconds and a version, by the network tag, the hash of the name, and one half of a [`FolderId`].
+/// Maps the network tag, the hash of the name and one half of a [`FolderId`] to a time in Unix seconds and a version.
 const BASES: RecordTable<(u64, BaseVersion)> = RecordTable::new(
     RecordKind::FolderBase,
     |(time, base)| [&time.to_be_bytes()[..], &base.to_bytes()].concat().into(),
@@ -22,11 +22,12 @@ const BASES: RecordTable<(u64, BaseVersion)> = RecordTable::new(
 );
 pub(crate) const FORMATS: StoredFormats = &[&BASES];
 
-/// Maximum number of records per name, two for each folder. The oldest give way.
+/// Maximum number of records per name. Each folder has two. The oldest are evicted.
 const MAX_RECORDS: usize = 1024;
 
 /// Two hashes that identify a folder or file. The first survives a move. The second survives a mount that assigns new
-/// inodes, and an editor that saves a file by replacing it. A folder that is deleted and made again has neither.
+/// inodes, and an editor that saves a file by replacing it. Neither matches a folder that was deleted and created
+/// again.
 pub type FolderId = [[u8; 16]; 2];
 
 /// Identifies the folder or regular file at `path`. Blocks.
@@ -36,7 +37,7 @@ pub fn identify(path: &Path) -> Option<FolderId> {
     let created = p2p_node_platform::birth_time(&path).filter(|time| !time.is_zero());
     let (path, inode) =
         (path.as_os_str().as_encoded_bytes(), p2p_node_platform::status(&path).ok()?.id.inode.to_be_bytes());
-    // Inodes are reused at once, so one counts only together with the time of creation or the path.
+    // Inode numbers are reused immediately, so the inode is combined with the creation time or the path.
     let created = created.map(|time| time.as_nanos().to_be_bytes());
     let created = created.as_ref().map(|time| &time[..]);
     let instance = if found.is_dir() { created.unwrap_or(&inode) } else { &[] };
@@ -50,14 +51,14 @@ pub async fn identify_async(path: &Path) -> Option<FolderId> {
     tokio::task::spawn_blocking(move || identify(&path)).await.ok()?
 }
 
-/// Returns the version of `name` that `folder` was last in step with.
+/// Returns the version of `name` that `folder` last matched.
 pub fn recall(catalogue: &Catalogue, name: &str, folder: &FolderId) -> Option<BaseVersion> {
     let (store, prefix) = (catalogue.ledger().store(), prefix(catalogue, name));
     let (_, base) = folder.iter().find_map(|id| BASES.get(store, &[&prefix[..], id].concat()).ok()?)?;
     Some(base)
 }
 
-/// Records that `folder` is in step with a version of `name`. Does nothing in an open network.
+/// Records that `folder` matches the version `base` of `name`. Does nothing in an open network.
 #[boxed]
 pub async fn remember(catalogue: &Catalogue, name: &str, folder: &FolderId, base: &BaseVersion) {
     if catalogue.shares_names()

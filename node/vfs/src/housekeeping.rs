@@ -1,4 +1,4 @@
-//! What the file system's workers share.
+//! Helpers shared by the file system's background workers.
 
 use p2p_node_content::inspect::ReadError;
 use p2p_node_store::StoreError;
@@ -8,7 +8,8 @@ use p2p_protocol::{manifest::ManifestForm, replication::LocalTime};
 use crate::{Fs, FsError};
 
 impl Fs {
-    /// Returns the plan of a worker whose rounds may wait for a long transfer, their own or that of a name's writer.
+    /// Returns the plan for a worker whose rounds may wait for a long transfer, either its own or one by the name's
+    /// writer.
     pub(crate) fn worker_plan(&self, name: &'static str, subject: &str) -> WorkerPlan {
         WorkerPlan {
             subject: Some(subject.to_owned()),
@@ -18,10 +19,10 @@ impl Fs {
         }
     }
 
-    /// Tells an error that a sleeping machine explains from one that is a failure.
+    /// Classifies a worker's error as caused by an offline machine, as already reported, or as a fault.
     pub(crate) fn setback(&self, error: FsError) -> Setback {
         let kind = match &error {
-            // The census names what is lost, and how to give it up.
+            // The replica count already reports lost data and how to give up on it.
             _ if self.is_lost(&error) => SetbackKind::Reported,
             FsError::Unavailable(_) | FsError::Read(ReadError::Missing { .. }) => SetbackKind::Absence,
             FsError::Unanswered(_) | FsError::NotUpgraded(_) | FsError::Joining => SetbackKind::Absence,
@@ -33,8 +34,12 @@ impl Fs {
         Setback::new(kind, error)
     }
 
-    /// Returns the running time up to which this machine knows what the others have done to a name, once that has
-    /// passed `due`. A quorum tells it at once. Where some machines are always off, the barrier does in time.
+    /// Returns the running time up to which this machine has seen all other machines' changes to `name`. Fails if that
+    /// time has not passed `due` yet.
+    ///
+    /// If a quorum answers, the result is the current time. Otherwise it is the *barrier*, the time since which every
+    /// storing peer has completed a catalogue sync with this node. The barrier advances even if the machines are never
+    /// all online at once.
     pub(crate) async fn informed_until(&self, name: &str, due: u64) -> Result<u64, Setback> {
         let now = self.now();
         if self.deps.catalogue_sync.refresh(name).await {
@@ -44,7 +49,8 @@ impl Fs {
         barrier.map(|time| time.0).ok_or_else(Setback::no_quorum)
     }
 
-    /// Returns whether every machine's program knows snapshots, and a version that is signed with a higher floor.
+    /// Returns whether every machine runs a release that supports snapshots, and versions re-signed with a higher floor
+    /// (the number of the oldest retained version).
     pub(crate) async fn has_snapshots(&self) -> bool {
         self.deps.rollout.form().await == ManifestForm::PrefixTree
     }

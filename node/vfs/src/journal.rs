@@ -1,8 +1,8 @@
-//! Law 3: writes that are acknowledged before they are published.
+//! The write-ahead journal, which holds writes that are acknowledged before they are published.
 //!
-//! Such a write has its chunks and a [`record`] on this machine's disk, and views show it on top of the newest version.
-//! The [`publish`] task turns the journal into a version, which claims the name for this machine. Until then no chunk
-//! is freed that the write [`needs`]. The writes of [`devices`] keep their labels.
+//! Each write has its chunks and a [`record`] on this machine's disk, and views overlay it on the newest version. The
+//! [`publish`] task turns the journal into a version, which claims the name for this machine. Until then, [`needs`]
+//! protects the write's chunks from garbage collection. [`devices`] attributes each write to the device that made it.
 
 mod devices;
 mod needs;
@@ -34,10 +34,10 @@ use crate::{
     volume::{Volume, VolumeState},
 };
 
-/// Unpublished writes per name, at about 400 bytes each. Only a very slow link lets so many pile up.
+/// Maximum number of unpublished writes per name, at about 400 bytes each. Only a very slow link can reach it.
 const MAX_UNPUBLISHED: usize = 1 << 16;
 
-/// A write on its way into the journal.
+/// A write that is about to be appended to the journal.
 #[derive(Debug)]
 pub(crate) struct JournalWrite {
     pub(crate) edits: Vec<TreeEdit>,
@@ -47,25 +47,25 @@ pub(crate) struct JournalWrite {
     pub(crate) login: Option<LoginMark>,
 }
 
-/// The place of a write in a program's save.
+/// The role of a write within a program's save, which may take several writes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum WriteStep {
-    /// It only puts an empty file, whose content may follow.
+    /// The write only creates an empty file, whose content may follow.
     Placeholder,
-    /// More may follow over a network.
+    /// More writes may follow, after a network delay.
     Any,
-    /// Any further step follows at once.
+    /// Any further write of the same save follows immediately.
     Last,
 }
 
-/// What one name's journal holds.
+/// Summary of one name's journal.
 #[derive(Clone, Debug)]
 pub(crate) struct JournalTotals {
     /// The time of its oldest write.
     since: LocalTime,
     writes: u64,
     bytes: u64,
-    /// Why it could not be published, if it could not.
+    /// Why the journal could not be published, if publishing failed.
     pub(crate) failure: Option<FsError>,
 }
 
@@ -80,7 +80,7 @@ pub struct UnpublishedWrites {
     pub stuck: BTreeMap<String, FsError>,
 }
 
-/// Protects the chunks of the writes that an earlier run left. Call it before garbage collection can start.
+/// Protects the chunks of unpublished writes from an earlier run. Call it before garbage collection can start.
 ///
 /// # Errors
 /// Fails if the store cannot be read.
@@ -90,7 +90,7 @@ pub fn protect_unpublished(store: &Store, references: &ReferenceTable) -> Result
 }
 
 impl Fs {
-    /// Returns what the journals hold.
+    /// Returns the totals of all journals.
     pub fn unpublished(&self) -> UnpublishedWrites {
         let mut all = UnpublishedWrites::default();
         for (name, totals) in lock(&self.shared.journals).iter() {
@@ -101,7 +101,7 @@ impl Fs {
         all
     }
 
-    /// Counts a name's journal anew, and protects the chunks of all journals.
+    /// Recomputes the totals of a name's journal, and updates the garbage collection protection for all journals.
     pub(crate) fn count_journal(&self, name: &str, journal: &VecDeque<JournalEntry>, failure: Option<FsError>) {
         let mut journals = lock(&self.shared.journals);
         let bytes = journal.iter().map(JournalEntry::bytes).fold(0, u64::saturating_add);
@@ -130,7 +130,7 @@ impl Volume {
     /// Checks that a writer of this `kind` may add to the journal of `tree`.
     pub(crate) fn check_journal(&self, state: &VolumeState, tree: &EditableTree, kind: WriterKind) -> Result<()> {
         self.fs.check_claim(&tree.head, Some(kind))?;
-        // The claim of unpublished writes binds too.
+        // Unpublished restic writes claim the name too.
         if state.journal.back().is_some_and(|entry| entry.kind == WriterKind::Restic && kind != entry.kind) {
             let machine = self.fs.machine_name(&self.fs.local());
             return Err(FsError::OtherWriter {
@@ -148,8 +148,8 @@ impl Volume {
         Ok(self.fs.deps.replicate.check_disk()?)
     }
 
-    /// Makes all edits of `write` or none, durably. Once begun, the write completes even if the caller is cancelled.
-    /// After an error of the store it may still be published.
+    /// Applies the edits of `write` atomically and durably. Once begun, the write completes even if the caller is
+    /// cancelled. After a store error, the write may still be published.
     pub(crate) async fn write(&self, seen: EditableTree, kind: WriterKind, write: JournalWrite) -> Result<Receipt> {
         let written = self.fs.deps.tasks.graceful_task(self.clone().append(seen, kind, write)).await;
         written.ok().flatten().ok_or_else(|| ReadError::Stopped(self.name.clone()))?
@@ -173,18 +173,21 @@ impl Volume {
         for path in repositories_in(&edits).into_iter().filter(|_| is_two_way) {
             expects.extend(view.published_cid(&path).await?.map(|cid| (path, cid)));
         }
-        // A placeholder can be put twice, and replaces nothing that its content would not.
+        // A placeholder needs no precondition: putting it twice is harmless, and its content will replace the same
+        // entry.
         for path in
             edits.iter().filter(|_| step != WriteStep::Placeholder || is_two_way).filter_map(TreeEdit::overwrites)
         {
             expects.extend(view.published_cid(path).await?.map(|cid| (path.clone(), cid)));
         }
-        // The view is changed in place unless a reader has it. It is dropped unless all edits succeed.
+        // Drop the cached view, so that it is changed in place unless a reader holds it. It is cached again only if all
+        // edits succeed.
         state.view = None;
         let (view, placed) = view.with(&edits).await?;
         edits.retain(|edit| !matches!(edit, TreeEdit::Expect { .. }));
 
-        // The date keeps a data directory from a backup from using a number that counts as published.
+        // Base the sequence number on the clock, so that a data directory restored from a backup does not reuse a
+        // number that counts as published.
         state.last = now_milliseconds().max(state.last + 1);
         let entry = JournalEntry {
             name: self.name.clone(),
@@ -199,7 +202,8 @@ impl Volume {
             step,
             login,
         };
-        // The record is queued under the lock, which keeps the order. The sync is awaited without it, and so is shared.
+        // The record is queued under the lock, which preserves the order. The disk sync is awaited outside the lock, so
+        // that concurrent writes share it.
         let mut saving = pin!(maybe_done(self.fs.deps.store.log_record(entry.key(), entry.encode())));
         let _queued = poll!(unconstrained(saving.as_mut()));
         self.fs.count_write(&entry);

@@ -1,11 +1,13 @@
-//! The file system: the only maker of versions, and the one way to read them (`docs/dev/file-system.md`).
+//! The versioned file system, through which all frontends create and read versions (`docs/dev/file-system.md`).
 //!
-//! A front reads a [`View`] or a [reference](read), and writes a [`Transaction`]. Every version goes through
-//! [`commit`], which checks the name's [`claim`], applies its [retention](past::retention) and has the peers confirm
-//! the result. Writes that are acknowledged earlier wait in the [`journal`]. Edits of an outdated head get a
-//! [`rebase`]. The [`past`] of a name is read from its versions. A [`two_way`] name has no claim and needs no rebase,
-//! because its versions are merged. The [`drive`] offers all names with the operations of POSIX. A [`database`] stays
-//! with its logs.
+//! A frontend reads through a [`View`] or by [reference](read), and writes through a [`Transaction`]. Every version
+//! goes through [`commit`], which checks the name's [`claim`], applies its [retention](past::retention) and asks the
+//! peers to confirm the result. Writes that are acknowledged before publication wait in the [`journal`]. Edits of an
+//! outdated head are reapplied by [`rebase`].
+//!
+//! [`past`] reads the history of a name from its versions. A [`two_way`] name has no claim and needs no rebase, because
+//! its versions are merged. [`drive`] offers POSIX operations on all names. [`database`] keeps SQLite databases
+//! together with their logs.
 
 mod anchor;
 mod claim;
@@ -121,14 +123,14 @@ use self::{journal::JournalTotals, search::SearchService, tree::UseCache, volume
 
 type Result<T, E = FsError> = std::result::Result<T, E>;
 
-/// What the file system is built on.
+/// The services and settings that the file system depends on.
 #[derive(Debug)]
 #[allow(missing_docs)] // The types document the fields.
 pub struct FsDeps {
     pub network: Network,
     pub store: Store,
     pub references: ReferenceTable,
-    /// Set on an archive.
+    /// Set only if this node is an archive.
     pub archive: Option<ArchiveRecords>,
     pub locate: LocateService,
     pub transfer: TransferService,
@@ -145,7 +147,7 @@ pub struct FsDeps {
     pub export: ExportService,
     pub pin: PinService,
     pub keyring: Option<Keyring>,
-    /// Copies of a new name.
+    /// The default number of copies for a new name.
     pub replicas: u8,
     pub pair_policy: PairPolicy,
     /// How long this node keeps what was removed.
@@ -163,12 +165,12 @@ pub struct FsDeps {
 pub struct Fs {
     deps: Arc<FsDeps>,
     shared: Arc<FsShared>,
-    /// The device that it [serves](Self::for_login).
+    /// The device login that this handle [serves](Self::for_login), if any.
     login: Option<Arc<dyn LoginAccount>>,
 }
 
 struct FsShared {
-    /// By name in composed Unicode form.
+    /// Per-name write state, keyed by the name in composed Unicode form.
     volumes: Mutex<HashMap<String, Arc<VolumeShared>>>,
     /// The names whose acknowledged writes are not on other machines yet.
     journals: Mutex<BTreeMap<String, JournalTotals>>,
@@ -179,7 +181,7 @@ struct FsShared {
     arrivals: database::DatabaseArrivals,
     landmarks: limited::LandmarkCache,
     recent_puts: journal::RecentPuts,
-    /// Whether this run has been seen to be level with all connected peers.
+    /// Whether the catalogue has been in sync with all connected peers at some point since the node started.
     has_caught_up: AtomicBool,
     search: SearchService,
     synced: OnceLock<Box<claim::SourceLookup>>,
@@ -192,12 +194,12 @@ impl fmt::Debug for Fs {
 }
 
 impl Fs {
-    /// Returns whether this machine takes two machines for a complete network.
+    /// Returns whether this machine treats two machines as a complete network.
     pub fn pair_policy(&self) -> PairPolicy {
         self.deps.pair_policy
     }
 
-    /// Starts the file system, and takes up the writes that an earlier run left.
+    /// Starts the file system, and resumes publishing the writes left by an earlier run.
     ///
     /// # Errors
     /// Fails if the store cannot be read.

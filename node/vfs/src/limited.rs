@@ -1,8 +1,9 @@
-//! Law 19: a limited login changes no top folder, no exclude patterns, and nothing in a git repository.
+//! Enforces the restrictions on limited logins, which may not change top-level folders, exclude patterns or git
+//! repositories.
 //!
-//! Patterns stop the owner's files from being saved, and git runs what its settings say. Fronts serve such a login with
-//! a [handle of its own](Fs::for_login), whose every change is checked here. The [`landmarks`] of a tree say where it has
-//! such files.
+//! A changed pattern could stop the owner's files from being saved, and git executes commands from its configuration.
+//! Frontends serve a limited login through a [separate handle](Fs::for_login), and every change through that handle is
+//! checked here. [`landmarks`] finds the protected files in a tree.
 
 mod landmarks;
 
@@ -24,13 +25,13 @@ use crate::{
     tree::{EditableTree, TreeComparer, TreeEdit, TreePath, join_path, roots},
 };
 
-/// The links that Linux follows in one path.
+/// Maximum number of symbolic links followed in one path, as on Linux.
 const MAX_LINKS: usize = 40;
 
 /// A path that an edit changes.
 struct TouchedPath<'a> {
     path: &'a [String],
-    /// Whether all that is below it comes or goes too.
+    /// Whether the edit also adds or removes everything below the path.
     is_deep: bool,
 }
 
@@ -51,7 +52,8 @@ fn touched_by(edits: &[TreeEdit]) -> Vec<TouchedPath<'_>> {
     touched
 }
 
-/// Fails if a path of `name` is in or above one of the `protected` ones, which are folded.
+/// Fails if a touched path of `name` is inside a `protected` path, or adds or removes a subtree that contains one. The
+/// `protected` paths must be case-folded.
 fn check_touched(name: &str, touched: &[TouchedPath<'_>], protected: &[TreePath]) -> Result<()> {
     for TouchedPath { path, is_deep } in touched {
         let folded = folded_path(path);
@@ -67,12 +69,12 @@ impl Fs {
         self.login.as_ref().is_some_and(|login| login.is_limited())
     }
 
-    /// Checks that a version's name may be removed or moved.
+    /// Checks that this handle's login may remove or rename the name of `version`.
     pub(crate) fn check_limited_top(&self, version: &Publication) -> Result<()> {
         if self.is_limited() { Err(FsError::TopFolder(version.name.clone().unwrap_or_default())) } else { Ok(()) }
     }
 
-    /// Returns whether a reference reads nothing but what a current version has. The name need not exist.
+    /// Returns whether a reference gives access only to content of a current version. The name need not exist.
     #[boxed]
     pub async fn shows_only_current(&self, reference: &str) -> bool {
         let (version, path) = match self.find_version(reference) {
@@ -87,12 +89,13 @@ impl Fs {
         if line.heads().any(|head| head.root == version.root) {
             return self.past().find_in_trash(reference).await.is_none();
         }
-        // A page reads from the version that it has opened, and a video must outlast a change of another file.
+        // Allow an older version if the path is unchanged. A web page reads from the version that it opened, and a
+        // video must keep playing when another file changes.
         let [old, new] = [self.link_in(&version, &path).await, self.link_in(line.current(), &path).await];
         matches!((old, new), (Ok(Some(old)), Ok(Some(new))) if old.cid == new.cid)
     }
 
-    /// Refuses a path by its spelling alone, before any content is read.
+    /// Refuses a limited login's write to a path with a reserved file name, before any content is read.
     ///
     /// # Errors
     /// [`FsError::Protected`].
@@ -103,7 +106,7 @@ impl Fs {
         Ok(())
     }
 
-    /// Checks `edits` of a view. The roots in `files` are known to be no folders.
+    /// Checks that a limited login may apply `edits` to `view`. The roots in `files` are known not to be folders.
     #[boxed]
     pub(crate) async fn check_limited_edits(&self, view: &View, edits: &[TreeEdit], files: &[Cid]) -> Result<()> {
         let mut arriving = TreeLandmarks::default();
@@ -117,7 +120,7 @@ impl Fs {
         self.check_in_view(view, &touched_by(edits), arriving).await
     }
 
-    /// Checks a new name, which gets `edits` too.
+    /// Checks that a limited login may create a new name from `whole`, with `edits` applied.
     #[boxed]
     pub(crate) async fn check_limited_tree(&self, whole: &WholeTree, edits: &[TreeEdit]) -> Result<()> {
         let name = whole.request.name.as_deref().unwrap_or_default();
@@ -130,7 +133,7 @@ impl Fs {
                 let nodes = self.new_nodes(name, whole.replicas, whole.key.clone());
                 landmarks.scan(self, &nodes, &[], root.content).await?;
             }
-            // No front lets such a login replace a whole tree.
+            // No frontend lets a limited login replace a whole tree.
             _ => return Err(FsError::Protected(name.to_owned())),
         }
         for path in edits.iter().flat_map(TreeEdit::paths) {
@@ -139,14 +142,14 @@ impl Fs {
         check_touched(name, &[TouchedPath::TOP], &landmarks.protected())
     }
 
-    /// Checks that a version may come as a whole.
+    /// Checks that `version` contains no protected path, so that a limited login may create it as a whole name.
     #[boxed]
     async fn check_limited_name(&self, version: &Publication) -> Result<()> {
         let tree = self.open_version(version.clone())?;
         check_touched(&tree.name, &[TouchedPath::TOP], &self.landmarks_of(&tree).await?.protected())
     }
 
-    /// Checks all that would change if `version` became current.
+    /// Checks that a limited login may make every change that restoring `version` would cause.
     #[boxed]
     pub(crate) async fn check_limited_restore(&self, version: &Publication) -> Result<()> {
         if !self.is_limited() {
@@ -174,7 +177,8 @@ impl Fs {
         TreeComparer::new(&self.nodes(old), &self.nodes(new)).list(starts, DiffDepth::Topmost).await
     }
 
-    /// Checks paths against all that the view has, and the `landmarks` that arrive.
+    /// Checks the `touched` paths against the protected paths of the view and of the incoming content, whose
+    /// `landmarks` are given.
     async fn check_in_view(
         &self,
         view: &View,
@@ -182,7 +186,7 @@ impl Fs {
         mut landmarks: TreeLandmarks,
     ) -> Result<()> {
         landmarks.join(self.landmarks_of(view.tree()).await?);
-        // The version lacks the writes in the journal, so the view is read around each path.
+        // The published version lacks the journalled writes, so also inspect the view around each touched path.
         let mut steps = BTreeSet::new();
         for TouchedPath { path, is_deep } in touched {
             landmarks.note_along(path);
@@ -203,7 +207,8 @@ impl Fs {
     }
 }
 
-/// Returns, folded, the symbolic links that opening `start` follows, and where it ends. That need not exist.
+/// Returns the case-folded paths of the symbolic links that opening `start` follows, and of its final target. The
+/// target need not exist.
 async fn linked_paths(view: &View, start: TreePath) -> Result<Vec<TreePath>> {
     let mut found = Vec::new();
     let mut unresolved = vec![start];
@@ -243,7 +248,8 @@ async fn linked_paths(view: &View, start: TreePath) -> Result<Vec<TreePath>> {
     Ok(found)
 }
 
-/// Returns what a path that starts outside a folder may be inside it. Each machine has the folder at another place.
+/// Returns every path inside the folder that an absolute or escaping path might refer to. All suffixes are candidates,
+/// because each machine has the folder at a different location.
 fn ways_back_in(outside: &[String]) -> Vec<TreePath> {
     let mut plain = TreePath::new();
     for name in outside {

@@ -1,4 +1,4 @@
-//! The device behind a write: what history calls it, and the room that it may take.
+//! Identifies the device login behind a write, and enforces its space limit.
 
 use std::{
     fmt, io,
@@ -16,7 +16,7 @@ use crate::{Fs, FsError, Result, file::patch::MAX_FILE_BYTES};
 /// The login that has made a write.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct LoginMark {
-    /// Tells it from another with the same label.
+    /// Distinguishes the login from others with the same label.
     pub id: String,
     /// The device's name.
     pub label: String,
@@ -24,26 +24,27 @@ pub struct LoginMark {
 
 /// A device's login, as the file system sees it.
 pub trait LoginAccount: fmt::Debug + Send + Sync {
-    /// Returns who it is.
+    /// Returns the login's id and label.
     fn mark(&self) -> LoginMark;
-    /// Returns whether it may change no top folder, no patterns and no git repository.
+    /// Returns whether the login is forbidden to change top-level folders, exclude patterns and git repositories.
     fn is_limited(&self) -> bool;
-    /// Counts `bytes` as arriving, behind those that are counted and still `outside` the store.
+    /// Reserves space for `bytes` of incoming data. `outside` is the number of bytes that are already reserved but not
+    /// yet in the store.
     ///
     /// # Errors
-    /// [`FsError::NoSpaceForLogin`] if they do not fit. They are not counted then.
+    /// [`FsError::NoSpaceForLogin`] if the bytes do not fit. Nothing is reserved in that case.
     fn reserve(&self, bytes: u64, outside: u64) -> Result<()>;
-    /// Counts reserved bytes no longer.
+    /// Releases a reservation of `bytes`.
     fn release(&self, bytes: u64);
-    /// Notes a change that has brought so many bytes.
+    /// Records a change that added `bytes` of data.
     fn note_write(&self, bytes: u64);
-    /// Notes that a write of at least so many bytes has found no room.
+    /// Records that a write of at least `bytes` was refused for lack of space.
     fn note_refusal(&self, bytes: u64);
-    /// Notes that a write was kept out of a name: by the claim of another writer, or by its own limits.
+    /// Records that a write to `name` was refused because of another writer's claim or the login's own restrictions.
     fn note_claim(&self, name: &str);
 }
 
-/// Bytes that count against a login while they arrive. Without a login it admits everything.
+/// A reservation of space for a login's incoming data, released on drop. Without a login it is unlimited.
 #[derive(Default, Debug)]
 pub struct SpaceClaim {
     login: Option<Arc<dyn LoginAccount>>,
@@ -51,7 +52,7 @@ pub struct SpaceClaim {
 }
 
 impl SpaceClaim {
-    /// Claims further bytes.
+    /// Reserves `bytes` more.
     ///
     /// # Errors
     /// [`FsError::NoSpaceForLogin`] if they do not fit.
@@ -59,7 +60,8 @@ impl SpaceClaim {
         self.reserve(bytes, 0)
     }
 
-    /// Like [`grow`](Self::grow), for bytes that wait outside the store, behind so many `others`.
+    /// Like [`grow`](Self::grow), for data that is buffered outside the store. `others` is the number of bytes already
+    /// buffered under other reservations.
     ///
     /// # Errors
     /// As `grow`.
@@ -89,7 +91,8 @@ impl Drop for SpaceClaim {
     }
 }
 
-/// Claims room for all that a reader delivers. The ingest knows only the text of a reader's error, so this keeps it.
+/// Reserves space for all bytes that a reader delivers. It keeps the typed error of a failed reservation, because
+/// ingest passes on only the text of a reader's error.
 #[derive(Clone)]
 pub(crate) struct SpaceMeter(Arc<Mutex<Result<SpaceClaim>>>);
 
@@ -107,7 +110,7 @@ impl SpaceMeter {
         Box::new(MeteredReader { reader, meter: self.clone() })
     }
 
-    /// Returns what was `staged` of the reader, with its claim.
+    /// Returns the result of staging the reader's data, together with its reservation.
     pub(crate) fn finish<T>(self, staged: Result<T>) -> Result<(T, SpaceClaim)> {
         let claim = std::mem::replace(&mut *lock(&self.0), Ok(SpaceClaim::default()))?;
         if let Some(login) = &claim.login
@@ -139,32 +142,33 @@ impl AsyncRead for MeteredReader {
 }
 
 impl Fs {
-    /// Returns the handle that serves a device.
+    /// Returns a handle that acts on behalf of a device's `login`.
     #[must_use]
     pub fn for_login(&self, login: Arc<dyn LoginAccount>) -> Self {
         Self { login: Some(login), ..self.clone() }
     }
 
-    /// Returns the handle for work that serves all writers of a name, whichever of them has set it off.
+    /// Returns a handle without a login, for work that serves all writers of a name regardless of which one triggered
+    /// it.
     pub(crate) fn without_login(&self) -> Self {
         Self { login: None, ..self.clone() }
     }
 
-    /// Returns an empty claim of this handle's login.
+    /// Returns an empty space reservation for this handle's login.
     pub fn claim_space(&self) -> SpaceClaim {
         SpaceClaim { login: self.login.clone(), bytes: 0 }
     }
 
-    /// Refuses an upload of the announced size before its first byte, if that could never succeed.
+    /// Refuses an upload before its first byte if the announced size could never be stored.
     ///
     /// # Errors
-    /// Fails if no file can be so large, or the login has no room for it.
+    /// Fails if the size exceeds the maximum file size, or the login does not have enough free space.
     pub fn check_announced(&self, bytes: u64) -> Result<()> {
         self.claim_space().grow(bytes)?;
         if bytes > MAX_FILE_BYTES { Err(FsError::HugeUpload) } else { Ok(()) }
     }
 
-    /// Notes that its login has tried to write to a name that it does not open.
+    /// Records that this handle's login tried to write to a name that it has no access to.
     pub fn note_write_outside(&self, name: &str) {
         if let Some(login) = &self.login {
             login.note_claim(&format!("{name:.255}"));

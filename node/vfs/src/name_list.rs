@@ -1,4 +1,4 @@
-//! The list of all names. A new or wiped machine must not take the part that has arrived for the whole.
+//! Lists all names, and ensures that a new or wiped machine does not present a partly received catalogue as complete.
 
 use std::time::Duration;
 
@@ -14,8 +14,8 @@ use tokio::time::timeout;
 
 use crate::{Fs, FsError, Result};
 
-/// How long a newcomer's reader waits for names that keep arriving: as long as a catch-up may take. One with a silent
-/// peer fails within a minute, which ends the wait.
+/// How long a reader on a newly joined machine waits while names keep arriving. This is the longest that a catalogue
+/// sync may take. A sync with an unresponsive peer fails within a minute, which ends the wait.
 const FIRST_NAMES_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// How long a machine that has just joined waits for its first peer before it refuses to create a name.
@@ -38,14 +38,16 @@ impl Fs {
         self.list_ending_in(gap)
     }
 
-    /// Like [`names`](Self::names), for a reader that shows no CID or version number and must miss no name.
+    /// Like [`names`](Self::names), but does not publish the journals first. For readers that show no CID or version
+    /// number, but must not miss a name.
     #[boxed]
     pub async fn all_names(&self) -> BoxStream<'static, Result<Publication>> {
         self.deps.inspect.wait_for_catalogue().await;
         self.list_ending_in(self.check_first_names().await.err())
     }
 
-    /// Like [`names`](Self::names), for a reader that concludes nothing from the absence of another machine's name.
+    /// Like [`names`](Self::names), but does not report an incomplete list. For readers that draw no conclusion from
+    /// the absence of another machine's name.
     #[boxed]
     pub async fn known_names(&self) -> BoxStream<'static, Result<Publication, StoreError>> {
         self.await_first_names().await;
@@ -57,15 +59,15 @@ impl Fs {
         self.deps.catalogue.list().err_into().chain(stream::iter(gap.map(Err))).boxed()
     }
 
-    /// Says whether a list of the names is all there is, as far as any peer has told.
+    /// Checks that this machine's list of names is complete, as far as its peers have reported.
     ///
     /// # Errors
-    /// Fails on a machine that has just joined, if its first catch-up has broken off or is still running.
+    /// Fails on a machine that has just joined, if its first catalogue sync was interrupted or is still running.
     #[boxed]
     pub async fn check_first_names(&self) -> Result<()> {
         match self.first_catalogue_sync().await {
             FirstCatalogueSync::Begun => Err(FsError::missing_names()),
-            // It may be the only machine that is left.
+            // Having no peer is not an error, because this may be the only machine left.
             FirstCatalogueSync::NoPeer | FirstCatalogueSync::Finished => Ok(()),
         }
     }
@@ -78,7 +80,7 @@ impl Fs {
     /// Waits until a machine that [is joining](Self::is_joining) has the catalogue.
     ///
     /// # Errors
-    /// [`FsError::Joining`] if that does not arrive.
+    /// [`FsError::Joining`] if the catalogue does not arrive in time.
     #[boxed]
     pub async fn check_joined(&self) -> Result<()> {
         if self.is_joining() {
@@ -91,13 +93,15 @@ impl Fs {
         if self.is_joining() { Err(FsError::Joining) } else { Ok(()) }
     }
 
-    /// Waits for a newcomer's first names, and returns how far it has come. Any other machine has finished.
+    /// On a newly joined machine, waits for the first catalogue sync and returns its progress. On any other machine,
+    /// returns `Finished`.
     pub(crate) async fn first_catalogue_sync(&self) -> FirstCatalogueSync {
         self.await_first_names().await;
         if self.is_newcomer() { self.deps.catalogue.first_catalogue_sync().await } else { FirstCatalogueSync::Finished }
     }
 
-    /// A machine that has just joined would show a part of the names, or an old version, as all there is.
+    /// On a newly joined machine, waits for the first catalogue sync. Without this, it would present a partial list of
+    /// names, or an old version, as complete.
     pub(crate) async fn await_first_names(&self) {
         if self.is_newcomer() && !self.has_caught_up().await {
             self.deps.catalogue.caught_up_within(FIRST_NAMES_TIMEOUT).await;

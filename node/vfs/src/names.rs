@@ -1,4 +1,4 @@
-//! What the catalogue says of names, their versions and their machines.
+//! Catalogue queries about names, their versions and their machines.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -28,12 +28,12 @@ impl Fs {
         self.writable(&self.published_form(name)).active().next().map(|line| line.current().clone())
     }
 
-    /// Returns whether a name that this machine does not know is in fact not stored.
+    /// Returns whether the catalogue is complete, so that a name missing from it is certainly not stored.
     pub fn knows_all_names(&self) -> bool {
         self.deps.catalogue_sync.is_complete() && !self.deps.catalogue.has_overflowed()
     }
 
-    /// Waits a few seconds for the first comparison with the connected peers, and returns whether that has ended.
+    /// Waits a few seconds for the first catalogue sync with the connected peers, and returns whether it has finished.
     #[boxed]
     pub async fn has_caught_up(&self) -> bool {
         let known = &self.shared.has_caught_up;
@@ -51,18 +51,19 @@ impl Fs {
         !lines().any(Timeline::is_active) && lines().any(Timeline::is_in_trash)
     }
 
-    /// Returns the seconds that this machine has run. No date can move them.
+    /// Returns this machine's total running time in seconds. Changes to the wall clock do not affect it.
     pub fn running_seconds(&self) -> u64 {
         self.deps.references.local_time().0
     }
 
-    /// Returns the timelines in the trash, in no order.
+    /// Returns the timelines in the trash, in no particular order.
     #[boxed]
     pub async fn trashed(&self) -> Vec<Timeline> {
         self.deps.catalogue.trashed().await
     }
 
-    /// Streams the changes of all names, from now or from an earlier position. Fails if that lies ahead.
+    /// Streams the changes of all names, from now or from the position `since`. Fails if that position is in the
+    /// future.
     #[boxed]
     pub async fn watch(&self, since: Option<u64>) -> Result<ChangeStream, ReplayError> {
         self.deps.catalogue.changes(since).await
@@ -73,9 +74,9 @@ impl Fs {
     pub async fn history(&self, reference: &str) -> Result<Vec<Publication>, ReadError> {
         self.prepare_read(reference, false).await?;
         let mut versions = self.find_after_catalogue_sync(reference, || self.deps.inspect.history(reference)).await?;
-        // Such a removal only drops a machine's last version.
+        // Hide removals that only drop a machine's last version rather than removing the name.
         versions.retain(|version| !version.removed || version.lineage.snapshot_of.is_none());
-        // So does one on behalf of a machine that is excluded or has left, below a later version.
+        // Also hide a removal made on behalf of a locked-out or departed machine, if a later version exists.
         let highest = versions.iter().map(|version| version.version).max().unwrap_or(0);
         let catalogue = &self.deps.catalogue;
         let is_on_behalf = |old: &Publication| {
@@ -101,7 +102,7 @@ impl Fs {
         self.deps.catalogue.snapshots(line)
     }
 
-    /// Returns the published version that a reference reads from, and the path in it. Fails if it is no known name.
+    /// Returns the published version that a reference reads from, and the path in it. Fails if the name is unknown.
     pub fn find_version(&self, reference: &str) -> Result<(Publication, TreePath), ReadError> {
         self.deps.inspect.find_version(reference)
     }
@@ -122,7 +123,7 @@ impl Fs {
         currents()
     }
 
-    /// Returns whether this content is stored without a name, under this label, and is this machine's to keep.
+    /// Returns whether `root` is stored as unnamed content with this `label`, in an entry that this machine may change.
     pub(crate) fn has_unnamed(&self, root: &Cid, label: &str) -> bool {
         let is_kept = |entry: &Publication| {
             let shared = self.deps.catalogue.shared(&entry.subject());
@@ -138,12 +139,12 @@ impl Fs {
         self.deps.catalogue.others(current)
     }
 
-    /// Returns the heads that a reference passes over because it names neither a machine nor a version.
+    /// Returns the other heads, which a reference ignores because it specifies neither a machine nor a version.
     pub fn passed_over(&self, reference: &str) -> Vec<Publication> {
         self.deps.inspect.others(reference)
     }
 
-    /// Runs `find`. If the entry is unknown, waits for the catalogue to catch up and tries again.
+    /// Runs `find`. If the entry is unknown, waits for the catalogue sync and tries again.
     pub(crate) async fn find_after_catalogue_sync<T>(
         &self,
         reference: &str,
@@ -185,7 +186,7 @@ impl Fs {
         shared.timeline_of(version).filter(|line| line.is_active()).map(|line| line.current().clone())
     }
 
-    /// Returns the plain name if it resolves to `version` or to what became of it, and else an exact reference.
+    /// Returns the plain name if it resolves to `version` or to a successor of it, and otherwise an exact reference.
     pub fn short_reference(&self, version: &Publication) -> String {
         let given = version.name.as_ref().and_then(|name| self.find_version(name).ok());
         let given = given.filter(|(given, _)| given.root == version.root || leads_to(version, given));
@@ -240,13 +241,14 @@ impl Fs {
         self.deps.locate.missing()
     }
 
-    /// Lists in parentheses the machines that did not take a copy and why, and those that are away. Empty for none.
+    /// Formats a parenthesised list of the machines that failed to store a copy, with their reasons, and of the offline
+    /// machines. Returns an empty string if there are none.
     pub fn describe_failures(&self, failures: &[(PeerId, String)]) -> String {
         format_failures(failures, &self.away(), |peer| self.machine_name(peer))
     }
 }
 
-/// Returns whether `new` is `old`, or what became of it.
+/// Returns whether `new` is `old`, or a successor of it in the same timeline.
 pub(crate) fn leads_to(old: &Publication, new: &Publication) -> bool {
     old == new || new.continues(old) && !new.origins().is_disjoint(&old.origins())
 }

@@ -1,5 +1,7 @@
-//! What became of acknowledged writes that could not go where they were meant to, that a user has dropped elsewhere, or
-//! that rewrote many files: `status` says it until a person has seen it.
+//! Persistent notices, which `status` shows until the user dismisses them.
+//!
+//! They report acknowledged writes that could not be stored as intended, versions that a user dropped on another
+//! machine, and mass rewrites of files.
 
 use p2p_node_cluster::copies::fetch::FetchJob;
 use p2p_node_store::{RecordKind, RecordTable, Store, StoreError, StoredFormats};
@@ -17,46 +19,48 @@ use crate::{
 const NOTICES: RecordTable<FsNotice> = RecordTable::json(RecordKind::Notice);
 pub(crate) const FORMATS: StoredFormats = &[&NOTICES];
 
-/// Notices per name. Each is also in the log.
+/// Maximum number of notices stored per name. Every notice is also logged.
 const MAX_NOTICES: usize = 100;
-/// Those of them about rewritten files, which must leave room for a loss.
+/// Maximum number of notices per name about rewritten files, so that they cannot crowd out a notice of data loss.
 const MAX_REWRITE_NOTICES: usize = 5;
 
-/// Something about acknowledged writes that needs a person.
+/// An event concerning acknowledged writes that needs the user's attention.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "kind")]
 #[allow(missing_docs)] // The variants document their fields.
 pub enum FsNotice {
-    /// Changes of this machine did not fit the current version of `name`, and stay beside it.
+    /// Changes from this machine could not be applied to the current version of `name`, and remain as a conflicting
+    /// head.
     Conflict { name: String },
-    /// Files that were written to `name` are in the name `saved_as`.
+    /// Files written to `name` could not be applied there, and were saved under the name `saved_as`.
     Unsaved { name: String, saved_as: String },
-    /// `name` was removed and freed while this machine changed it, and has only the files that were written here.
+    /// `name` was removed and freed while this machine was changing it. It now has only the files written here.
     Revived { name: String },
-    /// The content that was written to `path`, which starts with `name`, is on no machine.
+    /// The content that was written to `path`, which starts with `name`, is no longer on any machine.
     Lost { name: String, path: String },
-    /// The link to `path`, which starts with `name`, has ended.
+    /// The share link to `path`, which starts with `name`, was revoked.
     LinkEnded { name: String, path: String },
-    /// A backup's snapshot of `name` from that `time` (RFC 3339) has changes that this machine has never had.
+    /// A backup's snapshot of `name`, taken at `time` (RFC 3339), has changes that this machine never received.
     OnlyInBackup { name: String, time: String },
-    /// A user has made another `machine` drop versions of `name`.
+    /// A user of another machine, `machine`, has dropped versions of `name`.
     Dropped { name: String, machine: String },
-    /// A user of another machine has asked to forget versions of `name`. This `machine` obeys after its trash period.
+    /// A user of another machine has asked to forget versions of `name`. This machine, called `machine`, complies after
+    /// its trash period.
     Forgetting { name: String, machine: String },
-    /// The folder of `name` on this `machine` has rewritten at least so many `files` since the version `before`, or
-    /// else its drive has.
+    /// The synced folder or the drive on `machine` has rewritten at least `files` files of `name` since the version
+    /// `before`.
     Rewritten {
         name: String,
         machine: String,
         files: u64,
         before: VersionMark,
-        /// The label of the login that has done it.
+        /// The label of the login that made the changes.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         device: Option<String>,
-        /// Whether they were deleted instead.
+        /// Whether the files were deleted rather than rewritten.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         are_deleted: bool,
-        /// Set by [`Fs::notices`] while that version is stored.
+        /// How to undo the changes. Set by [`Fs::notices`] while the version `before` is still stored.
         #[serde(skip)]
         undo: Option<RewriteUndo>,
     },
@@ -122,7 +126,7 @@ impl std::fmt::Display for FsNotice {
 pub(crate) struct NoticeBoard<'a>(&'a Store);
 
 impl NoticeBoard<'_> {
-    /// Returns a path of `name` whose loss no person has seen yet.
+    /// Returns a lost path of `name` whose notice has not been dismissed.
     pub(crate) fn unseen_loss(&self, name: &str) -> Result<Option<String>, StoreError> {
         let mut notices = NOTICES.readable_of(self.0, Some(name))?.into_iter();
         Ok(notices.find_map(|(_, notice)| if let FsNotice::Lost { path, .. } = notice { Some(path) } else { None }))
@@ -136,7 +140,7 @@ impl NoticeBoard<'_> {
         let value = NOTICES.encode(&notice);
         let key = match &notice {
             FsNotice::Rewritten { name, .. } => {
-                // Once all places are taken, the last one has the latest notice.
+                // Once all slots are used, the latest notice overwrites the last slot.
                 let place = self.count_rewrites(name)?.min(MAX_REWRITE_NOTICES - 1);
                 NOTICES.key(name, &[place as u8])
             }
@@ -152,15 +156,15 @@ impl NoticeBoard<'_> {
 }
 
 impl Fs {
-    /// Shows a notice until a person dismisses it.
+    /// Records a notice, which is shown until the user dismisses it.
     ///
     /// # Errors
-    /// Fails if the store does.
+    /// Fails if the store fails.
     pub async fn give_notice(&self, notice: FsNotice) -> Result<(), StoreError> {
         self.notice_board().give(notice).await
     }
 
-    /// Returns the notices that no person has dismissed. That of a conflict ends with the conflict.
+    /// Returns the notices that have not been dismissed. A conflict notice is omitted once its conflict is resolved.
     pub fn notices(&self) -> Vec<FsNotice> {
         let is_open = |notice: &FsNotice| match notice {
             FsNotice::Conflict { name } => {
@@ -170,7 +174,8 @@ impl Fs {
         };
         let mut open: Vec<_> = match NOTICES.readable_of(&self.deps.store, None) {
             Ok(saved) => saved.into_iter().map(|(_, notice)| notice).filter(is_open).collect(),
-            // The status must be available on a failing disk too, and that failure must end no alert.
+            // Fall back to the last list: the status must work on a failing disk, and a read error must not clear
+            // alerts.
             Err(_) => return lock(&self.shared.last_notices).clone(),
         };
         for notice in &mut open {
@@ -182,10 +187,10 @@ impl Fs {
         open
     }
 
-    /// Ends all notices, which a person has seen, and returns them.
+    /// Dismisses all notices, and returns them.
     ///
     /// # Errors
-    /// Fails if the store does.
+    /// Fails if the store fails.
     #[boxed]
     pub async fn dismiss_notices(&self) -> Result<Vec<FsNotice>> {
         let open = self.notices();
@@ -194,10 +199,10 @@ impl Fs {
         Ok(open)
     }
 
-    /// Ends the notices about dropped versions of `name`, which a person has seen on another machine.
+    /// Dismisses the notices about dropped versions of `name`, because the user has seen them on another machine.
     ///
     /// # Errors
-    /// Fails if the store does.
+    /// Fails if the store fails.
     #[boxed]
     pub async fn dismiss_drops(&self, name: &str) -> Result<(), StoreError> {
         let mut saved = NOTICES.readable_of(&self.deps.store, Some(name))?;
@@ -209,7 +214,7 @@ impl Fs {
         NoticeBoard(&self.deps.store)
     }
 
-    /// Returns whether the content that was written to `path` is whole, and gives notice if it is lost.
+    /// Returns whether the content that was written to `path` is complete, and records a notice if it is lost.
     pub(crate) async fn is_stored(
         &self,
         nodes: &DraftNodes<FetchJob>,

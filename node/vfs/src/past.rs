@@ -1,9 +1,9 @@
-//! What became of the files of a name over its versions (`docs/dev/past.md`).
+//! Version history: comparison, restoration, retention and the trash (`docs/dev/history.md`).
 //!
-//! [`changes`] compares two versions, [`removed`] finds deleted paths, [`restore`] brings one back, [`usage`] says what
-//! the versions take, and [`forget`] drops them. The [`trash`] keeps the [`deletions`] of versions that are thinned,
-//! and [`dropped`] lists the versions that a user has dropped. [`retention`] thins, [`expiry`] ends the periods, and
-//! [`rules`] has the decisions of all of them.
+//! [`changes`] compares two versions, [`removed`] finds deleted paths, [`restore`] restores them, [`usage`] measures
+//! the space that versions use, and [`forget`] drops versions. The [`trash`] keeps the [`deletions`] of pruned
+//! versions, and [`dropped`] lists the versions that a user has dropped. [`retention`] prunes versions, [`expiry`] runs
+//! when retention periods end, and [`rules`] holds the pure decision logic for all of these.
 
 mod changes;
 mod deletions;
@@ -35,17 +35,17 @@ pub use self::{
 pub(crate) use self::{rules::trash::is_scratch, usage::short_id};
 use crate::{Fs, Result, tree::TreePath};
 
-/// Versions that are read at once, which hides the latency of a slow link.
+/// Maximum number of versions read concurrently, to hide the latency of a slow link.
 const CONCURRENT_VERSIONS: usize = 16;
 
-/// The earlier versions of all names: what they changed, how long they stay, and the ways back.
+/// Access to the earlier versions of all names: their changes, their retention, and restoring from them.
 #[derive(Clone, Copy, Debug)]
 pub struct Past<'a> {
     fs: &'a Fs,
 }
 
 impl Fs {
-    /// Returns the past of the names that this handle sees.
+    /// Returns the version history of the names that this handle sees.
     pub fn past(&self) -> Past<'_> {
         Past { fs: self }
     }
@@ -62,7 +62,8 @@ impl Past<'_> {
         let line = shared.timeline_of(&version).ok_or_else(|| ReadError::UnknownName(reference.clone()))?;
         let mut versions = [line.versions(), &self.fs.snapshots(line)].concat();
         versions.retain(Publication::is_content);
-        // A head that yields has a higher number, and is not what became of the current one.
+        // Sort the current version first. A head made from an outdated base can have a higher number without being its
+        // successor.
         versions.sort_by_key(|version| Reverse((version == line.current(), version.version)));
         Ok((version, path, versions))
     }

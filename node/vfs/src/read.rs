@@ -1,7 +1,8 @@
-//! Law 2: reads by reference.
+//! Reads content by reference, including this machine's acknowledged writes.
 //!
-//! A reference resolves to a CID, which only a published version has. So these reads first publish what this machine has
-//! acknowledged. If that fails they get the last published version, and [`Fs::unpublished`] has the cause.
+//! A reference resolves to a CID, which only a published version has. These reads therefore first publish the writes
+//! that this machine has acknowledged. If that fails, they read the last published version, and [`Fs::unpublished`]
+//! reports the cause.
 
 use std::{
     path::PathBuf,
@@ -38,17 +39,17 @@ use crate::{
     volume::Volume,
 };
 
-/// How long a reader waits for a publication, which then goes on without it.
+/// How long a reader waits for pending writes to be published. Publishing continues in the background afterwards.
 pub(crate) const PUBLISH_TIMEOUT: Duration = Duration::from_secs(10);
-/// Least time between two versions of a journal that listings of all names ask for. A dashboard lists them again after
-/// each version.
+/// Minimum interval between the versions that listing all names forces from a journal. It is needed because the
+/// dashboard lists the names again after each version.
 const LISTING_INTERVAL: Duration = Duration::from_secs(2);
 
 type Result<T, E = ReadError> = std::result::Result<T, E>;
 type ByteStream = BoxStream<'static, Result<Bytes, ExportError>>;
 
 impl Fs {
-    /// Returns whether a reference is a path inside a name, and not a whole name or a machine's.
+    /// Returns whether a reference is a path inside a name, rather than `NAME` or `MACHINE/NAME`.
     pub fn is_path(&self, reference: &str) -> bool {
         let inspect = &self.deps.inspect;
         matches!(inspect.reference_form(reference), Ok(ContentPathForm::Inside))
@@ -64,8 +65,8 @@ impl Fs {
         Ok(View::of(self, self.open_version(version.clone())?))
     }
 
-    /// Makes the catalogue's version of the name in `reference` contain this machine's writes. With `fresh` it also
-    /// contains every version that was committed anywhere.
+    /// Publishes this machine's pending writes to the name in `reference`. With `fresh`, also asks a quorum, so that
+    /// the catalogue has every version of the name that was committed anywhere.
     pub(crate) async fn prepare_read(&self, reference: &str, fresh: bool) -> Result<()> {
         self.await_first_names().await;
         if fresh {
@@ -79,7 +80,8 @@ impl Fs {
         Ok(())
     }
 
-    /// Makes the catalogue contain this machine's writes, but for empty files whose content is about to follow.
+    /// Publishes this machine's pending writes to all names, except empty placeholders whose content is about to
+    /// follow.
     pub(crate) async fn prepare_listing(&self) {
         let publish = |volume: Volume| async move {
             let last = volume.publisher.try_lock().ok().and_then(|publisher| Some(publisher.last.as_ref()?.1));
@@ -89,7 +91,7 @@ impl Fs {
             if let Some(last) = last {
                 sleep_until(last + LISTING_INTERVAL).await;
             }
-            // The journal's own task reports a failure.
+            // Errors are ignored here, because the journal's publisher task reports them.
             let _late = timeout(PUBLISH_TIMEOUT, self.deps.tasks.task(volume.publish_due())).await;
         };
         join_all(self.pending_volumes().into_iter().map(publish)).await;
@@ -105,7 +107,7 @@ impl Fs {
         names.iter().map(|name| self.volume(name)).collect()
     }
 
-    /// Publishes what the drives have written to a name, unless that takes long.
+    /// Publishes the journalled writes to `name`, and stops waiting after a timeout.
     #[boxed]
     pub async fn publish_writes(&self, name: &str) {
         self.publish_for_reader(&self.volume(name)).await;
@@ -159,11 +161,11 @@ impl Fs {
         self.deps.inspect.check(reference, progress).await
     }
 
-    /// Writes content to this machine's disk, and a database with its logs. The next add of a whole name from there
-    /// continues its version.
+    /// Writes content to this machine's disk. An SQLite database is written with its logs. If a whole name is written,
+    /// the next add from that location continues its version.
     ///
     /// # Errors
-    /// Fails if the content cannot be read, or the destination written.
+    /// Fails if the content cannot be read, or the destination cannot be written.
     #[boxed]
     pub async fn get(
         &self,
@@ -175,7 +177,7 @@ impl Fs {
         options.reference = self.past().readable_reference(&options.reference).await;
         let synced = self.shared.synced.get().into_iter().flat_map(|folders| folders());
         options.synced = synced.map(|folder| (folder.path, folder.exclude)).collect();
-        // Both look the name up at once, so that they find the same version.
+        // Run both lookups concurrently, so that they find the same version.
         let (logs, written) =
             join(self.database_logs(&options.reference), self.deps.export.get(options.clone(), progress)).await;
         let mut written = written?;
@@ -196,17 +198,17 @@ impl Fs {
         folder_base::remember(&self.deps.catalogue, name, folder, base).await;
     }
 
-    /// Returns the directory of the records by which a `get` finds what an earlier one wrote.
+    /// Returns the directory of the records that let a `get` find what an earlier `get` wrote.
     pub fn get_records(&self) -> Option<PathBuf> {
         self.deps.export.records()
     }
 
-    /// Returns the bound on the bytes that all readers fetch ahead.
+    /// Returns the shared limit on the bytes that all readers prefetch.
     pub fn read_ahead(&self) -> Arc<ReadAheadWindow> {
         self.deps.export.window()
     }
 
-    /// Streams `length` bytes of a resolved file, or the rest, from `offset`. Fails if it is no file.
+    /// Streams a resolved file from `offset`, for `length` bytes or to its end. Fails if it is not a file.
     pub fn read(
         &self,
         file: ResolvedNode,
@@ -244,19 +246,20 @@ impl Fs {
         self.deps.inspect.resolve_child(directory, entry, reference).await
     }
 
-    /// Returns whether this machine has a chunk. Fails if the store does.
+    /// Returns whether this machine has a chunk. Fails if the store fails.
     pub fn has_chunk(&self, cid: &Cid) -> Result<bool, StoreError> {
         Ok(self.deps.store.lookup(&cid.hash)?.is_some())
     }
 
-    /// Finds up to `limit` entries by the words of `text` in a resolved directory, which is at the path `top`.
+    /// Searches a resolved directory, which is at the path `top`, for up to `limit` entries that match the words of
+    /// `text`.
     #[boxed]
     pub async fn find_in(&self, directory: &ResolvedNode, top: &str, text: &str, limit: usize) -> TreeMatches {
         self.shared.search.find_in(directory, top, text, limit).await
     }
 
-    /// Finds up to `limit` entries by the words of `text` in the current versions of all names, or `only` of some.
-    /// Fails if the store does, or [`check_first_names`](Self::check_first_names).
+    /// Searches the current versions of all names, or of those that `only` allows, for up to `limit` entries that match
+    /// the words of `text`. Fails if the store or [`check_first_names`](Self::check_first_names) fails.
     #[boxed]
     pub async fn find(
         &self,
@@ -270,20 +273,20 @@ impl Fs {
         Ok(self.shared.search.find(text, limit, only).await?)
     }
 
-    /// Keeps a whole copy of content on this machine. Fails if it cannot be read or has no room.
+    /// Keeps a complete copy of content on this machine. Fails if it cannot be read or there is not enough free space.
     #[boxed]
     pub async fn pin(&self, reference: &str, progress: &Sender<JobProgress>) -> Result<CompletedPin, PinError> {
         self.prepare_read(reference, false).await?;
         self.deps.pin.pin(reference, progress).await
     }
 
-    /// Ends a pin, and returns its root and name. Fails if there is none.
+    /// Removes a pin, and returns its root and name. Fails if there is no such pin.
     #[boxed]
     pub async fn unpin(&self, reference: &str) -> Result<(Cid, Option<String>), PinError> {
         self.deps.pin.unpin(reference).await
     }
 
-    /// Returns all pins. Fails if the store does.
+    /// Returns all pins. Fails if the store fails.
     pub fn pins(&self) -> Result<Vec<ResolvedPin>, StoreError> {
         self.deps.pin.list_all()
     }

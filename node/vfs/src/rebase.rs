@@ -1,9 +1,11 @@
-//! Law 4: a write to a path is a change, not a tree.
+//! Reapplies this machine's edits to the real head when they were made on an outdated version.
 //!
 //! An edit is published at once, on the newest version that this machine knows. It stays *unsettled* until a quorum has
-//! confirmed that the current version contains it, or the barrier has passed it. If a head turns up that lacks it, its
-//! changes are made again on that head. The changes of a provisional edit are on disk, because the version that it
-//! edited may be freed by then.
+//! confirmed that the current version contains it, or until the barrier has passed it (every storing peer has completed
+//! a catalogue sync since the edit). If a head appears that lacks the edit, its changes are applied again to that head.
+//!
+//! An edit made without a quorum is *provisional*. Its changes are also saved on disk, because the version that it
+//! edited may have been freed by the time of the rebase.
 
 use std::{sync::atomic::Ordering, time::Duration};
 
@@ -32,15 +34,15 @@ const UNSETTLED: RecordTable<UnsettledRecord> = RecordTable::json(RecordKind::Un
     .decoded_by(|_, value| serde_json::from_slice(value).ok().filter(UnsettledRecord::is_valid));
 pub(crate) const FORMATS: StoredFormats = &[&UNSETTLED];
 
-/// The time that gossip gets to bring an edit that another machine made at the same moment.
+/// How long to wait for gossip to deliver a concurrent edit from another machine.
 const GOSSIP_TIME: Duration = Duration::from_secs(1);
-/// Unsettled versions per name: nine hours of a drive that writes without a pause and without a quorum. Beyond that the
-/// oldest are forgotten, and a head that lacks them is a conflict.
+/// Maximum number of unsettled versions per name: nine hours of continuous writes to a drive without a quorum. Beyond
+/// that the oldest are forgotten, and a head that lacks them becomes a conflict.
 const MAX_UNSETTLED: usize = 4096;
-/// Bytes of paths per record. Escaped for JSON, that and one more path fit the 64 KiB of a value.
+/// Maximum bytes of paths per record. After JSON escaping, this plus one more path fits the 64 KiB limit of a value.
 const RECORD_PATH_BYTES: usize = 4096;
 
-/// An edit of this machine that the real head may lack.
+/// An edit published by this machine that the real head may not contain.
 #[derive(Clone, Debug)]
 pub(crate) struct UnsettledVersion {
     /// Orders the records of a name.
@@ -60,7 +62,7 @@ struct UnsettledRecord {
     sequence: u64,
     root: String,
     base: (String, u64, String),
-    /// In running seconds. Release 0.3 wrote none.
+    /// When the version was published, in seconds of running time. Absent in records written by release 0.3.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     since: Option<u64>,
     /// Each path with its old and its new link.
@@ -80,7 +82,7 @@ impl UnsettledRecord {
     }
 
     fn is_valid(&self) -> bool {
-        // A new link that cannot be read would count as a deletion.
+        // Validate the links too: an unparsable new link would be treated as a deletion.
         let mut links = self.changes.iter().flat_map(|(_, old, new)| [old, new]);
         self.version().is_some() && links.all(|link| link.is_none() || recorded_link(link).is_some())
     }
@@ -92,7 +94,7 @@ fn recorded_link(link: &RecordedLink) -> Option<ChildLink> {
     link.as_ref().and_then(|(cid, tsize)| Some(ChildLink { cid: cid.parse().ok()?, tsize: *tsize }))
 }
 
-/// Returns the unsettled versions that an earlier run left, those of each name in order.
+/// Returns the unsettled versions that an earlier run left, in order within each name.
 pub(crate) fn load(store: &Store) -> Result<Vec<(String, UnsettledVersion)>, StoreError> {
     let version = |(_, record): (_, UnsettledRecord)| record.version().map(|version| (record.name, version));
     let mut versions: Vec<_> = UNSETTLED.readable_of(store, None)?.into_iter().filter_map(version).collect();
@@ -105,7 +107,7 @@ fn contains(head: &Publication, version: &Publication) -> bool {
     head.root == version.root || head.continues(version)
 }
 
-/// Asks a quorum about a name until it has no unsettled version.
+/// A worker that polls a quorum about a name until none of its versions is unsettled.
 struct EditSettler {
     volume: Volume,
 }
@@ -115,11 +117,12 @@ impl Worker for EditSettler {
         let volume = &self.volume;
         let deps = &volume.fs.deps;
         deps.inspect.wait_for_catalogue().await;
-        // The answer says nothing about a version that is published while it is awaited.
+        // Copy the list before asking, because the answer says nothing about versions published in the meantime.
         let mut confirmed = volume.publisher.lock().await.unsettled.clone();
         let is_fresh = deps.catalogue_sync.refresh(&volume.published_name()).await;
         if !is_fresh && let Some(first) = confirmed.first() {
-            // Time alone must not settle what a laptop has edited on a long journey.
+            // With no peer reachable, elapsed time alone must not settle edits, such as those of a laptop that is
+            // offline for weeks.
             let barrier = match deps.locate.reachable() {
                 0 => None,
                 _ => deps.repair.barrier_past(first.since.plus(GOSSIP_TIME)).await,
@@ -141,7 +144,7 @@ impl Worker for EditSettler {
 }
 
 impl Volume {
-    /// Publishes an edit of `base`, and watches over it until it is settled. A provisional one needs its `changes`.
+    /// Publishes an edit of `base`, and tracks it until it is settled. `changes` is required for a provisional edit.
     pub(crate) async fn publish_edit(
         &self,
         publisher: &mut Publisher,
@@ -157,7 +160,7 @@ impl Volume {
             is_on_disk: new.terms.is_provisional,
             since: LocalTime(self.fs.now()),
         };
-        // A version that a crash keeps from being published is forgotten at the next attempt to settle it.
+        // If a crash prevents the publication, this record is removed at the next attempt to settle it.
         if version.is_on_disk {
             self.save_changes(&version, changes.unwrap_or_default()).await?;
         }
@@ -184,7 +187,7 @@ impl Volume {
                 parts.push(Vec::new());
                 bytes = 0;
             }
-            // The two links take about as much as a name of 40 bytes does once it is escaped.
+            // The two links take about as much space as a 40-byte name after escaping.
             bytes += 40 + path.iter().map(|name| name.len() + 1).sum::<usize>();
             let last = parts.len() - 1;
             parts[last].push((path, link(old), link(new)));
@@ -229,7 +232,7 @@ impl Volume {
         if removals.is_empty() { Ok(()) } else { store.change_records(removals).await }
     }
 
-    /// Starts the task that settles this name's versions, unless it runs.
+    /// Starts the task that settles this name's versions, unless it is already running.
     pub(crate) fn watch_unsettled(&self) {
         if !self.is_unsettled.swap(true, Ordering::Relaxed) {
             let plan =
@@ -238,12 +241,14 @@ impl Volume {
         }
     }
 
-    /// Applies the unsettled changes to the current version, if this machine knows of one that lacks them.
+    /// Applies the unsettled changes to the current version, if this machine knows of a current version that lacks
+    /// them.
     pub(crate) async fn rebase_if_behind(&self, publisher: &mut Publisher) {
         let _repeated_and_reported_by_the_settler = self.settle(publisher, None).await;
     }
 
-    /// Forgets the versions up to the sequence number `confirmed` if the current version has them, and else rebases.
+    /// If the current version contains this machine's edits, stops tracking those up to the sequence number
+    /// `confirmed`. Otherwise rebases them.
     async fn settle(&self, publisher: &mut Publisher, confirmed: Option<u64>) -> Result<()> {
         let (catalogue, name) = (&self.fs.deps.catalogue, self.published_name());
         while let Some(last) = publisher.unsettled.last() {
@@ -252,7 +257,7 @@ impl Volume {
                 return Ok(());
             }
             let shared = catalogue.writable(&name);
-            // A data directory from a backup gives its versions new numbers, so they are known by their roots.
+            // Find versions by root, because a data directory restored from a backup renumbers its versions.
             let found = shared.timelines().iter().find_map(|line| Some((line, self.own_version(line, last.root)?)));
             let Some((line, own)) = found else {
                 self.forget(publisher.unsettled.pop().into_iter().collect()).await?;
@@ -276,21 +281,22 @@ impl Volume {
         line.by(self.fs.local()).find(|own| own.is_content() && own.root == root)
     }
 
-    /// Makes the changes up to the version `own` again on the current version of `line`.
+    /// Reapplies the unsettled changes, up to the version `own`, to the current version of `line`.
     async fn rebase(&self, publisher: &mut Publisher, line: &Timeline, own: &Publication) -> Result<()> {
         let current = line.current();
         let is_in_head = |version: &UnsettledVersion| {
             self.own_version(line, version.root).is_some_and(|published| contains(current, published))
         };
         let lacking = &publisher.unsettled[publisher.unsettled.iter().rposition(is_in_head).map_or(0, |at| at + 1)..];
-        // Otherwise the version has more than these changes beyond the head: it is one side of a conflict already.
+        // The missing versions must form a chain from a base that the head contains. Otherwise `own` differs from the
+        // head by more than these changes, and is already one side of a conflict.
         let is_change_of_head = lacking.first().is_some_and(|first| current.contains(&first.base.0, first.base.1))
             && lacking.windows(2).all(|pair| pair[1].base.2 == pair[0].root);
         let is_applied = is_change_of_head && own.wrapped_key == current.wrapped_key && {
             let changes = self.changes_of(lacking, own).await;
             match self.apply_again(publisher, current, own, changes).await {
                 Err(why) if self.fs.is_lost(&why) || matches!(why, FsError::NotFolder(_) | FsError::NoKey(_)) => false,
-                // A part of the changes must not pass for all of them. As a conflict, both versions stay whole.
+                // Never apply only the readable part of the changes. A conflict keeps both versions intact.
                 Err(FsError::Store(StoreError::Unreadable(_))) => false,
                 applied => applied?,
             }
@@ -301,7 +307,7 @@ impl Volume {
         Ok(())
     }
 
-    /// Publishes those of the changes of `own` that fit `head`, and returns whether all did.
+    /// Publishes the changes of `own` that apply cleanly to `head`, and returns whether all of them did.
     async fn apply_again(
         &self,
         publisher: &mut Publisher,
@@ -319,12 +325,12 @@ impl Volume {
         Ok(is_whole)
     }
 
-    /// Takes the changes of `versions` to the new name, if they have cancelled the removal that ended a rename. Returns
-    /// whether all fitted, so that the old name is removed again. Otherwise both names stay.
+    /// Forwards the changes of `versions` to the new name, if they revived the old name of a renamed folder. Returns
+    /// whether all changes applied, in which case the old name is removed again. Otherwise both names remain.
     async fn follow_rename(&self, versions: &[UnsettledVersion], line: &Timeline, own: &Publication) -> Result<bool> {
         let fs = &self.fs;
         let Some(mark) = line.versions().iter().find(|version| version.lineage.trash) else { return Ok(false) };
-        // The changes from the last version that the renaming machine knew must be all that the old name has more.
+        // The old name must differ from the last version that the renaming machine knew by these changes only.
         let first = versions.iter().rposition(|version| mark.contains(&version.base.0, version.base.1));
         let Some(lacking) = first.map(|first| &versions[first..]) else { return Ok(false) };
         let is_chain = lacking.windows(2).all(|pair| pair[1].base.2 == pair[0].root);
@@ -346,14 +352,14 @@ impl Volume {
             fs.notice_board().give(FsNotice::Unsaved { name, saved_as: self.published_name() }).await?;
             return Ok(false);
         }
-        // Writes that are still in the journal follow by this note.
+        // This rename note redirects the writes that are still in the journal.
         fs.deps.catalogue.note_rename(line, &receipt.publication).await?;
         fs.withdraw(own.clone(), false).await?;
         Ok(true)
     }
 
-    /// An edit cancels a removal that its machine did not know of. If the content was freed meanwhile, the name
-    /// keeps only the files that the `versions` brought.
+    /// Handles an edit that cancelled a removal which its machine did not know of. If the name's content was freed
+    /// meanwhile, publishes a version with only the files that `versions` wrote.
     async fn check_revived(&self, versions: &[UnsettledVersion], line: &Timeline, own: &Publication) -> Result<()> {
         let fs = &self.fs;
         let is_provisional = versions.iter().any(|version| version.is_on_disk);
@@ -380,7 +386,7 @@ impl Volume {
         let mut commit = VersionCommit::new(fs, CommitTarget::editing(&tree, parent, CopyWait::default()));
         let (draft, _) = commit.store(&nodes, root.into(), own.kind).await?;
         let new = commit.finish(draft, own.lineage.writer, true)?;
-        // The earlier versions cannot be read.
+        // Keep only the new version, because the earlier ones are no longer readable.
         let whole = NewVersion { rule: Some(RetentionRule::Exactly(1)), ..new }.publish(fs).await?;
         fs.notice_board().give(FsNotice::Revived { name: self.published_name() }).await?;
         fs.confirm(Receipt::of(whole), CopyWait::default()).await;

@@ -1,11 +1,11 @@
-//! The keys of the file system's records in this machine's store (`SPEC.md`, "Local records of writers").
+//! Builds the keys of the file system's records in the local store (`SPEC.md`, "Local records of writers").
 
 use bytes::Bytes;
 use p2p_node_store::{RecordKind, RecordTable, Store, StoreError};
 use p2p_node_util::plain_text::composed;
 
-/// Returns the key of a record of `name`. With an empty `rest` it is also the prefix of all of them. It has no network
-/// tag, so the records outlast a move to another network.
+/// Returns the key of a record of `name`. With an empty `rest`, it is the prefix of all such records of that name. The
+/// key has no network tag, so the records survive a move to another network.
 pub(crate) fn name_key(kind: RecordKind, name: &str, rest: &[u8]) -> Bytes {
     let name = if kind == RecordKind::EarlierKeep { name.into() } else { composed(name) };
     [kind.prefix().as_bytes(), &blake3::hash(name.as_bytes()).as_bytes()[..16], rest].concat().into()

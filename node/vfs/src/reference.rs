@@ -1,4 +1,4 @@
-//! Turns what people type into references: paths on this machine's disk, and times in the place of a version.
+//! Parses user input into references, including local disk paths and times given in place of a version.
 
 use std::path::{Component, Path, PathBuf};
 
@@ -8,19 +8,20 @@ use serde::{Deserialize, Serialize};
 
 use crate::Fs;
 
-/// A reference whose parts are known. The time is left to the caller, who knows its zone.
+/// A reference split into its parts. Parsing a time is left to the caller, which knows the time zone.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct TypedReference {
-    /// `NAME` or `MACHINE/NAME`, or the whole reference if nothing is to be changed.
+    /// `NAME` or `MACHINE/NAME`, or the whole reference if it is to be used as typed.
     pub base: String,
-    /// What stood after the `@`.
+    /// The text after the `@`.
     pub version: Option<String>,
     /// Empty, or the path with its leading slash.
     pub path: String,
 }
 
 impl Fs {
-    /// Splits a reference that was typed in the absolute `directory`. What exists exactly as typed comes first.
+    /// Splits a reference that was typed in the working directory `directory`, which is absolute. Content that exists
+    /// exactly as typed takes precedence.
     #[boxed]
     pub async fn interpret(&self, typed: &str, directory: &Path) -> TypedReference {
         let as_typed = TypedReference { base: typed.to_owned(), version: None, path: String::new() };
@@ -35,7 +36,7 @@ impl Fs {
             }
             None => with_last_version(base.to_owned(), path),
         };
-        // A number or a file name that reads as a date too.
+        // A version number or a file name may also parse as a date, so check whether the reference exists as typed.
         let is_number = |version: &String| version.split('/').all(|part| part.parse::<u64>().is_ok());
         let may_exist = found.version.as_ref().is_some_and(|version| is_number(version) || base == found.base);
         if found.version.is_none() || may_exist && self.deps.inspect.resolve(typed).await.is_ok() {
@@ -45,18 +46,18 @@ impl Fs {
         }
     }
 
-    /// Returns whether a reference can only mean names that are allowed, and never a CID.
+    /// Returns whether a reference can only resolve to names that `only` allows, and never to a CID.
     #[boxed]
     pub async fn stays_within(&self, reference: &str, only: &dyn NameFilter) -> bool {
         self.deps.inspect.stays_within(reference, only).await
     }
 
-    /// Returns whether `NAME` or `MACHINE/NAME` is known exactly so, also from the trash.
+    /// Returns whether `base` is exactly a known `NAME` or `MACHINE/NAME`, including names in the trash.
     fn is_name(&self, base: &str) -> bool {
         self.deps.inspect.is_plain_name(base)
     }
 
-    /// Splits a reference after its name and any version. Returns `None` if it starts with no known name.
+    /// Splits a reference after its name and any version. Returns `None` if it does not start with a known name.
     async fn split_name<'a>(&self, reference: &'a str) -> Option<(&'a str, &'a str)> {
         let split = || {
             let ends = reference.match_indices('/').map(|(at, _)| at).chain([reference.len()]).take(2);
@@ -76,7 +77,7 @@ impl Fs {
             return None;
         }
         let locate = move || {
-            // The folder itself can have a version after its name.
+            // The path may end in `@VERSION`, unless a file with that exact name exists.
             let versioned =
                 path.to_str().and_then(|path| path.rsplit_once('@')).filter(|_| path.symlink_metadata().is_err());
             let versioned = versioned.filter(|(_, version)| is_version(version));
@@ -91,7 +92,8 @@ impl Fs {
             Some((folder.name.clone(), names, version.map(str::to_owned)))
         };
         let (name, inside, version) = self.deps.blocking.run(locate).await.ok()??;
-        // Other text is a path only if it is no CID, address or label, and no name that has yet to arrive.
+        // Text that is not obviously a path is treated as one only if it is not a CID, an address, a label, or a name
+        // that the catalogue sync has yet to deliver.
         let is_path = typed.starts_with('.') || Path::new(typed).has_root();
         if !is_path || typed.starts_with("/ipfs/") {
             let found = self.find_after_catalogue_sync(typed, || self.find_version(typed)).await;
@@ -109,7 +111,7 @@ impl Fs {
     }
 }
 
-/// Returns whether a text can follow an `@`, in any time zone.
+/// Returns whether `text` is valid after an `@`: a version number, `latest`, or a time in any time zone.
 fn is_version(text: &str) -> bool {
     let is_number = text.strip_prefix(['v', 'V']).unwrap_or(text).parse::<u64>().is_ok();
     is_number || text == "latest" || Moment::is_time(text)
@@ -123,14 +125,15 @@ fn with_last_version(base: String, path: &str) -> TypedReference {
     }
 }
 
-/// Returns the date and the rest of the path if the slashes after `start` are those of a date.
+/// If `start` and the first two components of `path` form a date with slashes, returns the date and the rest of the
+/// path.
 fn with_slashed_date<'a>(start: &str, path: &'a str) -> Option<(String, &'a str)> {
     let end = path.match_indices('/').map(|(at, _)| at).chain([path.len()]).nth(2)?;
     let date = format!("{start}{}", &path[..end]);
     (start.parse::<u16>().is_ok() && Moment::is_time(&date)).then(|| (date, &path[end..]))
 }
 
-/// Returns the part of `path` below `folder`. Links are followed up to the folder, and not in it. Blocks.
+/// Returns the part of `path` below `folder`. Symbolic links are followed up to the folder, but not inside it. Blocks.
 fn path_inside(folder: &Path, path: &Path) -> Option<PathBuf> {
     let (target, mut at, mut inside) = (folder.canonicalize().ok(), PathBuf::new(), None::<PathBuf>);
     for part in path.components() {

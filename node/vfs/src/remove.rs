@@ -1,5 +1,6 @@
-//! Changes of a name as a whole: removing, restoring and releasing. They work on every machine, whatever
-//! claims the name.
+//! Removes and restores whole names, and releases their claims.
+//!
+//! These operations work on every machine, regardless of any writer's claim on the name.
 
 use std::time::Duration;
 
@@ -19,7 +20,7 @@ use crate::{
     tree::{EditableTree, TreePath},
 };
 
-/// What a reference to remove stands for.
+/// What a reference given for removal resolves to.
 #[derive(Clone, Debug)]
 pub enum RemovalTarget {
     /// The current versions of whole timelines.
@@ -29,7 +30,7 @@ pub enum RemovalTarget {
 }
 
 impl Fs {
-    /// Looks up what removing `reference` would remove. `now` lets it match what is in the trash.
+    /// Looks up what removing `reference` would remove. With `now`, it also matches content in the trash.
     ///
     /// # Errors
     /// Fails if it matches nothing that this machine may remove, or is ambiguous.
@@ -48,13 +49,13 @@ impl Fs {
                 Ok(RemovalTarget::Path(Box::new(tree), path))
             };
             match found.await {
-                // It also reads as a machine and a name in the trash.
+                // The reference may also be `MACHINE/NAME` for a name in the trash, so fall through.
                 Err(_) if !matches!(find(), Err(ReadError::PathNotAllowed(_))) => {}
                 found => return found,
             }
         }
         match self.find_after_catalogue_sync(reference, find).await {
-            // An archive's versions outlast the trash.
+            // An archive may still hold versions of a name that has left the trash.
             Err(ReadError::UnknownName(_)) if now && !self.past().held(Some(reference))?.is_empty() => {
                 let shared = self.writable(reference);
                 Ok(RemovalTarget::Whole(shared.timelines().iter().map(|line| line.current().clone()).collect()))
@@ -63,8 +64,8 @@ impl Fs {
         }
     }
 
-    /// Moves the timeline of `current` to the trash, with this machine's acknowledged writes. With `now`, this
-    /// machine's versions are withdrawn at once, and its pin ends.
+    /// Moves the timeline of `current` to the trash, including this machine's acknowledged writes. With `now`, this
+    /// machine's versions are withdrawn immediately, and its pin is removed.
     ///
     /// # Errors
     /// Fails if it was removed already, or if the store fails.
@@ -77,7 +78,7 @@ impl Fs {
         let Some(name) = current.name.clone() else { return self.withdraw(current, now).await };
         let volume = self.volume(&name);
         let mut publisher = volume.publisher.lock().await;
-        // A journal that cannot be published must not keep a name from being removed. Its files are saved elsewhere.
+        // A journal that cannot be published must not block the removal. Its files are saved under another name.
         let _stuck = volume.publish_earlier_writes(&mut publisher).await;
         let withdraw = self.withdraw(current, now);
         let receipt = if now { self.past().with_way_back(&name, withdraw).await? } else { withdraw.await? };
@@ -101,7 +102,7 @@ impl Fs {
         Ok(self.confirm(Receipt::of(removed), CopyWait::default()).await)
     }
 
-    /// Returns how long this machine keeps the content of a mark or a removal.
+    /// Returns how long this machine keeps the content after `removal`, which is a trash marker or a final removal.
     pub fn kept_after(&self, removal: &Publication) -> Duration {
         if removal.removed { self.deps.grace_period } else { self.deps.trash_period }
     }
@@ -147,15 +148,15 @@ impl Fs {
         Ok(vec![first.clone()])
     }
 
-    /// Makes the content of `version` current again. Its chunks are renewed first, or the first could be freed while
-    /// the last are checked.
+    /// Makes the content of `version` current again. Its chunks are renewed rather than just checked, because otherwise
+    /// the first chunks could be freed while the last are being checked.
     ///
     /// # Errors
     /// Fails if a chunk is lost, or if the version is no longer retained.
     #[boxed]
     pub async fn restore(&self, mut version: Publication) -> Result<Receipt> {
         self.check_limited_restore(&version).await?;
-        // The name keeps the copies that it has got since.
+        // Keep the name's current number of copies if it was raised after this version.
         let shared = self.deps.catalogue.shared(&version.subject());
         let heads = shared.timeline_of(&version).into_iter().flat_map(|line| line.heads());
         version.replicas = heads.map(|head| head.replicas).fold(version.replicas, u8::max);
@@ -167,7 +168,8 @@ impl Fs {
         if let Some(line) = shared.timeline_of(&version).filter(|line| crate::two_way::is_two_way(line)) {
             if !line.is_active() {
                 let restored = self.deps.catalogue.restore(line.current().clone()).await?;
-                // The mark describes one head. Putting its tree back would undo the saves of the others.
+                // The trash marker describes only one head. Restoring its tree would undo the other heads' saves, so
+                // merge them.
                 if restored.lineage.has_state && restored.root == version.root {
                     let _merger_tries_again = volume.join_heads().await;
                     let current = self.two_way_versions(&volume.name).map_or(restored, |all| all.current().clone());
@@ -186,7 +188,7 @@ impl Fs {
         Ok(self.confirm(Receipt { remarks, ..Receipt::of(restored) }, CopyWait::default()).await)
     }
 
-    /// Ends the claim on a name, so that every machine may write it again.
+    /// Releases the claim on a name, so that every machine may write to it again.
     ///
     /// # Errors
     /// Fails if the reference is not a whole name, or if this machine may not change it.
@@ -203,10 +205,10 @@ impl Fs {
         self.set_claim(&version, None).await
     }
 
-    /// Ends this machine's claim on a name that it no longer syncs.
+    /// Releases this machine's claim on a name that it no longer syncs.
     ///
     /// # Errors
-    /// Fails if the store does.
+    /// Fails if the store fails.
     #[boxed]
     pub async fn release_synced(&self, name: &str) -> Result<()> {
         let shared = self.deps.catalogue.writable(name);
@@ -228,7 +230,7 @@ impl Fs {
             return self.check_claim(&head, Some(WriterKind::Drive));
         }
         let claimed = self.set_claim(&head, Some(LOCK_CLAIM)).await?;
-        // Of two machines that claim at once, at least one sees the other now.
+        // Ask again after publishing: if two machines claim concurrently, at least one now sees the other.
         self.deps.catalogue_sync.refresh(&self.published_form(name)).await;
         let shared = self.named(&self.published_form(name));
         let line = shared.timeline_of(&claimed.publication);
@@ -240,10 +242,10 @@ impl Fs {
         Ok(self.confirm(receipt, CopyWait::default()).await)
     }
 
-    /// Removes a name whose content `moved` has arrived elsewhere.
+    /// Removes a name after its content, `moved`, has been stored elsewhere.
     ///
     /// # Errors
-    /// [`FsError::Changed`] if it has been written since, and stays.
+    /// [`FsError::Changed`] if the name was written to since. It is not removed in that case.
     #[boxed]
     pub async fn remove_moved(&self, moved: &EditableTree) -> Result<Receipt> {
         self.check_limited_top(&moved.head)?;
@@ -257,10 +259,11 @@ impl Fs {
         self.withdraw(head, false).await
     }
 
-    /// Publishes again what `leaving` machines have changed last, which their exclusion would undo.
+    /// Republishes the heads that the `leaving` machines published, because locking those machines out would undo their
+    /// changes.
     ///
     /// # Errors
-    /// Fails if the store does.
+    /// Fails if the store fails.
     pub async fn adopt_heads(&self, leaving: impl Fn(&PeerId) -> bool) -> Result<()> {
         self.deps.inspect.wait_for_catalogue().await;
         Ok(self.deps.catalogue.adopt_heads(leaving).await?)

@@ -1,7 +1,8 @@
-//! Law 16: history belongs to the name.
+//! Renames a name together with its history.
 //!
-//! A rename publishes the retained versions under the new name, and removes the old name last. Changes that a machine
-//! made without knowing of it follow. A name that moves into a folder has no such place for its history.
+//! A rename publishes the retained versions under the new name, and removes the old name last. Changes from a machine
+//! that did not know of the rename are forwarded to the new name. A name that is moved into a folder cannot take its
+//! history along.
 
 use std::{collections::HashSet, time::Duration};
 
@@ -16,12 +17,13 @@ use crate::{
     tree::{EditableTree, TreeEdit, confirm_root},
 };
 
-/// How long the holder of one name's lock waits for another's. Two names may have been given each other's places.
+/// How long the holder of one name's lock waits for another name's lock. Two names that were swapped could otherwise
+/// deadlock.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Fs {
-    /// Gives a name's versions, snapshots and policy to the unused `name`. Returns the receipts of the new name and of
-    /// the old one's removal.
+    /// Moves a name's versions, snapshots and policy to the unused `name`. Returns the receipts for the new name and
+    /// for the removal of the old name.
     ///
     /// # Errors
     /// Fails if the old name has another writer or a conflict. After [`FsError::Changed`] both names may exist.
@@ -32,7 +34,7 @@ impl Fs {
         let catalogue = &self.deps.catalogue;
         self.check_joined().await?;
         self.refresh(&[tree.name.clone(), name.clone()]).await;
-        // A fresh read brings no snapshots.
+        // A quorum read does not fetch snapshots, so also wait for the catalogue sync.
         catalogue.caught_up().await;
         let job = self.begin_job(CopyWait::default().replication(tree.head.replicas)).await?;
         confirm_root(&self.nodes(tree), tree.root(), &job).await?;
@@ -63,7 +65,7 @@ impl Fs {
         }
         drop(publisher);
 
-        // A machine that learns of the removal must be able to find both.
+        // Confirm the new name and the rename note first, so that a machine that learns of the removal can find both.
         let note = catalogue.note_rename(line, &current).await?;
         let arrival = self.confirm(Receipt { report: Some(report), ..Receipt::of(current) }, CopyWait::default()).await;
         self.confirm(Receipt::of(note), CopyWait::default()).await;
@@ -85,7 +87,7 @@ impl Fs {
     /// Checks that a command can move a whole name into a folder, which leaves its earlier versions behind.
     ///
     /// # Errors
-    /// Fails if it has another writer or a conflict, or if its earlier versions have no trash to go to.
+    /// Fails if it has another writer or a conflict, or if it has earlier versions and there is no trash to keep them.
     pub fn check_whole_move(&self, tree: &EditableTree) -> Result<Option<VersionRemark>> {
         self.check_movable(tree)?;
         let shared = self.writable(&tree.name);
@@ -97,7 +99,8 @@ impl Fs {
     }
 
     /// Like [`check_whole_move`](Self::check_whole_move), for a drive's move into the name `target`. A drive cannot
-    /// warn, so it ends no history beyond a day's edits, unless the user is deleting the folder.
+    /// show a warning, so the move is refused if it would discard more history than the last day's edits, unless the
+    /// user is deleting the folder.
     ///
     /// # Errors
     /// Also [`FsError::EndsHistory`].
@@ -117,19 +120,20 @@ impl Fs {
         Ok(())
     }
 
-    /// Returns the current version of what a timeline was renamed to, perhaps several times, unless that is removed.
+    /// Follows the renames of `line`, and returns the current version under the final name, unless that name was
+    /// removed.
     pub async fn renamed_to(&self, line: &Timeline) -> Option<Publication> {
         let last = self.last_of_renames(line).await?;
         (last.is_active() && self.deps.catalogue.rename_of(line).is_some()).then(|| last.current().clone())
     }
 
-    /// Returns the timeline at which the renames of `line` end, or `None` if one leads to no timeline that is known.
+    /// Follows the renames of `line` to the final timeline. Returns `None` if a rename leads to an unknown timeline.
     pub(crate) async fn last_of_renames(&self, line: &Timeline) -> Option<Timeline> {
         let catalogue = &self.deps.catalogue;
         let mut line = line.clone();
         let mut followed = HashSet::new();
         loop {
-            // A catch-up may bring the removal first.
+            // Ask for the rename note, because a catalogue sync may deliver the removal before it.
             for entry in catalogue.rename_entries(&line) {
                 self.deps.catalogue_sync.refresh(&entry).await;
             }
@@ -145,11 +149,12 @@ impl Fs {
         }
     }
 
-    /// Moves this machine's pins to the new names of their folders. They would get no further version otherwise.
+    /// Moves this machine's pins to the new names of renamed folders. Otherwise the pins would receive no further
+    /// versions.
     pub(crate) async fn move_renamed_pins(&self) -> Result<()> {
         for pinned in self.deps.pin.pinned_names()? {
             let shared = self.deps.catalogue.shared(&pinned.subject());
-            // A pin passes to a folder that takes the place of a removed one. Either of them may have been renamed.
+            // A pin is inherited by a folder that replaces a removed one, and either folder may have been renamed.
             for version in [Some(&pinned), shared.follow(&pinned)] {
                 if let Some(line) = version.and_then(|version| shared.timeline_of(version))
                     && !line.is_active()
@@ -165,7 +170,8 @@ impl Fs {
         Ok(())
     }
 
-    /// Applies changes that were made under an earlier name to `tree`. The caller holds the lock of that other name.
+    /// Applies to `tree` the changes that were made under its previous name. The caller holds the lock of the previous
+    /// name.
     pub(crate) async fn forward_edits(
         &self,
         tree: &EditableTree,

@@ -1,5 +1,6 @@
-//! Finds the chunks that a published version lacks, and takes them back. Nothing is published: chunks follow from their
-//! content.
+//! Finds the missing chunks of a published version, and stores them again.
+//!
+//! No new version is published: chunks are content-addressed, so storing the same content restores them.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -18,40 +19,40 @@ use crate::{
     tree::{DraftNodes, TreePath},
 };
 
-/// Chunks that are looked for in one request.
+/// Number of chunks looked up per request.
 const BATCH: usize = 1024;
 const CONCURRENT_READS: usize = 64;
 
-/// A part of a file that no connected machine holds.
+/// A leaf chunk of a file that no connected machine holds.
 #[derive(Clone, Copy, Debug)]
 pub struct LostLeaf {
     /// The CID of its plaintext.
     pub cid: Cid,
-    /// Its place in the file, in bytes.
+    /// Its offset in the file, in bytes.
     pub offset: u64,
     /// Its length in bytes.
     pub size: u64,
 }
 
-/// A file, link or directory that lacks chunks of its own.
+/// A file, link or directory with missing chunks, not counting those of its child entries.
 #[derive(Clone, Debug)]
 pub struct EntryGap {
     /// The CID of its root's plaintext.
     pub root: Cid,
-    /// That of the root's only part if it is known to have one, and else the same.
+    /// The CID of the root's only child, if it is known to have exactly one. Otherwise the same as `root`.
     pub content: Cid,
-    /// The lost leaves that surviving nodes name.
+    /// The lost leaves that surviving inner nodes link to.
     pub leaves: Vec<LostLeaf>,
-    /// The lost nodes. Nothing is known of what is below them.
+    /// The lost inner nodes. Their descendants are unknown.
     pub nodes: Vec<Cid>,
 }
 
-/// What a version lacks, apart from its manifest.
+/// The missing chunks of a version, excluding those of its manifest.
 #[derive(Clone, Default, Debug)]
 pub struct VersionGaps {
-    /// In its files.
+    /// The gaps in its files and folders.
     pub content: BTreeMap<TreePath, EntryGap>,
-    /// In its attribute tree or its two-way state.
+    /// The gaps in its attribute tree or its two-way state.
     pub second: BTreeMap<TreePath, EntryGap>,
 }
 
@@ -115,20 +116,22 @@ impl SoughtChunk {
 }
 
 impl Fs {
-    /// Returns whether the connected machines say that they hold every chunk of `version`. Fails if the store does.
+    /// Returns whether the connected machines report that they hold every chunk of `version`. Fails if the store fails.
     #[boxed]
     pub async fn is_whole(&self, version: &Publication) -> Result<bool> {
         Ok(self.deps.inspect.is_whole(version).await?)
     }
 
-    /// Begins to store chunks with the key and the copies of a version. Fails without that key.
+    /// Begins to store chunks with the encryption key and number of copies of `version`. Fails if this node lacks the
+    /// key.
     #[boxed]
     pub async fn stage_for(&self, version: Publication) -> Result<ChunkStaging> {
         let tree = self.open_content(version)?;
         ChunkStaging::begin(self, self.nodes(&tree), CopyWait::default(), tree.head.replicas).await
     }
 
-    /// Looks for every chunk of a version, and reads this machine's copies. What only a cache has goes to `staging`.
+    /// Looks for every chunk of a version, and reads this machine's copies. Chunks that are found only in a cache are
+    /// submitted to `staging`.
     #[boxed]
     pub async fn find_gaps(&self, version: Publication, staging: &ChunkStaging) -> Result<VersionGaps> {
         let tree = self.open_content(version)?;

@@ -1,7 +1,8 @@
-//! Counts the copies of each name: reads its manifests, and asks the machines for every chunk.
+//! Counts the copies of each name by reading its manifests and asking the machines for every chunk.
 //!
-//! This is the evidence of law 12 where a comparison of chunk sets gives none. It costs some 40 bytes for each chunk and
-//! machine, so a [`ReplicaCount`] remembers its counts, and reads of a new version only what differs.
+//! This provides the evidence for reporting a name as safe where comparing chunk sets with peers cannot. It costs about
+//! 40 bytes per chunk and machine, so a [`ReplicaCount`] caches its counts, and reads only the changed part of a new
+//! version.
 
 mod listed;
 
@@ -31,47 +32,48 @@ use tokio::time::Instant;
 pub(crate) use self::listed::ListedChunks;
 use crate::{Fs, Result};
 
-/// A count lasts this long for each chunk, doubled each time that it comes out the same. That brings the traffic down
-/// to about 1 KB/s for each machine.
+/// How long a count stays valid, per chunk. The lifetime doubles each time a recount gives the same result, which
+/// reduces the traffic to about 1 KB/s per machine.
 const LIFETIME_PER_CHUNK: Duration = Duration::from_millis(1);
 const MAX_DOUBLINGS: u32 = 5;
 
-/// What the connected machines have of a name, from best to worst.
+/// How completely the connected machines hold a name, ordered from best to worst.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum NameHealth {
     /// Every chunk of every version has its copies.
     Whole,
-    /// All can be read, but a chunk has fewer copies than the connected machines should hold.
+    /// Everything is readable, but some chunk has fewer copies than the connected machines should hold.
     Short,
     /// An earlier or removed version lacks a chunk or its manifest.
     HistoryUnreadable,
-    /// A current version does.
+    /// A current version lacks a chunk or its manifest.
     Unreadable,
 }
 
-/// A name that is not whole.
+/// A name with missing chunks or too few copies.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AilingName {
     /// The name, or the label of unnamed content.
     pub name: String,
-    /// What denotes it in a command.
+    /// The reference to use for it in a command.
     pub reference: String,
-    /// The fewest copies that one of its versions asks for.
+    /// The lowest number of copies that any of its versions requests.
     pub wanted: u8,
     /// What it lacks.
     pub health: NameHealth,
     /// Whether it is in the trash.
     pub is_removed: bool,
-    /// Who has published its earlier versions. Only a version's publisher can drop it at once.
+    /// The publishers of its earlier versions. Only a version's publisher can drop it immediately.
     pub publishers: BTreeSet<PeerId>,
 }
 
-/// The result of a census.
+/// The result of a replica count.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct ReplicaCountOutcome {
-    /// The worst first.
+    /// The names with problems, worst first.
     pub ailing: Vec<AilingName>,
-    /// Whether names were left out: those of a huge catalogue, and those of strangers in an open network.
+    /// Whether some names were skipped, because the catalogue is huge or they belong to other publishers in an open
+    /// network.
     pub is_partial: bool,
 }
 
@@ -80,7 +82,7 @@ pub(crate) struct LiveName {
     subject: EntrySubject,
     pub(crate) name: String,
     pub(crate) heads: Vec<Publication>,
-    /// In an order in which neighbours differ little.
+    /// The other versions, ordered so that consecutive ones differ little.
     pub(crate) earlier: Vec<Publication>,
 }
 
@@ -102,21 +104,21 @@ struct NameCount {
     doublings: u32,
 }
 
-/// Versions with the same key need the same copies of the same chunks.
+/// Returns a key that is equal for versions that need the same number of copies of the same chunks.
 fn count_key(version: &Publication) -> (Cid, u8) {
     (version.listing.manifest().map_or(version.root, |(_, root)| root), version.replicas)
 }
 
-/// The counts so far. They hold only while no storing machine comes, goes or restarts.
+/// Cached replica counts. They are valid only while no storing machine connects, disconnects or restarts.
 #[derive(Default, Debug)]
 pub struct ReplicaCount {
-    /// The connected machines whose copies count. What the others have can only be read.
+    /// The connected machines whose copies are counted. A copy on any other machine only makes a chunk readable.
     keepers: BTreeSet<PeerId>,
     counts: HashMap<EntrySubject, NameCount>,
 }
 
 impl ReplicaCount {
-    /// Begins a census of the copies on these machines.
+    /// Begins a replica count of the copies on these machines.
     pub fn new(keepers: BTreeSet<PeerId>) -> Self {
         Self { keepers, counts: HashMap::new() }
     }
@@ -175,7 +177,7 @@ impl ReplicaCount {
             doublings: 0,
         };
         if let Some(last) = last {
-            // A new version may have mended the name.
+            // A new version may have repaired the name.
             let may_be_repaired = last.health != NameHealth::Whole && last.counted != all;
             let doublings = if may_be_repaired { 0 } else { last.doublings };
             if last.at.elapsed() >= lifetime * (1 << doublings) {
@@ -216,7 +218,7 @@ impl ReplicaCount {
         listed: &mut ListedChunks<'_>,
         wanted: u8,
     ) -> NameHealth {
-        // Too few machines are a finding of their own.
+        // Having too few machines is reported as a separate finding.
         let possible = self.keepers.len().min(wanted.into());
         let mut health = NameHealth::Whole;
         while let Some(chunks) = listed.next().await {
@@ -234,7 +236,7 @@ impl ReplicaCount {
 }
 
 impl Fs {
-    /// Groups the live publications that the caller `takes`, and sorts the groups by name.
+    /// Groups by name the live publications that `takes` accepts, and sorts the groups by name.
     pub(crate) async fn live_names(&self, mut takes: impl FnMut(&Publication) -> bool) -> Result<Vec<LiveName>> {
         let mut groups = HashMap::<_, Vec<_>>::new();
         let mut pages = self.deps.catalogue.live_pages();
@@ -286,7 +288,7 @@ impl Fs {
         found
     }
 
-    /// Chunks that cannot be looked up count as absent.
+    /// Returns whether this machine holds each chunk. If the lookup fails, all count as absent.
     async fn held_here(&self, chunks: Vec<ChunkRef>) -> Vec<bool> {
         let count = chunks.len();
         self.try_held_here(chunks).await.unwrap_or_else(|_| vec![false; count])

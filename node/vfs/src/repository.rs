@@ -1,7 +1,8 @@
-//! restic's repositories: how they are told from other names, and their locks.
+//! Recognises restic repositories among the names, and stores their locks.
 //!
-//! A lock is a record on the machine that its client uses, and makes no version. All clients that write use one machine,
-//! so they see each other's locks. A client of another machine can change nothing, and need not hold them back.
+//! A lock is a local record on the machine that its client uses, and creates no version. All writing clients use the
+//! same machine, so they see each other's locks. A client of another machine is read-only, so its locks need not block
+//! them.
 
 use bytes::Bytes;
 use p2p_node_cluster::names::catalogue::now_milliseconds;
@@ -20,11 +21,11 @@ pub const REPOSITORY_CONFIG: &str = "config";
 /// The folders at the root of a repository.
 pub const REPOSITORY_FOLDERS: [&str; 5] = ["data", "index", KEYS, "locks", "snapshots"];
 const KEYS: &str = "keys";
-/// Maximum size of a lock, which has about 200 bytes.
+/// Maximum size of a lock. A real lock is about 200 bytes.
 pub const MAX_LOCK_BYTES: usize = 4096;
-/// Locks of all repositories.
+/// Maximum number of locks across all repositories.
 const MAX_LOCKS: usize = 1024;
-/// restic replaces its lock every five minutes, and takes it for stale after thirty.
+/// Age at which a lock is deleted. restic refreshes its lock every five minutes, and treats it as stale after thirty.
 const LOCK_MILLISECONDS: u64 = 3_600_000;
 
 #[derive(Serialize, Deserialize)]
@@ -44,10 +45,10 @@ fn is_restic_folder(entry: &FsEntry) -> bool {
     entry.kind == ContentKind::Directory && REPOSITORY_FOLDERS.contains(&&*entry.name)
 }
 
-/// Returns whether a name has restic's keys and nothing that restic would not make. A repository has no writer after
-/// a release, or if it was added from a disk.
+/// Returns whether a name has restic's key files and nothing that restic would not create. This identifies a repository
+/// that has no writer, because its claim was released or it was added from a disk.
 async fn has_repository_layout(view: &View) -> Result<bool> {
-    // The keys come first, which spares most other names a listing of their root.
+    // Check the keys first, which avoids listing the root of most other names.
     let keys = match view.list(&[KEYS.to_owned()]).await {
         Err(FsError::NotFound(_) | FsError::NoFolder(_) | FsError::NotFolder(_)) => return Ok(false),
         keys => keys?,
@@ -59,8 +60,8 @@ async fn has_repository_layout(view: &View) -> Result<bool> {
 }
 
 impl Fs {
-    /// Returns whether restic's password opens a name: it is a repository, or no version of it has more than restic's
-    /// empty folders.
+    /// Returns whether the restic password gives access to a name. It does if the name is a repository, or if no
+    /// version of it contains more than restic's empty folders.
     ///
     /// # Errors
     /// Fails if the name is unknown, or cannot be read.
@@ -86,8 +87,8 @@ impl Fs {
         Ok(true)
     }
 
-    /// Returns whether a name is a repository that the drive's password must leave alone. One that came in through a
-    /// drive stays the drive's until restic writes it.
+    /// Returns whether a name is a restic repository that the drive password must not give access to. A repository that
+    /// was copied in through a drive stays accessible until restic writes to it.
     ///
     /// # Errors
     /// Fails if the name is unknown, or cannot be read.
@@ -106,17 +107,17 @@ impl Fs {
         }
     }
 
-    /// Returns the id and content of each lock of a repository. Fails if the store does.
+    /// Returns the id and content of each lock of a repository. Fails if the store fails.
     pub fn repository_locks(&self, name: &str) -> Result<Vec<(String, Bytes)>> {
-        // A client that missed a lock could prune what a running backup needs.
+        // Fail on an unreadable lock: a client that missed it could prune data that a running backup needs.
         let locks = LOCKS.list(&self.deps.store, &LOCKS.key(name, &[]))?;
         Ok(locks.into_iter().map(|(_, lock)| (lock.id, lock.content.into())).collect())
     }
 
-    /// Keeps a lock, also over a restart, and ends those that are long stale.
+    /// Stores a lock durably, and deletes locks that have long been stale.
     ///
     /// # Errors
-    /// Fails if there are too many, or if the store does.
+    /// Fails if there are too many locks, or if the store fails.
     #[boxed]
     pub async fn lock_repository(&self, name: &str, id: &str, content: Vec<u8>) -> Result<()> {
         let (now, all) = (now_milliseconds(), LOCKS.readable_of(&self.deps.store, None)?);
@@ -127,11 +128,11 @@ impl Fs {
         }
         let lock = LOCKS.encode(&RepositoryLock { id: id.to_owned(), time: now, content });
         let changes = stale.into_iter().map(|(key, _)| (key, None)).chain([(lock_key(name, id), Some(lock))]);
-        // A machine whose disk is full must still be able to restore, which takes a lock. No client can write to it.
+        // This write must succeed on a full disk, because a restic restore takes a lock. No client can write data then.
         Ok(self.deps.store.tidy_records(changes.collect()).await?)
     }
 
-    /// Ends a lock, and returns whether it existed. Fails if the store does.
+    /// Removes a lock, and returns whether it existed. Fails if the store fails.
     #[boxed]
     pub async fn unlock_repository(&self, name: &str, id: &str) -> Result<bool> {
         let exists = LOCKS.get_readable(&self.deps.store, &lock_key(name, id))?.is_some();

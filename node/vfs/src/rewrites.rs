@@ -1,8 +1,9 @@
-//! Gives notice when a synced folder or a drive rewrites many files within minutes, or a device deletes as many. Only a
-//! person can tell ransomware from a batch of edited photos, so the changes are saved all the same.
+//! Detects possible ransomware: raises a notice when a synced folder or a drive rewrites many files within minutes, or
+//! a device deletes many.
 //!
-//! Each version's rewritten [`files`] are added up in a record, which outlasts a restart. A version that leaves
-//! [`text`] as text does not count.
+//! Only a person can tell ransomware from a batch of edited photos, so the changes are saved regardless. The rewritten
+//! [`files`] of each version are accumulated in a record that survives a restart. A version in which [`text`] files
+//! remain text is not counted.
 
 mod files;
 pub(crate) mod text;
@@ -25,21 +26,23 @@ use crate::{
 const REWRITES: RecordTable<RewriteRecord> = RecordTable::json(RecordKind::Rewrites);
 pub(crate) const FORMATS: StoredFormats = &[&REWRITES];
 
-/// The running time over which rewritten files are added up.
+/// The window, in seconds of running time, over which rewritten files are accumulated.
 const WINDOW_SECONDS: u64 = 15 * 60;
-/// From this number on, files are many if they are one in [`SHARE`] of their folder's.
+/// Minimum number of rewritten files for a notice. They must also be at least one in [`SHARE`] of the folder's files.
 const MIN_MANY: usize = 20;
 const SHARE: usize = 5;
-/// These are many in a folder of any size, which also bounds the record and the counting.
+/// Number of rewritten files that raises a notice in a folder of any size. It also bounds the record and the counting.
 const ALWAYS_MANY: usize = 500;
-/// A version with at most so many files and such a pause after it is a person's work, which a restore should spare.
+/// A version that rewrites at most `HAND_FILES` files and is followed by a pause of over `HAND_PAUSE_SECONDS` is taken
+/// to be a manual edit, which the suggested restore should preserve.
 const HAND_FILES: usize = 2;
 const HAND_PAUSE_SECONDS: u64 = 60;
-/// To recognise a restore, so many of its files are looked for in so many versions, and in as many snapshots.
+/// To recognise a restore, `RESTORE_SAMPLE` of the rewritten files are looked up in up to `RESTORE_SOURCES` earlier
+/// versions, and in as many snapshots.
 const RESTORE_SAMPLE: usize = 8;
 const RESTORE_SOURCES: usize = 64;
 
-/// A version in a form that also finds another machine's snapshot of it.
+/// Identifies a version by number and root, which also matches another machine's snapshot of it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct VersionMark {
     number: u64,
@@ -50,21 +53,21 @@ pub struct VersionMark {
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[allow(missing_docs)] // The variants document their fields.
 pub enum RewriteUndo {
-    /// Restore this `reference`. Two-way folders follow.
+    /// Restore this `reference`. Two-way folders then sync the restored files.
     Restore { reference: String },
-    /// A one-way folder never follows its name. Get `reference` into `parent`, where it replaces the folder.
+    /// Run `get` on `reference` into `parent`, which replaces the folder. A restore would not change a one-way folder.
     Replace { reference: String, parent: PathBuf },
-    /// Get a copy of `reference`, because a get cannot replace this one-way folder.
+    /// Run `get` on `reference` to make a separate copy, because `get` cannot replace this one-way folder.
     Copy { reference: String },
 }
 
-/// What this machine, or one of its devices, has rewritten lately. Times are seconds of running time.
+/// The files that this machine, or one of its devices, has rewritten recently. Times are in seconds of running time.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 struct RewriteRecord {
-    /// Oldest first. No path is in two of them.
+    /// The versions that rewrote files, oldest first. No path appears in two steps.
     steps: Vec<RewriteStep>,
-    /// The folder has at least so many files.
+    /// A lower bound on the number of files in the folder.
     counted: usize,
     reported_at: Option<u64>,
     restored_at: Option<u64>,
@@ -75,13 +78,13 @@ struct RewriteRecord {
 struct RewriteStep {
     at: u64,
     before: VersionMark,
-    /// Hashes, because the name may be encrypted.
+    /// Hashes of the rewritten paths. The paths themselves are not stored, because the name may be encrypted.
     paths: Vec<u32>,
 }
 
 impl RewriteRecord {
     fn expire(&mut self, now: u64) {
-        // The clock goes back if the index is rebuilt.
+        // Use the absolute difference, because the running-time clock goes back if the store's index is rebuilt.
         let is_recent = |at: &u64| now.abs_diff(*at) <= WINDOW_SECONDS;
         self.steps.retain(|step| is_recent(&step.at));
         self.reported_at = self.reported_at.filter(is_recent);
@@ -95,7 +98,7 @@ impl RewriteRecord {
         self.steps.iter().flat_map(|step| step.paths.iter().copied())
     }
 
-    /// Returns the version from before the rewriting began. There must be a step.
+    /// Returns the last version from before the rewriting began. `steps` must not be empty.
     fn start(&self) -> VersionMark {
         let is_by_hand = |pair: &&[RewriteStep]| {
             pair[0].paths.len() <= HAND_FILES && pair[1].at.abs_diff(pair[0].at) > HAND_PAUSE_SECONDS
@@ -104,10 +107,10 @@ impl RewriteRecord {
     }
 }
 
-/// What a drive has put into a version. The rest of a two-way version may be merged from other machines.
+/// The paths that a drive wrote in a version. The rest of a two-way version may have been merged from other machines.
 pub(crate) struct DriveWrites {
     pub(crate) device: Option<String>,
-    /// In composed form.
+    /// The written paths, in composed Unicode form.
     pub(crate) paths: HashSet<TreePath>,
 }
 
@@ -118,27 +121,27 @@ impl DriveWrites {
     }
 }
 
-/// What one record adds up.
+/// Selects a record: whose changes it accumulates, and whether they are rewrites or deletions.
 #[derive(Clone, Copy)]
 struct RewriteTally<'a> {
     device: Option<&'a str>,
     are_deleted: bool,
 }
 
-/// Watches the versions that this machine makes of one name.
+/// Checks this machine's new versions of one name for mass rewrites.
 pub(crate) struct RewriteWatch<'a> {
     pub(crate) fs: &'a Fs,
     pub(crate) name: &'a str,
 }
 
 impl RewriteWatch<'_> {
-    /// Examines the version `new` that a folder or a `drive` has made of `heads`, the current one first. The caller
-    /// does not hold the name's lock.
+    /// Examines the version `new`, which a synced folder or a `drive` made from `heads` (the current head first). The
+    /// caller must not hold the name's lock.
     #[boxed]
     pub(crate) async fn examine(&self, heads: &[Publication], new: &Publication, drive: Option<&DriveWrites>) {
         let volume = self.fs.volume(self.name);
         let _in_order = volume.examining.lock().await;
-        // The version is published, so its commit must not fail.
+        // Only log an error: the version is already published, so its commit must not fail.
         if let Err(error) = self.compare(heads, new, drive).await {
             tracing::warn!(%error, "cannot tell whether many files of a folder were rewritten");
         }
@@ -148,7 +151,7 @@ impl RewriteWatch<'_> {
         let fs = self.fs;
         let new = fs.open_version(new.clone())?;
         let heads = heads.iter().map(|head| fs.open_version(head.clone())).collect::<Result<Vec<_>>>()?;
-        // With another key every file has another address.
+        // With a different key every file has a different CID, so the versions cannot be compared.
         if heads.iter().any(|head| head.content_key() != new.content_key()) {
             return Ok(());
         }
@@ -163,7 +166,7 @@ impl RewriteWatch<'_> {
         let paths = files.iter().map(|file| path_hash(&file.path)).collect();
         let tally = RewriteTally { device, are_deleted: false };
         self.add_up(tally, old, paths, self.is_restore(&files, &new)).await?;
-        // A synced folder asks before it deletes many files.
+        // Count deletions only for devices. A synced folder already asks before it deletes many files.
         if device.is_none() {
             return Ok(());
         }
@@ -173,7 +176,7 @@ impl RewriteWatch<'_> {
             let hash = path_hash(path);
             (0..*count).map(move |number| hash ^ number as u32)
         };
-        // A file that has got other content under another name is counted above.
+        // A file that was both renamed and rewritten was already counted above.
         let paths = deleted.iter().flat_map(each_file).skip(files.len()).take(ALWAYS_MANY).collect();
         self.add_up(RewriteTally { are_deleted: true, ..tally }, old, paths, ready(false)).await
     }
@@ -198,9 +201,9 @@ impl RewriteWatch<'_> {
             return Ok(());
         }
         let is_many = self.is_many(known.len(), old, &mut record).await?;
-        // A restore can take several versions too, and its last ones may be small.
+        // A restore can span several versions too, and its last versions may be small.
         if (is_many || record.restored_at.is_some()) && is_restore.await {
-            // One file that changes back and forth must not hide the others.
+            // A single file that changes back and forth must not reset the count for the others.
             if !is_by_hand {
                 record.steps.clear();
                 record.restored_at = Some(now);
@@ -209,7 +212,7 @@ impl RewriteWatch<'_> {
             let before = VersionMark { number: old.head.version, root: old.head.root.to_string() };
             record.steps.push(RewriteStep { at: now, before, paths });
             if is_many {
-                // While the rewriting goes on, only its first notice names a version without any damage.
+                // Report ongoing rewriting only once, because only the first notice names an undamaged version.
                 if record.reported_at.is_none() || fs.notice_board().count_rewrites(self.name)? == 0 {
                     self.report(tally, record.start(), known.len() as u64).await?;
                 }
@@ -225,13 +228,14 @@ impl RewriteWatch<'_> {
         }
         let largest_folder = rewritten * SHARE;
         if record.counted <= largest_folder {
-            // Counting twice as far spares the next versions a count.
+            // Count twice as far as needed, so that the next versions need not count again.
             record.counted = count_files(self.fs, folder, 2 * largest_folder).await?;
         }
         Ok(record.counted <= largest_folder)
     }
 
-    /// Returns whether the `files` of `new` are as an earlier version has them.
+    /// Returns whether a sample of the rewritten `files` of `new` matches an earlier version, which indicates a
+    /// restore.
     async fn is_restore(&self, files: &[RewrittenFile], new: &EditableTree) -> bool {
         let shared = self.fs.writable(self.name);
         let Some(line) = shared.timeline_of(&new.head) else { return false };
@@ -261,7 +265,7 @@ impl RewriteWatch<'_> {
             undo: None,
         };
         fs.notice_board().give(notice).await?;
-        // Versions are thinned after a day, and the user may be away for longer.
+        // Keep the undamaged version: versions are pruned after a day, and the user may not see the notice that soon.
         if let Some(version) = version {
             let volume = fs.volume(self.name);
             let _publisher = volume.publisher.lock().await;
@@ -279,14 +283,15 @@ impl RewriteWatch<'_> {
         all.find(|old| old.version == mark.number && old.is_content() && old.root.to_string() == mark.root)
     }
 
-    /// Returns the way back to `before` as things are now: the folder may have moved, and the version may be gone.
+    /// Returns how the user can get `before` back. This is computed on demand, because the folder may have moved and
+    /// the version may have been pruned.
     pub(crate) fn undo(&self, before: &VersionMark) -> Option<RewriteUndo> {
         let version = self.find(before)?;
         let reference = self.fs.numbered_reference(&version);
         let shared = self.fs.writable(self.name);
         let source = shared.active().flat_map(|line| line.heads()).find_map(|head| self.fs.synced_source(head));
         let Some(folder) = source.map(|source| source.path) else { return Some(RewriteUndo::Restore { reference }) };
-        // A get calls its folder after the name, and refuses to replace one that holds the data directory.
+        // `get` names its output folder after the name, and refuses to replace a folder that holds the data directory.
         let is_replaceable = folder.ends_with(self.name) && !self.fs.deps.scratch.starts_with(&folder);
         Some(match folder.parent() {
             Some(parent) if is_replaceable => RewriteUndo::Replace { reference, parent: parent.to_owned() },

@@ -1,8 +1,8 @@
-//! Whether what this machine has written is on another machine too (`docs/dev/save-state.md`).
+//! Determines whether this machine's writes are also stored on another machine (`docs/dev/save-state.md`).
 //!
-//! Every command that says "saved" words a [`SaveState`]. Only this module makes a [`Proof`]: from the receipt of a
-//! commit, or by [asking](ask) the other machines. The [`acknowledgements`] remember it, so that it still holds while
-//! those machines are offline.
+//! Every command that reports "saved" derives that from a [`SaveState`]. Only this module creates a [`Proof`], either
+//! from the receipt of a commit or by [asking](ask) the other machines. A machine that has confirmed a version is its
+//! *witness*. [`acknowledgements`] records the proof, so that it still holds while the witnesses are offline.
 
 pub(crate) mod acknowledgements;
 mod ask;
@@ -14,7 +14,8 @@ use p2p_protocol::catalogue::{EntryKey, Publication};
 
 use crate::Fs;
 
-/// Unacknowledged versions that are named without a check. A status shows no more, and each costs a read.
+/// Maximum number of unacknowledged versions that `known_gaps` lists. The status shows no more than this, and each
+/// costs a read.
 const MAX_KNOWN_GAPS: usize = 64;
 const NOT_ACKNOWLEDGED: &str = "no other machine has confirmed the last changes yet";
 
@@ -22,11 +23,11 @@ const NOT_ACKNOWLEDGED: &str = "no other machine has confirmed the last changes 
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[must_use]
 pub enum SaveState {
-    /// They would, or they need no second machine.
+    /// The changes would survive, or do not need a second machine.
     Replicated(Proof),
-    /// These may be on this machine alone. The list is never empty.
+    /// The listed changes may exist only on this machine. The list is never empty.
     LocalOnly(Vec<SaveGap>),
-    /// An error or a timeout has prevented an answer. This is its cause.
+    /// An error or a timeout prevented an answer. The string is the cause.
     Unknown(String),
 }
 
@@ -39,40 +40,42 @@ pub struct Proof(());
 pub struct SaveGap {
     /// The stored name, or the label of unnamed content.
     pub name: String,
-    /// How far the changes have come.
+    /// The stage that the changes have reached.
     pub kind: GapKind,
-    /// Why they have come no further, in words.
+    /// Why they have not progressed further, as text for the user.
     pub reason: String,
 }
 
-/// Where changes are on their way from a program to another machine.
+/// The stage that changes have reached on their way from a program to another machine.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum GapKind {
-    /// They are in a synced folder, and will be read shortly.
+    /// The changes are in a synced folder, and will be read shortly.
     Changed,
-    /// They are being read and sent.
+    /// The changes are being read and sent.
     Sending,
-    /// They are in a synced folder that is paused, asks a question, fails or skips files.
+    /// The changes are in a synced folder that is paused, is waiting for the user's approval, is failing or skips
+    /// files.
     Blocked,
-    /// They are in the journal, and will be published shortly.
+    /// The changes are in the journal, and will be published shortly.
     Journal,
-    /// They are in the journal, and could not be published.
+    /// The changes are in the journal, and could not be published.
     StuckJournal,
-    /// They are in a version of which no other machine has acknowledged the record and all chunks.
+    /// The changes are in a version, but no other machine has acknowledged its publication and all its chunks.
     Unacknowledged,
 }
 
-/// How strict and how costly a look at the [`SaveState`] is.
+/// How strict and how expensive a check of the [`SaveState`] is.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SaveCheck {
-    /// Sends what the other machines lack. A storing machine needs no second one if the version wants one copy, or if
-    /// no other machine stores copies.
+    /// Sends any chunks that the other machines lack. A storing machine needs no second machine if the version requests
+    /// one copy, or if no other machine stores copies.
     Send,
-    /// Sends too, and always needs a second machine, because this one is about to leave.
+    /// Like `Send`, but always requires a second machine, because this one is about to leave the network.
     Leave,
-    /// Always needs a second machine, and sends no content.
+    /// Always requires a second machine, and sends no content.
     Forecast,
-    /// Like `Send`, but sends no content, and does not compare the machines that have acknowledged it again.
+    /// Like `Send`, but sends no content, and does not re-check the machines that have already acknowledged the
+    /// version.
     Background,
 }
 
@@ -105,7 +108,7 @@ impl SaveState {
 const REPLICATED: SaveState = SaveState::Replicated(Proof(()));
 
 impl Fs {
-    /// Returns the state of all that this machine has written to a name, or to any. Cancel-safe.
+    /// Returns the save state of everything that this machine has written to `name`, or to all names. Cancel-safe.
     #[boxed]
     pub async fn save_state(&self, name: Option<&str>, check: SaveCheck) -> SaveState {
         let names = match name {
@@ -124,13 +127,13 @@ impl Fs {
         for entry in entries {
             state = state.and(self.prove(entry, check).await);
         }
-        // Published writes count in the journal until their confirmation, which the proofs above have overtaken.
+        // Published writes count as journalled until they are confirmed, but the proofs above already cover them.
         let mut unpublished = self.journal_gaps(name);
         unpublished.retain(|gap| gap.kind == GapKind::StuckJournal || check == SaveCheck::Forecast);
         state.with_gaps(unpublished)
     }
 
-    /// Returns the gaps of a name, or of all, that earlier commits and checks have left. It causes no traffic.
+    /// Returns the gaps that earlier commits and checks found, for one name or for all. Causes no network traffic.
     pub fn known_gaps(&self, name: Option<&str>) -> Vec<SaveGap> {
         let mut gaps = self.journal_gaps(name);
         if self.is_only_storing_machine() {
@@ -165,7 +168,7 @@ impl Fs {
         EntryKey::named(&self.local(), &self.published_form(name))
     }
 
-    /// Returns whether this machine's own copy is one of those that a version wants.
+    /// Returns whether this machine's own copy counts towards a version's number of copies.
     fn counts_own_copy(&self) -> bool {
         self.deps.store.takes_copies() && !self.deps.repair.is_draining()
     }

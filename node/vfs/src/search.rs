@@ -1,7 +1,8 @@
-//! Finds files and folders by words of their path.
+//! Finds files and folders by the words in their path.
 //!
-//! A search walks each tree through the [`index`], and reads only the directories that it lacks. The index is keyed by
-//! CID, so a new version costs its changed directories. It is in memory only, and so can hold encrypted names.
+//! A search walks each tree through the [`index`], and reads only the directories that are not indexed yet. The index
+//! is keyed by CID, so a new version costs only its changed directories. The index is kept only in memory, so it can
+//! safely hold the file names of encrypted folders.
 
 pub(crate) mod index;
 pub(crate) mod walk;
@@ -22,11 +23,12 @@ use tokio::sync::Semaphore;
 
 use self::{index::NameIndex, walk::search_tree};
 
-/// Memory for directories: about two million names of usual length. Further directories are read for each search.
+/// Memory limit of the directory index: about two million file names of typical length. Directories that do not fit are
+/// read again for each search.
 pub const INDEX_BYTES: usize = 64 << 20;
-/// Concurrent searches. Each holds its results and some hundred chunks.
+/// Maximum number of concurrent searches. Each holds its results and a few hundred chunks in memory.
 const CONCURRENT_SEARCHES: usize = 4;
-/// Trees that one search reads at once, so that many small ones do not each cost a round trip.
+/// Maximum number of trees that one search reads concurrently, so that many small trees do not each cost a round trip.
 const CONCURRENT_TREES: usize = 4;
 
 /// What a search found in one tree. Paths start with a slash, and the root's is empty.
@@ -38,7 +40,7 @@ pub struct TreeMatches {
     pub gaps: Vec<(String, ReadError)>,
 }
 
-/// Searches the names in trees. Cheap to clone.
+/// Searches trees for file and folder names. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct SearchService {
     catalogue: Catalogue,
@@ -64,8 +66,8 @@ impl SearchService {
         search_tree(&self.index, &folder.source, *folder.chunk.cid(), top, &fold(text), limit).await
     }
 
-    /// Searches the names of all current versions, or `only` of some, and inside those that this node can open.
-    /// Cancel-safe.
+    /// Searches all current versions, or those that `only` allows. It matches their names, and the entries inside those
+    /// that this node can open. Cancel-safe.
     ///
     /// # Errors
     /// Fails if the catalogue cannot be read.
@@ -136,7 +138,7 @@ pub fn fold(text: &str) -> String {
     if text.is_ascii() {
         return text.to_ascii_lowercase();
     }
-    // The way through upper case equates ß with ss, and ς with σ.
+    // The round trip through upper case equates ß with ss, and ς with σ.
     let lower: String =
         without_accents(text).to_lowercase().to_uppercase().chars().flat_map(char::to_lowercase).collect();
     // Unicode does not count a stroke as an accent.
@@ -148,8 +150,8 @@ pub fn has_words(name: &str, text: &str) -> bool {
     text.split_whitespace().all(|word| name.contains(word))
 }
 
-/// Returns whether each word of `text` is in an entry's `name` or in the path of its `folder`, and at least one in the
-/// name. So a folder that matches stands for what is in it. All three are [folded](fold).
+/// Returns whether each word of `text` is in an entry's `name` or in the path of its `folder`, with at least one in the
+/// name. A matching folder is thus listed once, without all its contents. All three arguments must be [folded](fold).
 pub fn is_match(folder: &str, name: &str, text: &str) -> bool {
     has_any_word(name, text) && text.split_whitespace().all(|word| name.contains(word) || folder.contains(word))
 }

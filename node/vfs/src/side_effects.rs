@@ -1,4 +1,6 @@
-//! What programs write when a person only looks at a file or folder. It claims no name, and holds up no `add`.
+//! Recognises *side-effect files*, such as lock files, which programs write when a user merely opens a file or folder.
+//!
+//! Writing them does not claim the name, and does not block an `add`.
 
 use p2p_protocol::catalogue::{BaseVersion, SharedName, VersionParent};
 
@@ -7,7 +9,7 @@ use crate::{
     tree::{TreeEdit, diff},
 };
 
-/// Returns whether a path is an editor's lock file, or a file manager's record of a folder.
+/// Returns whether a path is an editor's lock or swap file, or a file manager's metadata file for a folder.
 pub fn is_side_effect(path: &[String]) -> bool {
     let Some(name) = path.last() else { return false };
     let is_lock = name.starts_with(".~lock.") || name.starts_with("~$") || name.starts_with(".#");
@@ -17,7 +19,8 @@ pub fn is_side_effect(path: &[String]) -> bool {
     is_lock || is_swap || records.iter().any(|record| name.eq_ignore_ascii_case(record))
 }
 
-/// Returns whether one write of a drive touches only such files. A save also makes sure of the folder above.
+/// Returns whether a drive's write touches only side-effect files. The edit with which every save ensures that its
+/// parent folder exists is ignored.
 pub(crate) fn has_only_side_effects(edits: &[TreeEdit]) -> bool {
     let of_files = edits.iter().filter(|edit| !matches!(edit, TreeEdit::MakeDirectory { parents: true, .. }));
     let mut paths = of_files.flat_map(TreeEdit::paths).peekable();
@@ -25,8 +28,8 @@ pub(crate) fn has_only_side_effects(edits: &[TreeEdit]) -> bool {
 }
 
 impl Fs {
-    /// Returns a parent that also continues the current version, if that has only side effects beyond `parent`. What
-    /// cannot be compared counts as a change.
+    /// Returns a parent that also continues the current version, if that version differs from `parent` only in
+    /// side-effect files. Returns `None` if the two cannot be compared.
     pub(crate) async fn past_side_effects(&self, shared: &SharedName, parent: &VersionParent) -> Option<VersionParent> {
         let previous = shared.previous(&self.local(), parent)?;
         let mut base = match parent {

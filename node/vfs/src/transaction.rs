@@ -1,7 +1,7 @@
-//! Law 1: every change of a name is a transaction.
+//! Transactions, through which every change of a name is made.
 //!
-//! A transaction changes paths of a head, or gives a name a whole tree. It refuses at its [`begin`] what its commit
-//! would refuse, so that no content is read in vain. Content is [`stage`]d with the name's key and copies.
+//! A transaction either edits paths of a head, or gives a name a whole tree. [`begin`] refuses anything that the commit
+//! would refuse, so that no content is read in vain. [`stage`] stores content with the name's key and number of copies.
 
 mod begin;
 mod chunks;
@@ -32,31 +32,31 @@ use crate::{
     tree::{EditableTree, Placed, TreeEdit, TreePath, TreeRoots, WhenTaken, join_path},
 };
 
-/// Entries below a directory that are examined when it gets a longer path. Longer paths that this misses do no harm to
-/// the name, but only `get` of a folder above them reaches them.
+/// Maximum number of entries checked for over-long paths when a directory moves to a longer path. An over-long path
+/// that this misses does not damage the name, but can be read only by a `get` of a folder above it.
 const MAX_EXAMINED: usize = 2048;
-/// Copies without which a write of restic fails, if there are as many machines. A backup thus goes on while one of three
-/// is away, and what it stored outlasts the loss of any machine.
+/// Minimum number of copies for a restic write to succeed, if there are that many machines. A backup can thus continue
+/// while one of three machines is offline, and its data survives the loss of any one machine.
 const MIN_REPOSITORY_COPIES: u8 = 2;
 
-/// When a commit returns.
+/// How durable a write must be before its commit returns.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Durability {
-    /// When the write is on this machine's disk. It is published within seconds. Only a drive and restic have a
-    /// journal, and only for content that this machine has room for.
+    /// Return when the write is on this machine's disk. It is published within seconds. This applies only to drives and
+    /// restic, and only if this machine has space for the content.
     Journal,
-    /// When the write is published, and other machines have its copies.
+    /// Return when the write is published and other machines have its copies.
     Copies,
 }
 
 /// What must be at a path for a transaction to succeed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum If {
-    /// Nothing.
+    /// The path must not exist.
     Absent,
-    /// The entry with this root.
+    /// The path must have the entry with this root.
     Is(Cid),
-    /// A directory without entries. That must still hold when the journal is published.
+    /// The path must be an empty directory, and must still be empty when the journal is published.
     Empty,
 }
 
@@ -66,20 +66,20 @@ enum TransactionBase {
     Whole(Box<WholeTree>),
 }
 
-/// Changes of one name that are made together. Dropping it changes nothing.
+/// A set of changes to one name that are committed together. Dropping it changes nothing.
 #[derive(Debug)]
 pub struct Transaction {
     fs: Fs,
     author: Author,
     base: TransactionBase,
     wait: CopyWait,
-    /// Whether the files that a command adds to a head get no modes and times, whatever the name's policy.
+    /// Whether files that a command adds to a head are stored without modes and times, regardless of the name's policy.
     omits_attributes: bool,
-    /// Each group succeeds wholly or not at all. Edits go into the last.
+    /// The groups of edits, each of which is atomic. New edits are appended to the last group.
     groups: Vec<Vec<TreeEdit>>,
-    /// The files that are put. They count as arriving until the commit has ended.
+    /// The staged files that are put. Their space stays reserved until the commit ends.
     files: Vec<StagedFile>,
-    /// What the author read at paths that it overwrites, if that was before the transaction.
+    /// The content that the author read, before the transaction began, at the paths that it overwrites.
     read: Vec<(TreePath, Option<Cid>)>,
 }
 
@@ -98,7 +98,7 @@ impl Transaction {
         }
     }
 
-    /// Sets the copies that staging and the commit wait for.
+    /// Sets how many copies staging and the commit wait for.
     #[must_use]
     pub fn waiting_for(self, wait: CopyWait) -> Self {
         Self { wait, ..self }
@@ -132,13 +132,14 @@ impl Transaction {
         }
     }
 
-    /// With `omits`, stores the files that are added to a head without modes and times. The name's policy stays.
+    /// If `omits` is set, stores files that are added to a head without modes and times. The name's policy is
+    /// unchanged.
     #[must_use]
     pub fn omitting_attributes(self, omits: bool) -> Self {
         Self { omits_attributes: omits, ..self }
     }
 
-    /// Returns the version that the transaction changes, as of its begin.
+    /// Returns the version that the transaction changes, as of when the transaction began.
     pub fn previous(&self) -> Option<&Publication> {
         match &self.base {
             TransactionBase::Head(tree) => Some(&tree.head),
@@ -167,8 +168,8 @@ impl Transaction {
         self.groups.last_mut().into_iter().for_each(|group| group.push(edit.clone()));
     }
 
-    /// Begins a group of edits that may fail without the others. Only a command on a head has several, and an empty one
-    /// has no outcome.
+    /// Begins a new group of edits, which can fail independently of the others. Only a command that edits a head can
+    /// have several groups. An empty group has no outcome in the receipt.
     pub fn next_group(&mut self) {
         self.groups.push(Vec::new());
     }
@@ -183,8 +184,8 @@ impl Transaction {
         });
     }
 
-    /// Says that a drive's program last found the file `root` at `path`, or none. If another machine has changed that
-    /// file of a two-way name since, its content stays as a conflict copy.
+    /// Records that a drive's program last saw the file `root` at `path`, or no file. In a two-way name, if another
+    /// machine has changed that file since, its content is kept as a conflict copy.
     pub fn has_read(&mut self, path: &[String], root: Option<Cid>) {
         self.read.push((path.to_vec(), root));
     }
@@ -194,14 +195,16 @@ impl Transaction {
         self.push(TreeEdit::Put { path: path.to_vec(), link, taken });
     }
 
-    /// Gives the database that is about to be put at `path` the `logs` that it has where it comes from.
+    /// Puts `logs` beside the SQLite database that is about to be put at `path`. They are its logs from the source
+    /// location.
     pub fn put_logs(&mut self, path: &[String], logs: &DatabaseLogs) {
         for edit in self.fs.puts_of_logs(self.name(), path, logs) {
             self.push(edit);
         }
     }
 
-    /// Removes an entry that has arrived elsewhere with these `logs`, unless it has changed since.
+    /// Removes an entry that was copied elsewhere with these `logs`. The group fails if the entry or a log has changed
+    /// since.
     pub fn remove_copied(&mut self, path: &[String], root: Cid, logs: &DatabaseLogs) {
         self.expect(path, If::Is(root));
         for (log, link) in logs.beside(path) {
@@ -210,12 +213,14 @@ impl Transaction {
         self.remove(path);
     }
 
-    /// Gives `path` the stored entry with this root, or none, whatever is there. Directories above it are made.
+    /// Sets `path` to the stored entry with this `root`, or removes it for `None`, regardless of what is there. Missing
+    /// parent directories are created.
     pub fn reset(&mut self, path: &[String], root: Option<Cid>) {
         self.push(TreeEdit::Reset { path: path.to_vec(), cid: root });
     }
 
-    /// Gives the entry that was just put at `path` a stored part of an attribute tree, which has the name's key.
+    /// Sets the attributes of the entry that was just put at `path`. `link` is a stored subtree of an attribute tree,
+    /// encrypted with the name's key.
     pub fn put_attributes(&mut self, path: &[String], link: ChildLink) {
         self.push(TreeEdit::Attributes { path: path.to_vec(), link });
     }
@@ -226,7 +231,7 @@ impl Transaction {
         self.files.push(file);
     }
 
-    /// Makes a directory. With `parents`, also those above it, and it may exist.
+    /// Creates a directory. With `parents`, also creates missing parents, and succeeds if the directory exists.
     pub fn mkdir(&mut self, path: &[String], parents: bool) {
         self.push(TreeEdit::MakeDirectory { path: path.to_vec(), parents });
     }
@@ -236,7 +241,7 @@ impl Transaction {
         self.push(TreeEdit::SetDirectory { path: path.to_vec(), metadata });
     }
 
-    /// Gives an entry another path. With `replace`, a file may replace a file.
+    /// Moves an entry to another path. With `replace`, a file may replace a file.
     pub fn rename(&mut self, from: &[String], to: &[String], replace: bool) {
         self.push(TreeEdit::Move { from: from.to_vec(), to: to.to_vec(), replace });
     }
@@ -246,26 +251,26 @@ impl Transaction {
         self.push(TreeEdit::Remove { path: path.to_vec() });
     }
 
-    /// Makes a stored folder and its attributes the whole tree.
-    /// Only what it has beyond `old`, which has the same key, is examined.
+    /// Sets the whole tree to a stored folder and its attributes. Only chunks that are not in `old`, which has the same
+    /// key, are examined.
     pub fn set_root(&mut self, content: Cid, attributes: Option<Cid>, old: Option<EditableTree>) {
         let root = TreeRoots { content, attributes };
         self.change_whole(|whole| whole.root = NewRoot::Folder { root, old: old.map(Box::new), sent: None });
     }
 
-    /// As [`set_root`](Self::set_root), for a folder all of whose chunks were just `sent`. They are not confirmed again,
-    /// and the commit fails with [`FsError::Changed`] if it takes too long for that.
+    /// Like [`set_root`](Self::set_root), for a folder whose chunks were all just `sent`. They are not confirmed again,
+    /// and the commit fails with [`FsError::Changed`] if they were sent too long before it.
     pub fn set_sent_root(&mut self, content: Cid, attributes: Option<Cid>, sent: SentCopies) {
         let root = TreeRoots { content, attributes };
         self.change_whole(|whole| whole.root = NewRoot::Folder { root, old: None, sent: Some(sent) });
     }
 
-    /// Makes a stored file or folder with the file name `label` the whole tree.
+    /// Sets the whole tree to a stored file or folder with the file name `label`.
     pub(crate) fn set_upload(&mut self, root: Cid, kind: ContentKind, label: String) {
         self.set_staged(root, None, kind, label);
     }
 
-    /// Gives a whole tree a time in Unix milliseconds, in place of that of its commit.
+    /// Sets the time of a whole tree's version, in Unix milliseconds. The default is the time of the commit.
     pub fn set_time(&mut self, time: u64) {
         self.change_whole(|whole| whole.time = Some(time));
     }
@@ -277,7 +282,7 @@ impl Transaction {
         self.change_whole(|whole| whole.is_fresh = Some(is_fresh));
     }
 
-    /// Refuses all groups if a limited login may not make one of them.
+    /// Fails the whole transaction if a limited login may not make one of its edits.
     async fn check_limits(&self) -> Result<()> {
         let edits = self.groups.concat();
         let view = match &self.base {
@@ -289,10 +294,11 @@ impl Transaction {
         self.fs.check_limited_edits(&view, &edits, &files).await
     }
 
-    /// Makes the changes. A transaction of one group fails if that does. The receipt has the outcomes of several.
+    /// Commits the changes. With one group, the commit fails if that group fails. With several, the receipt has the
+    /// outcome of each.
     ///
     /// # Errors
-    /// Fails if the name has got another writer or key, was removed, or if the version cannot be stored or published.
+    /// Fails if the name now has another writer or key or was removed, or if the version cannot be stored or published.
     #[boxed]
     pub async fn commit(self, durability: Durability) -> Result<Receipt> {
         let Some(login) = self.fs.login.clone() else { return self.commit_with_logs(durability).await };
@@ -306,7 +312,7 @@ impl Transaction {
         Ok(receipt)
     }
 
-    /// Claims room for the content that was not staged here. Even a copy takes room in the synced folders.
+    /// Reserves space for content that was linked rather than staged. Even a copy uses space in the synced folders.
     fn claim_linked(&self) -> Result<SpaceClaim> {
         let mut space = self.fs.claim_space();
         for edit in self.groups.iter().flatten() {
@@ -328,7 +334,8 @@ impl Transaction {
         }
         let fs = self.fs.clone();
         let name = self.name().to_owned();
-        // The content that follows a placeholder is what arrives.
+        // An empty placeholder does not count as an arrival for pairing databases with logs. The content that follows
+        // it does.
         let brought = if self.has_only_empty_files() { Vec::new() } else { self.groups.concat() };
         for group in &mut self.groups {
             *group = fs.with_early_logs(&name, group).await?;
@@ -351,7 +358,7 @@ impl Transaction {
     #[boxed]
     async fn commit_groups(self, durability: Durability) -> Result<Receipt> {
         let is_empty = self.has_only_empty_files();
-        // A first sync replaces what its user has just chosen to replace.
+        // Do not check a first sync for mass rewrites, because its user has just chosen to replace the files.
         let is_watched = self.whole().is_some_and(|whole| whole.request.is_resumed);
         let Self { fs, author, base, wait, mut groups, files, read, .. } = self;
         let receipt = match (base, author.kind()) {
@@ -400,7 +407,7 @@ impl Fs {
         let (volume, is_repository) = (self.volume(&tree.name), kind == WriterKind::Restic);
         let wanted = if is_repository && !files.is_empty() { tree.head.replicas } else { 0 };
         files.iter().try_for_each(|file| self.check_copies(file.report.min, wanted, &file.report))?;
-        // An index or a snapshot must not refer to a pack that is lost.
+        // A restic index or snapshot must not refer to a pack file that is lost.
         if let Some(path) =
             self.notice_board().unseen_loss(&tree.name)?.filter(|_| wanted > 0 && durability == Durability::Copies)
         {
@@ -410,7 +417,8 @@ impl Fs {
             self.check_moves(&self.view(&tree.name).await?, &write.edits).await?;
         }
         for (path, read) in &write.read {
-            // What another program of this machine has saved since would be in no version otherwise.
+            // If another program on this machine has saved the file since, publish that save first, or it would be in
+            // no version.
             let now = self.view(&tree.name).await?.link(path).await?;
             if now.is_some_and(|now| Some(now.cid) != *read) {
                 self.publish_for_reader(&volume).await;
@@ -430,7 +438,7 @@ impl Fs {
             report.failures.extend(confirmed.failures.iter().cloned());
             self.check_copies(report.min.min(confirmed.copies), wanted, &report)?;
         }
-        // The publication may have found the loss.
+        // Check again, because publishing may have detected a loss.
         match self.notice_board().unseen_loss(&volume.name)? {
             Some(path) if wanted > 0 && durability == Durability::Copies => Err(FsError::AfterLoss(path)),
             _ => Ok(receipt),
@@ -458,10 +466,10 @@ impl Fs {
 }
 
 impl View {
-    /// Checks that no path below `from` gets too long if that entry goes to `to` in the name `name`.
+    /// Checks that no path below `from` becomes too long if that entry is moved to the path `to` in `name`.
     ///
     /// # Errors
-    /// [`FsError::BadPath`] if one would.
+    /// [`FsError::BadPath`] if a path would be too long.
     #[boxed]
     pub async fn check_path_lengths(&self, from: &[String], name: &str, to: &[String]) -> Result<()> {
         let growth = join_path(name, to).len().saturating_sub(join_path(&self.tree().name, from).len());
@@ -469,7 +477,7 @@ impl View {
             return Ok(());
         }
         let is_too_long = |path: &[String], _: &_| join_path(&self.tree().name, path).len() + growth > MAX_PATH_BYTES;
-        // What cannot be read now does not keep its folder from moving.
+        // Ignore read errors, so that unreadable content does not prevent its folder from being moved.
         let found: Option<TreePath> = self.search(from, MAX_EXAMINED, is_too_long).await.unwrap_or_default();
         let why = format!("a path in it would be over {MAX_PATH_BYTES} bytes long");
         found.map_or(Ok(()), |_| Err(FsError::BadPath { path: join_path(name, to), why }))

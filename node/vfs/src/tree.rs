@@ -1,8 +1,9 @@
-//! Trees and their edits, without any rule about versions.
+//! Directory trees and edits to them, independent of any rules about versions.
 //!
-//! A [`draft`] rewrites the directories above the edits. [`uses`] finds the chunks that come and go, [`kept_uses`]
-//! remembers the others, and [`store`] stores them and changes the manifest. [`diff`](mod@diff) compares two trees. The
-//! version's [`attributes`] follow the edits. No file content is read.
+//! A [`draft`] rewrites the directories above the edits. [`uses`] finds the chunks that are added and removed,
+//! [`kept_uses`] persists how often each chunk is used, and [`store`] stores the new chunks and updates the manifest.
+//! [`diff`](mod@diff) compares two trees. [`attributes`] applies the edits to the version's attribute tree. No file
+//! content is read.
 
 mod attributes;
 pub(crate) mod diff;
@@ -46,21 +47,21 @@ pub enum TreeEdit {
     Put { path: TreePath, link: ChildLink, taken: WhenTaken },
     /// Removes an entry with all that is in it.
     Remove { path: TreePath },
-    /// Changes nothing, and fails unless `path` has this root, or for `None` is absent.
+    /// A precondition that fails unless `path` has the root `cid`, or does not exist if `cid` is `None`.
     Expect { path: TreePath, cid: Option<Cid> },
     /// Changes nothing, and fails unless `path` is an empty directory.
     ExpectEmpty { path: TreePath },
     /// Gives the directory at `path` the mode or time that `metadata` has.
     SetDirectory { path: TreePath, metadata: FileMetadata },
-    /// Puts the stored root `cid` at `path`, or nothing, whatever is there.
+    /// Sets `path` to the stored root `cid`, or removes it for `None`, regardless of what is there.
     Reset { path: TreePath, cid: Option<Cid> },
-    /// Makes a change that another tree has got. Fails if this tree has changed the path in another way.
+    /// Replays a change that was made to another tree. Fails if this tree has changed the path differently.
     Swap(PathChange),
-    /// Gives an entry another path. With `replace`, a file may replace a file.
+    /// Moves an entry to another path. With `replace`, a file may replace a file.
     Move { from: TreePath, to: TreePath, replace: bool },
-    /// Makes a directory. With `parents`, also those above it, and it may exist.
+    /// Creates a directory. With `parents`, also creates missing parents, and succeeds if the directory exists.
     MakeDirectory { path: TreePath, parents: bool },
-    /// Gives the entry that was just put at `path` its stored part of an attribute tree.
+    /// Sets the attributes of the entry that was just put at `path` to a stored subtree of an attribute tree.
     Attributes { path: TreePath, link: ChildLink },
 }
 
@@ -81,7 +82,7 @@ impl TreeEdit {
         paths.into_iter().flatten()
     }
 
-    /// Returns the path whose content it drops, if that has any.
+    /// Returns the path whose existing content, if any, this edit discards.
     pub(crate) fn overwrites(&self) -> Option<&TreePath> {
         if let Self::Put { path, .. } | Self::Remove { path } = self { Some(path) } else { None }
     }
@@ -90,7 +91,7 @@ impl TreeEdit {
 /// The outcome of a group of edits.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Placed {
-    /// The path that the last edit led to, as the tree spells it.
+    /// The resulting path of the last edit, in the tree's own Unicode form.
     pub path: TreePath,
     /// Number of files that were replaced by other content.
     pub replaced: u64,
@@ -114,7 +115,7 @@ pub enum WhenTaken {
 pub struct EditableTree {
     /// The name.
     pub name: String,
-    /// The head as of the lookup. Edits apply to whatever continues it by then.
+    /// The head at the time of the lookup. Edits apply to whichever version continues it at the time of the commit.
     pub head: Publication,
     /// The key, if the name is encrypted.
     pub key: Option<RootKey>,
@@ -126,7 +127,7 @@ impl EditableTree {
         self.key.as_ref().map(|root| root.key.clone())
     }
 
-    /// Returns whether another lookup found the same tree, which may have got a new version in between.
+    /// Returns whether `other` is the same tree, possibly at an earlier or later version.
     pub fn is_same(&self, other: &Self) -> bool {
         self.name == other.name && (leads_to(&self.head, &other.head) || leads_to(&other.head, &self.head))
     }
@@ -144,7 +145,7 @@ impl EditableTree {
 /// An existing entry of a tree, or its root.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LocatedEntry {
-    /// The path as the tree spells it.
+    /// The path in the tree's own Unicode form.
     pub path: TreePath,
     /// The entry's content.
     pub link: ChildLink,
@@ -163,7 +164,7 @@ impl Fs {
         for reference in references {
             let names: Vec<_> = match inspect.find_version(reference) {
                 Ok((version, _)) => version.name.into_iter().collect(),
-                // The first component of an unknown name may be a machine.
+                // An unknown reference may be `MACHINE/NAME`, so try its first two components as names.
                 Err(why) if why.may_be_outdated() => reference.split('/').take(2).map(str::to_owned).collect(),
                 Err(_) => Vec::new(),
             };
@@ -201,7 +202,7 @@ impl Fs {
             return Err(ReadError::OtherPublisher { reference: reference.to_owned(), publishers }.into());
         }
         let tree = self.open_version(self.follow(&version)?)?;
-        // The second lookup tells an old version from a name that has just moved on.
+        // Look the reference up again to distinguish an explicit old version from a name that has just got a new one.
         if tree.head.root != version.root && inspect.find_version(&plain)?.0 == version {
             let machine = inspect.machine_in_reference(&tree.head.publisher);
             let newest = format!("{machine}/{}@{}", tree.name, tree.head.version);
@@ -210,7 +211,7 @@ impl Fs {
         Ok((tree, path))
     }
 
-    /// Returns the head that `version` is, or that continues it.
+    /// Returns `version` if it is a head, and otherwise the head that continues it.
     pub(crate) fn follow(&self, version: &Publication) -> Result<Publication> {
         let name = version.name.clone().ok_or_else(|| FsError::Unnamed(version.label.clone()))?;
         let shared = self.deps.catalogue.writable(&name);
@@ -220,7 +221,7 @@ impl Fs {
         Ok(head.unwrap_or(line.current()).clone())
     }
 
-    /// Finds the key of a version, which need not be a head. Fails if this node lacks it.
+    /// Opens a version, which need not be a head, by finding its key. Fails if this node lacks the key.
     pub fn open_version(&self, head: Publication) -> Result<EditableTree> {
         let name = head.name.clone().ok_or_else(|| FsError::Unnamed(head.label.clone()))?;
         let key = head.wrapped_key.and_then(|wrapped| self.unwrap_key(&wrapped));
@@ -230,13 +231,13 @@ impl Fs {
         Ok(EditableTree { name, head, key })
     }
 
-    /// Checks that new content and file names may be sealed with the tree's key.
+    /// Checks that new content and file names may be encrypted with the tree's key.
     ///
     /// # Errors
-    /// [`FsError::OldKey`] if the key is from before a rotation, so that an excluded machine may know it.
-    /// [`FsError::Unsealed`] if the tree has no key, and its name is encrypted.
+    /// [`FsError::OldKey`] if the key is from before a key rotation, so that a locked-out machine may know it.
+    /// [`FsError::Unsealed`] if the tree has no key although its name is encrypted.
     pub fn check_key(&self, tree: &EditableTree) -> Result<()> {
-        // A writer passed this check before its claim, which spares each of its writes a look at all versions.
+        // A claiming writer has already passed this check. Skipping it avoids scanning all versions on each write.
         if tree.head.lineage.writer.is_none() && self.is_unsealed(&tree.head) {
             return Err(FsError::Unsealed(tree.name.clone()));
         }
@@ -306,7 +307,7 @@ pub(crate) fn check_new_path(name: &str, path: &[String]) -> Result<()> {
     Err(FsError::BadPath { path: shown, why })
 }
 
-/// Returns a path in composed Unicode form, in which paths that a tree takes for one are equal.
+/// Returns a path in composed Unicode form, so that paths which a tree treats as the same compare equal.
 pub fn composed_path(path: &[String]) -> TreePath {
     path.iter().map(|name| composed(name).into_owned()).collect()
 }
@@ -316,9 +317,10 @@ pub fn join_path(root: &str, path: &[String]) -> String {
     path.iter().fold(root.to_owned(), |above, name| above + "/" + name)
 }
 
-/// Returns `image (2).jpg` for `image.jpg` and 2. A long name is cut so that file systems still take it.
+/// Inserts `number` before the extension, so that `image.jpg` and 2 give `image (2).jpg`. A long name is truncated to
+/// stay within file system limits.
 pub fn numbered_name(name: &str, number: u64) -> String {
-    /// A longer ending is a part of the title rather than a file type.
+    /// A longer suffix is treated as part of the name rather than as an extension.
     const MAX_EXTENSION_BYTES: usize = 16;
     let dot = name.rfind('.').filter(|at| *at > 0 && name.len() - at <= MAX_EXTENSION_BYTES);
     let stem = &name[..dot.unwrap_or(name.len())];

@@ -1,9 +1,13 @@
-//! Names that every machine writes (`docs/dev/two-way.md`).
+//! Implements two-way names, which every machine may write concurrently (`docs/dev/two-way.md`).
 //!
-//! Each version has a [state](p2p_protocol::two_way) beside its tree, [`stored`] as blocks. A machine's state is the
-//! [`merge`] of the retained versions. A [`commit`] changes it and [`draw`]s the tree. A synced folder writes the state
-//! itself. The other [`frontends`] make a tree, and [`absorb`] finds their changes. The [`merger`] joins heads that no
-//! writer does. A user can [`resolve`] a conflict. At rest, the entries of a large state lie on a [`shelf`].
+//! Each version has a mergeable [state](p2p_protocol::two_way) beside its tree, [`stored`] as blocks. The state tags
+//! each entry with a *dot*, which identifies the write that made it, and has a version vector of the writes seen. A
+//! machine's state is the [`merge`] of the retained versions. A [`commit`] changes the state, and [`draw`] builds the
+//! directory tree from it.
+//!
+//! A synced folder writes to the state directly. The other [`frontends`] produce a tree, from which [`absorb`] derives
+//! their changes. The [`merger`] merges heads that no writer has merged. A user can [`resolve`] a conflict. While a
+//! large state is idle, [`shelf`] moves its entries to disk.
 
 mod absorb;
 pub(crate) mod added;
@@ -54,7 +58,8 @@ use crate::{
     volume::Volume,
 };
 
-/// A name that is two-way, or is to become so. Its state stays in memory while this handle lives.
+/// A handle to a name that is two-way, or is about to become two-way. Its state stays in memory while the handle
+/// exists.
 #[derive(Clone, Debug)]
 pub struct TwoWayName(Volume);
 
@@ -63,15 +68,16 @@ pub struct TwoWayName(Volume);
 pub struct TwoWaySnapshot {
     /// The merged state.
     pub layout: Arc<StateLayout>,
-    /// Reads its content.
+    /// Reads the content of the state's entries.
     pub reader: EntryReader,
     /// The number of copies that new content gets.
     pub replicas: u8,
-    /// Whether versions have all of its dots. A folder must record no others, because a restart forgets them.
+    /// Whether every dot in the state is in a published version. A folder must not record unpublished dots, because a
+    /// restart forgets them.
     pub is_published: bool,
-    /// Whether a version is left out because its machine is away.
+    /// Whether a version could not be merged because its machine is offline.
     pub is_partial: bool,
-    /// Whether every machine has been heard, so that a write which the state lacks is in no version.
+    /// Whether all machines are connected and merged, so that a write missing from the state is in no version.
     pub is_complete: bool,
     /// The heads whose state is malformed or unavailable, each with the cause.
     pub unmerged: Vec<(Publication, String)>,
@@ -82,18 +88,19 @@ pub struct TwoWaySnapshot {
 pub struct TwoWayVersions(Vec<Timeline>);
 
 impl TwoWayVersions {
-    /// Returns the current version, or the highest one of timelines that began separately.
+    /// Returns the current version. If several timelines began independently, returns the highest of their current
+    /// versions.
     pub fn current(&self) -> &Publication {
         self.0[0].current()
     }
 
-    /// Returns the heads that older programs have made. They are never merged, because what their authors had seen is
-    /// unknown.
+    /// Returns the heads without a state, which older releases made. They are never merged, because it is unknown which
+    /// writes their authors had seen.
     pub fn stateless(&self) -> impl Iterator<Item = &Publication> {
         self.heads().filter(|head| !head.lineage.has_state)
     }
 
-    /// Returns the versions that nothing continues.
+    /// Returns the versions that have no successor.
     pub fn heads(&self) -> impl Iterator<Item = &Publication> {
         self.0.iter().flat_map(Timeline::heads)
     }
@@ -112,20 +119,20 @@ pub struct FileConflict {
     pub name: String,
     /// Its path there.
     pub path: TreePath,
-    /// The machine whose content has that path, if any has.
+    /// The machine whose content kept that path, if any.
     pub label: Option<String>,
-    /// The contents that did not keep that path.
+    /// The conflicting contents that were given other paths.
     pub copies: Vec<ConflictCopy>,
 }
 
 /// One side of a conflict.
 #[derive(Clone, Debug)]
 pub struct ConflictCopy {
-    /// Where it is shown.
+    /// The path at which the copy appears.
     pub path: TreePath,
     /// The machine that wrote it.
     pub label: String,
-    /// When, in Unix seconds.
+    /// When it was written, in Unix seconds.
     pub seconds: u64,
 }
 
@@ -147,7 +154,8 @@ impl Fs {
         TwoWayName(self.volume(name))
     }
 
-    /// Returns `current`, or the head with this machine's writes while no version has merged the two.
+    /// Returns `current`, unless it lacks this machine's writes because the heads are not merged yet. In that case
+    /// returns the head that has those writes.
     pub(crate) fn head_with_own_writes(&self, current: Publication) -> Publication {
         let Some(name) = current.name.as_ref().filter(|_| current.lineage.has_state) else { return current };
         let shared = self.writable(name);
@@ -158,7 +166,7 @@ impl Fs {
         own_head.filter(|head| head.root != current.root).cloned().unwrap_or(current)
     }
 
-    /// Returns whether `version` belongs to a two-way name, even if an older program has made it.
+    /// Returns whether `version` belongs to a two-way name, even if an older release made it without a state.
     pub(crate) fn is_in_two_way(&self, version: &Publication) -> bool {
         let versions = version.name.as_ref().and_then(|name| self.two_way_versions(name));
         versions.is_some_and(|versions| versions.0.iter().any(|line| line.includes(version)))
@@ -186,7 +194,7 @@ impl Fs {
                 let layout = self.two_way(&name).snapshot(&TwoWayWishes::default()).await?.layout;
                 self.deps.blocking.run(move || conflicts_in(&name, &layout)).await?
             } else if version.writer_kind() == Some(WriterKind::Drive) {
-                // A drive's folder whose machine is away must not hide the conflicts of the others.
+                // Ignore errors: one folder on an offline machine must not hide the conflicts in other folders.
                 self.conflicted_copies(&version).await.unwrap_or_default()
             } else {
                 continue;
@@ -245,7 +253,8 @@ impl TwoWayName {
         TwoWayCommit::lock(&self.0, wishes).await
     }
 
-    /// Waits for the versions that the connected machines have, and returns whether these are all.
+    /// Waits for the versions that the connected machines have, and returns whether no machine's versions can be
+    /// missing.
     #[boxed]
     pub async fn hear_all(&self) -> bool {
         let fs = &self.0.fs;
@@ -253,15 +262,16 @@ impl TwoWayName {
         fs.deps.catalogue_sync.refresh(&self.0.published_name()).await && fs.is_all_connected()
     }
 
-    /// Returns the entries with which a get, an add or a one-way sync left a folder, if the name continues them.
+    /// Returns the entries that `folder` had after its last get, add or one-way sync, if the name's current state
+    /// descends from them.
     #[boxed]
     pub async fn base_of(&self, folder: &FolderId, now: &TwoWaySnapshot) -> Option<Arc<StateLayout>> {
         let (mut state, key) = self.recall_state(folder, now).await?;
-        // Content ids can be compared only under one key.
+        // Content ids are comparable only if they use the same key.
         if key != now.reader.key() {
             let keys = [key, Some(now.reader.key()?)];
             if let Err(error) = self.0.reseal(&mut state, &now.layout.state, keys, now.replicas).await {
-                // The old content may be freed for good, and a first contact loses no file.
+                // The old content may have been freed. Syncing without a base, as on first contact, loses no file.
                 tracing::warn!(%error, "cannot tell which files a folder had before, so deleted files may reappear");
                 return None;
             }
@@ -269,7 +279,7 @@ impl TwoWayName {
         Some(StateLayout::of(state.into()).into())
     }
 
-    /// Returns the entries for [`base_of`](Self::base_of), with the key that they had then.
+    /// Returns the entries for [`base_of`](Self::base_of), and the key that they were encrypted with.
     async fn recall_state(&self, folder: &FolderId, now: &TwoWaySnapshot) -> Option<(TwoWayState, Option<ContentKey>)> {
         let fs = &self.0.fs;
         let name = self.0.published_name();

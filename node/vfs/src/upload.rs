@@ -1,7 +1,7 @@
-//! Stores a file or folder whose bytes arrive piece by piece, and may pause for long. No copy of it is kept.
+//! Stores an uploaded file or folder as its bytes arrive, which may be with long pauses. No temporary copy is kept.
 //!
-//! An [`UploadStage`] cuts files as a synced folder does. The result gets its [`place`] afterwards, when it can be compared
-//! with what is there. Chunks that never get one are freed after the grace period.
+//! An [`UploadStage`] chunks files as a synced folder does. Afterwards, [`place`] compares the result with the existing
+//! content and publishes it. Chunks that are never placed are freed after the grace period.
 
 mod place;
 
@@ -32,20 +32,20 @@ use crate::{
 /// Where an upload goes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum UploadTarget {
-    /// It is known by its CID.
+    /// The upload has no name, and is identified by its CID.
     Unnamed,
-    /// It is the next version of this name.
+    /// The upload becomes the next version of this name.
     Name(String),
-    /// Its file name becomes a name.
+    /// The upload's file name becomes a top-level name.
     Top,
-    /// Into the folder with this reference, which need not exist in its name.
+    /// The upload goes into the folder with this reference. The folder need not exist yet within its name.
     Folder(String),
 }
 
-/// A file or folder that is stored, and in no version yet.
+/// An uploaded file or folder that is stored but not yet in any version.
 #[derive(Clone, Debug)]
 pub struct StagedUpload {
-    /// Its path below the target, which is not empty.
+    /// Its path below the target. Never empty.
     pub path: TreePath,
     /// Its root.
     pub link: ChildLink,
@@ -55,7 +55,7 @@ pub struct StagedUpload {
     pub size: u64,
     /// Distinct chunks.
     pub chunks: u64,
-    /// Those that this machine did not have.
+    /// The number of those chunks that this machine did not already have.
     pub chunks_new: u64,
     /// The copies that it should have.
     pub replicas: u8,
@@ -70,7 +70,7 @@ struct ArrivingFile {
     builder: FileBuilder,
 }
 
-/// An upload that is arriving.
+/// An upload in progress.
 pub struct UploadStage {
     path: TreePath,
     nodes: DraftNodes<FetchJob>,
@@ -79,12 +79,12 @@ pub struct UploadStage {
     preserves: bool,
     cuts: ChunkerKind,
     file: Option<ArrivingFile>,
-    /// Set if the upload is a single file, once that has ended.
+    /// The root of the upload, set once it is complete. Before `finish`, it is set only for a single file.
     root: Option<ChildLink>,
-    /// By their paths inside the upload. Those above one are there too.
+    /// The directories, keyed by their paths inside the upload. Every directory's ancestors are included.
     directories: BTreeMap<TreePath, DirectoryEditor>,
     unsent: Vec<Chunk>,
-    /// The first bytes of each chunk's hash, which suffice for a count.
+    /// A prefix of each chunk's hash, which is enough for counting distinct chunks.
     distinct: HashSet<[u8; 8]>,
     chunks_new: u64,
     size: u64,
@@ -92,14 +92,15 @@ pub struct UploadStage {
 }
 
 impl Fs {
-    /// Begins the upload of a file or folder to `path` below `target`, with the key and copies that it needs there.
+    /// Begins the upload of a file or folder to `path` below `target`, with the key and number of copies that the
+    /// target requires.
     ///
     /// # Errors
-    /// Fails if its placing would be refused.
+    /// Fails if publishing the upload there would be refused.
     #[boxed]
     pub async fn begin_upload(&self, target: &UploadTarget, path: TreePath) -> Result<UploadStage> {
         check_path(&path)?;
-        // The commit would refuse the other files of its batch with it.
+        // Refuse a protected path now, or the commit would refuse the whole batch with it.
         self.check_limited_path(&path)?;
         let whole =
             |name, parent| self.begin_tree(TreeRequest { name, parent, ..TreeRequest::default() }, Author::Command);
@@ -115,7 +116,7 @@ impl Fs {
         };
         let replicas = transaction.replicas();
         let cuts = match target {
-            // It has no versions, and gets the CID of an add.
+            // Unnamed content has no versions, so use the default chunker, which gives the same CID as an add.
             UploadTarget::Unnamed => ChunkerKind::default(),
             _ => ChunkerKind::for_versions(transaction.key().is_some()),
         };
@@ -154,7 +155,7 @@ impl UploadStage {
         self.preserves
     }
 
-    /// Makes a directory and those above it. With an empty path that is the upload itself. Fails if the path is invalid.
+    /// Creates a directory and its parents. An empty path means the root of the upload. Fails if the path is invalid.
     pub fn add_directory(&mut self, inside: &[String]) -> Result<()> {
         check_path(inside)?;
         for depth in (0..=inside.len()).rev() {
@@ -166,7 +167,7 @@ impl UploadStage {
         Ok(())
     }
 
-    /// Begins a file. With an empty path that is the upload itself. Fails if the path is invalid.
+    /// Begins a file. An empty path means that the upload is this single file. Fails if the path is invalid.
     pub fn begin_file(&mut self, inside: &[String], metadata: FileMetadata) -> Result<()> {
         check_path(inside)?;
         let chunker = Chunker::new(self.cuts).map_err(|_| self.too_large())?.starting_small();
@@ -175,7 +176,7 @@ impl UploadStage {
         Ok(())
     }
 
-    /// Appends to the file. The caller bounds the memory by a [`flush`](Self::flush) between two calls.
+    /// Appends to the current file. The caller bounds memory use by calling [`flush`](Self::flush) between writes.
     pub fn write(&mut self, mut bytes: &[u8]) -> Result<()> {
         let mut file = self.file.take().ok_or_else(|| FsError::NotFound(self.nodes.name.clone()))?;
         self.space.grow(bytes.len() as u64)?;
@@ -194,7 +195,7 @@ impl UploadStage {
         Ok(())
     }
 
-    /// Ends the file. Fails if the upload has its path already.
+    /// Ends the current file. Fails if the upload already contains its path.
     pub fn end_file(&mut self) -> Result<()> {
         let Some(mut file) = self.file.take() else { return Ok(()) };
         file.chunker.finish().into_iter().try_for_each(|leaf| self.add_leaf(&mut file.builder, leaf))?;
@@ -202,7 +203,7 @@ impl UploadStage {
         self.link(&file.inside, ChildLink { cid: link.cid, tsize: link.tsize })
     }
 
-    /// Sends the chunks that are complete on their way. Cancel-safe. Fails if the store does.
+    /// Submits the completed chunks for replication. Cancel-safe. Fails if the store fails.
     #[boxed]
     pub async fn flush(&mut self) -> Result<()> {
         while let Some(chunk) = self.unsent.last() {
@@ -214,10 +215,10 @@ impl UploadStage {
         Ok(())
     }
 
-    /// Stores the rest, and waits for the copies.
+    /// Stores the remaining chunks, and waits for their copies.
     ///
     /// # Errors
-    /// Fails if the store does, or if a path is both a file and a directory.
+    /// Fails if the store fails, or if a path is both a file and a directory.
     #[boxed]
     pub async fn finish(mut self) -> Result<StagedUpload> {
         self.end_file()?;

@@ -1,4 +1,6 @@
-//! Law 2: a name as every reader on this machine sees it, with the writes that this machine has acknowledged.
+//! Read-only views of a name: its newest version, overlaid with the writes that this machine has acknowledged.
+//!
+//! Every reader on this machine sees those writes, even before they are published.
 
 pub(crate) mod dates;
 mod entry;
@@ -34,16 +36,16 @@ use crate::{
     tree::{DraftNodes, EditableTree, Placed, TreeDraft, TreeEdit, fetch_node, join_path},
 };
 
-/// One state of a name, which never changes. It holds no lock while it waits for a peer. Cheap to clone, and all its
-/// reads are cancel-safe.
+/// An immutable snapshot of a name. It holds no lock while it waits for a peer. Cheap to clone, and all its reads are
+/// cancel-safe.
 #[derive(Clone)]
 pub struct View {
     fs: Fs,
     tree: Arc<EditableTree>,
     source: FetchJob,
-    /// The version with the unpublished writes. It keeps the directories that were read.
+    /// The version with the unpublished writes applied. It caches the directories that were read.
     draft: Arc<Mutex<TreeDraft<FetchJob>>>,
-    /// Random for each state of the unpublished writes.
+    /// A random id that changes with each unpublished write.
     revision: u64,
 }
 
@@ -73,7 +75,8 @@ impl Fs {
         volume.view(&mut *volume.state.lock().await).await
     }
 
-    /// Like [`view`](Self::view), after a short wait for the merge of a two-way name. One head lacks another's files.
+    /// Like [`view`](Self::view), but first waits briefly for the heads of a two-way name to be merged, because each
+    /// head lacks the others' files.
     ///
     /// # Errors
     /// As `view`.
@@ -84,7 +87,8 @@ impl Fs {
         self.view(name).await
     }
 
-    /// Publishes a name's journal, and returns the version that has its writes. Only that has the root of a folder.
+    /// Publishes a name's journal, and returns the version that contains its writes. An edited folder has a root CID
+    /// only once it is published.
     ///
     /// # Errors
     /// As [`view`](Self::view). Also fails if the journal cannot be published.
@@ -102,7 +106,8 @@ impl Fs {
         }
     }
 
-    /// Returns how this machine writes a name, if it does. Unpublished writes count.
+    /// Returns the kind of writer with which this machine has claimed a name, if any. Unpublished writes count as a
+    /// claim.
     pub(crate) async fn own_writer(&self, name: &str) -> Option<WriterKind> {
         let volume = self.volume(name);
         let mut state = volume.state.lock().await;
@@ -147,7 +152,7 @@ impl View {
         &self.tree
     }
 
-    /// Returns the view that has `edits` too. It copies the open directories only if another reader has this view.
+    /// Returns this view with `edits` applied. The open directories are copied only if another reader shares this view.
     pub(crate) async fn with(self, edits: &[TreeEdit]) -> Result<(Self, Placed)> {
         let mut draft = match Arc::try_unwrap(self.draft) {
             Ok(only) => only.into_inner().unwrap_or_else(PoisonError::into_inner),
@@ -157,7 +162,8 @@ impl View {
         Ok((Self { draft: Arc::new(Mutex::new(draft)), revision: rand::random(), ..self }, placed))
     }
 
-    /// Runs `read`, which polls a read of the draft once, until that lacks no node. Nodes are fetched without the lock.
+    /// Runs `read`, which polls a read of the draft once, and repeats it until no node is missing. Missing nodes are
+    /// fetched between attempts, without holding the lock.
     async fn read<T>(&self, read: impl Fn(&mut TreeDraft<FetchJob>) -> Option<Result<T>>) -> Result<T> {
         let mut fetched = HashMap::new();
         loop {
@@ -171,7 +177,8 @@ impl View {
         }
     }
 
-    /// Returns the link at `path`, if there is one. The link to an edited directory tells only that it is a directory.
+    /// Returns the link at `path`, if there is one. The link to an edited directory is stale, and shows only that it is
+    /// a directory.
     ///
     /// # Errors
     /// Fails if a directory above it cannot be read.
@@ -180,12 +187,13 @@ impl View {
         self.read(|draft| draft.link(path).now_or_never()).await
     }
 
-    /// Returns what a version with this view's writes has at `path`, unless it is an edited directory.
+    /// Returns the root that `path` will have once this view's writes are published, or `Some(None)` if the path does
+    /// not exist. Returns `None` for an edited directory, whose root is not known yet.
     pub(crate) async fn published_cid(&self, path: &[String]) -> Result<Option<Option<Cid>>> {
         self.read(|draft| draft.unedited_cid(path).now_or_never()).await
     }
 
-    /// Returns a text that differs whenever anything at or below `path` does. That of the top takes no read.
+    /// Returns a tag that changes whenever anything at or below `path` changes. For the root, no read is needed.
     ///
     /// # Errors
     /// Fails if a directory above it cannot be read.
@@ -223,7 +231,7 @@ impl View {
         self.read(|draft| draft.edited_metadata(path).now_or_never()).await
     }
 
-    /// Like [`links`](Self::links), for a walk of the whole tree: the view does not keep a directory for that.
+    /// Like [`links`](Self::links), but does not cache the directory in the view. Use it for walks of the whole tree.
     pub(crate) async fn links_in_passing(&self, path: &[String]) -> Result<Vec<(String, ChildLink)>> {
         let directory = self.lookup(path).await?.filter(|entry| entry.kind == ContentKind::Directory);
         let Some(entry) = directory else { return Err(FsError::NoFolder(join_path(&self.tree.name, path))) };
@@ -235,7 +243,7 @@ impl View {
         Ok(links)
     }
 
-    /// Returns whether it holds so many directories that it should be opened anew.
+    /// Returns whether the view has cached so many directories that it should be reopened.
     pub fn is_crowded(&self) -> bool {
         lock(&self.draft).is_crowded()
     }

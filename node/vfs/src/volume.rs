@@ -1,4 +1,5 @@
-//! What this machine keeps in memory for one name: its journal and view, and the lock under which it is published.
+//! Holds the in-memory state of each name, called its *volume*: the journal, the current view, and the lock for
+//! publishing.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -26,10 +27,10 @@ use crate::{
     two_way::{MergedState, StateShelving, acknowledged},
 };
 
-/// Volumes that stay open although nothing uses them. Each holds the directories that were read last.
+/// Number of open volumes above which the unused ones are closed. Each caches its most recently read directories.
 const MAX_IDLE: usize = 8;
 
-/// One name, or for reading only an earlier version of it. Cheap to clone.
+/// A handle to the in-memory state of one name, or of a read-only earlier version of it. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct Volume {
     pub(crate) fs: Fs,
@@ -38,47 +39,47 @@ pub(crate) struct Volume {
 
 #[derive(Default, Debug)]
 pub(crate) struct VolumeShared {
-    /// In composed Unicode form.
+    /// The name, in composed Unicode form.
     pub(crate) name: String,
     /// The name's lock, held while a version is made. It is taken before `state`.
     pub(crate) publisher: tokio::sync::Mutex<Publisher>,
     pub(crate) state: tokio::sync::Mutex<VolumeState>,
     /// The commands that wait for the name's lock.
     pub(crate) queue: Mutex<Vec<QueuedEdits>>,
-    /// The paths whose content is arriving, in composed form.
+    /// The paths whose content is being uploaded, in composed Unicode form.
     pub(crate) uploads: Mutex<Vec<TreePath>>,
     /// Held while uploads are compared with what the name has, and then added. It is taken before `publisher`.
     pub(crate) placing: tokio::sync::Mutex<()>,
     /// Held while a version is searched for rewritten files. It is taken before `publisher`.
     pub(crate) examining: tokio::sync::Mutex<()>,
-    /// Whether a task watches over unsettled versions.
+    /// Whether a task is tracking unsettled versions: edits that the real head may not contain.
     pub(crate) is_unsettled: AtomicBool,
 }
 
-/// What the holder of a name's lock knows.
+/// The state that a name's lock protects.
 #[derive(Default, Debug)]
 pub(crate) struct Publisher {
-    /// The last version that this run made of the journal, and when.
+    /// The last version made from the journal since the node started, and when it was made.
     pub(crate) last: Option<(Receipt, Instant)>,
     /// This machine's edits that the real head may lack, oldest first.
     pub(crate) unsettled: Vec<UnsettledVersion>,
     pub(crate) two_way: MergedState,
     pub(crate) shelving: StateShelving,
     pub(crate) late: Option<LateWrites>,
-    /// The roots that the last version of the journal has given to git repositories.
+    /// The roots of the git repositories that the last version made from the journal changed.
     pub(crate) repositories: Vec<(TreePath, Option<Cid>)>,
 }
 
 #[derive(Default, Debug)]
 pub(crate) struct VolumeState {
-    /// The version, with the catalogue's fingerprint at the time of the lookup.
+    /// The newest known version, with the catalogue's fingerprint at the time of the lookup.
     tree: Option<(EditableTree, Fingerprint)>,
-    /// That version with the journal applied.
+    /// The version in `tree` with the journal applied.
     pub(crate) view: Option<View>,
     pub(crate) journal: VecDeque<JournalEntry>,
-    /// The highest sequence number that a version of this node contains.
+    /// The highest journal sequence number that a version of this node contains.
     pub(crate) published: u64,
-    /// The highest sequence number that was given out.
+    /// The highest journal sequence number assigned so far.
     pub(crate) last: u64,
     pub(crate) has_publisher_task: bool,
 }
@@ -97,14 +98,14 @@ impl Fs {
         let name = composed(name);
         let mut open = lock(&self.shared.volumes);
         if open.len() > MAX_IDLE && !open.contains_key(&*name) {
-            // A volume with a journal or an unsettled version is in use by its task.
+            // A volume with a journal or an unsettled version is referenced by its task, so it is kept.
             open.retain(|_, volume| Arc::strong_count(volume) > 1);
         }
         let new = || Arc::new(VolumeShared { name: name.to_string(), ..VolumeShared::default() });
         Volume { fs: self.without_login(), shared: open.entry(name.to_string()).or_insert_with(new).clone() }
     }
 
-    /// Opens the volumes in which an earlier run left work, and starts their tasks.
+    /// Opens the volumes that have unfinished work from an earlier run, and starts their tasks.
     pub(crate) fn resume_volumes(&self) -> Result<(), StoreError> {
         let mut volumes = BTreeMap::<String, VolumeShared>::new();
         for entry in journal::load(&self.deps.store)? {
@@ -151,7 +152,7 @@ impl Volume {
         }
         let mut version = self.find_version();
         if version.as_ref().is_err_and(ReadError::may_be_outdated) {
-            // Right after a start, "not found" would be a lie that clients act on.
+            // Wait for the catalogue: right after a start, a false "not found" could make clients act on it.
             self.fs.deps.inspect.wait_for_catalogue().await;
             version = self.find_version();
         }
@@ -162,7 +163,7 @@ impl Volume {
         for own in catalogue.writable(&tree.name).versions().filter(|own| own.publisher == self.fs.local()) {
             let sequence = own.lineage.writer.map_or(0, |writer| writer.sequence);
             state.last = state.last.max(sequence);
-            // A version that was published since the lookup is not in the head.
+            // A version published since the lookup is not in `tree`, so its writes must not count as published yet.
             if own.version <= tree.head.version {
                 state.published = state.published.max(sequence);
             }
@@ -171,8 +172,8 @@ impl Volume {
         Ok(tree)
     }
 
-    /// Returns the version that the name resolves to. Of several namesakes it is this machine's own, or else the only
-    /// one that restic or a drive writes, whose clients cannot name a machine.
+    /// Returns the version that the name resolves to. If several unrelated folders have this name, it prefers this
+    /// machine's own, and then the only one written by restic or a drive, whose clients cannot specify a machine.
     fn find_version(&self) -> Result<Publication, ReadError> {
         match self.fs.deps.inspect.find_version(&self.name) {
             Ok((version, _)) if version.name.as_ref().is_some_and(|name| composed(name) == self.name) => {
@@ -187,7 +188,7 @@ impl Volume {
                 let only_served = served.next().filter(|_| served.next().is_none());
                 shared.timeline_by(&self.fs.local()).or(only_served).map(|line| line.current().clone()).ok_or(why)
             }
-            // `Photos@2024` is a name like any other, unless Photos has that version.
+            // Treat `Photos@2024` as an ordinary unknown name, unless `Photos` has that version.
             Err(
                 ReadError::FreshRoot(_)
                 | ReadError::NotCidOrName(_)
@@ -209,13 +210,15 @@ impl Volume {
         'replay: loop {
             let mut view = View::of(&self.fs, tree.clone());
             for at in 0..entries.len() {
-                // In a two-way name, what a write did not expect becomes a conflict copy.
+                // In a two-way name, content that a write did not expect becomes a conflict copy instead of failing the
+                // write.
                 let edits = entries[at].checked_edits();
                 let edits = if tree.head.lineage.has_state { acknowledged(&edits) } else { edits };
                 match view.with(&edits).await {
                     Ok((changed, _)) => view = changed,
                     Err(why @ (FsError::Read(_) | FsError::TooLarge(_))) => return Err(why),
-                    // Another machine's change is in the way. The publisher task saves the content elsewhere.
+                    // The write conflicts with another machine's change. The publisher task saves its content under
+                    // another name.
                     Err(_) => {
                         entries.remove(at);
                         continue 'replay;

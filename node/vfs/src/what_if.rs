@@ -1,4 +1,4 @@
-//! What the loss of machines would cost: computed from the holders of every chunk, or tried in a drill.
+//! Forecasts what the loss of some machines would cost, from the holders of every chunk, and runs restore tests.
 
 mod files;
 
@@ -26,27 +26,27 @@ use crate::{
 pub struct LossForecast {
     /// The number of files, in current versions, with a chunk that no other machine has.
     pub lost_files: u64,
-    /// Their whole size.
+    /// The total size of those files.
     pub lost_bytes: u64,
-    /// The paths of the first of them.
+    /// The paths of those files, up to a limit.
     pub lost_paths: Vec<String>,
-    /// References to the names whose current version has such chunks.
+    /// References to the names whose current version would lose chunks.
     pub lost: Vec<String>,
-    /// The other names that have some of them, in earlier versions or in the trash.
+    /// The other names that would lose chunks, in earlier versions or in the trash.
     pub lost_history: Vec<String>,
-    /// The removed content that only this machine's pins keep, if it is among the dead.
+    /// Removed content that only this machine's pins keep. Set only if this machine is among those assumed lost.
     pub lost_pins: Vec<String>,
-    /// The versions in which those chunks were found.
+    /// The versions in which the lost chunks were found.
     pub endangered: Vec<Publication>,
     /// The bytes that each of the other machines would fetch.
     pub copied: BTreeMap<PeerId, u64>,
     /// The other machines that store copies and did not answer. They count as lost too.
     pub silent: BTreeSet<PeerId>,
-    /// Whether this machine is new or wiped, and no other has told it all names. Then more may be lost.
+    /// Whether this machine is new or wiped, and has not received the full catalogue. If so, more may be lost.
     pub may_lack_names: bool,
 }
 
-/// Asks the survivors which chunks they have. Memory is 16 bytes for each chunk that is lost or copied.
+/// Asks the surviving machines which chunks they have. Uses 16 bytes of memory per chunk that is lost or copied.
 struct SurvivorCount {
     fs: Fs,
     dead: BTreeSet<PeerId>,
@@ -62,7 +62,7 @@ struct SurvivorCount {
 enum VersionFate {
     Survives,
     LosesChunks,
-    /// Its manifest is out of reach already, so there is no telling which files survive.
+    /// The version's manifest is already unreachable, so it is unknown which files would survive.
     Unlisted,
 }
 
@@ -72,7 +72,7 @@ impl SurvivorCount {
         let mut is_lost = false;
         let mut roots = HashSet::new();
         for head in &live.heads {
-            // Two heads may lack the same chunk, which their difference would not show.
+            // List each head in full: two heads may lack the same chunk, which their difference would not show.
             base = None;
             let fate = self.fate(head, &mut base).await;
             if fate == VersionFate::Survives || !roots.insert(head.root) {
@@ -95,7 +95,7 @@ impl SurvivorCount {
         }
     }
 
-    /// Adds the pins of content that has left the trash. Repair keeps no copies of that.
+    /// Adds the pins of content that is no longer even in the trash. Repair keeps no copies of such content.
     async fn add_pins(&mut self) -> Result<()> {
         let endangered = self.forecast.endangered.len();
         for pin in load_pins(&self.fs.deps.store)? {
@@ -115,12 +115,13 @@ impl SurvivorCount {
                     .push(pin.name().and(pinned.name.clone()).unwrap_or_else(|| pinned.root.to_string()));
             }
         }
-        // The others would free them again.
+        // Do not list pinned versions as endangered, because the other machines would free any new copies again.
         self.forecast.endangered.truncate(endangered);
         Ok(())
     }
 
-    /// Asks for the chunks that `version` has beyond `base`, and makes it the next base.
+    /// Finds the holders of the chunks of `version` that are not in `base`, and then sets `base` to this version's
+    /// manifest.
     async fn fate(&mut self, version: &Publication, base: &mut Option<ManifestRef>) -> VersionFate {
         let job = self.fs.listing_job(version);
         let mut listed = ListedChunks::new(version, *base, &job);
@@ -148,7 +149,7 @@ impl SurvivorCount {
 
     fn count_repair(&mut self, chunk: &ChunkRef, holders: &[PeerId], replicas: u8) {
         let bytes = u64::from(chunk.length);
-        // As in repair, the nearest machines that have the chunk or room for it become its replica set.
+        // As in repair, the new replica set is the nearest machines that have the chunk or free space for it.
         let mut heirs = self.fs.deps.locate.candidates_cached(&chunk.key(), usize::from(replicas) + self.dead.len());
         heirs.retain(|peer| !self.dead.contains(peer) && (holders.contains(peer) || !self.full.contains(peer)));
         heirs.truncate(replicas.into());
@@ -160,10 +161,10 @@ impl SurvivorCount {
 }
 
 impl Fs {
-    /// Returns what would be lost or copied if the `dead` died now. Cancel-safe.
+    /// Returns what would be lost or copied if the `dead` machines failed now. Cancel-safe.
     ///
     /// # Errors
-    /// Fails if the store does.
+    /// Fails if the store fails.
     #[boxed]
     pub async fn what_if(
         &self,
@@ -204,10 +205,11 @@ impl Fs {
         Ok(LossForecast { silent, may_lack_names, ..replica_count.forecast })
     }
 
-    /// Rebuilds the `suspects`, and random files of the names that want `min_replicas` or more, from the other machines.
+    /// Runs a restore test: reads back from the other machines the `suspects`, and random files of the names that have
+    /// at least `min_replicas` copies configured.
     ///
     /// # Errors
-    /// Fails if the store does.
+    /// Fails if the store fails.
     #[boxed]
     pub async fn drill(
         &self,

@@ -1,8 +1,9 @@
-//! The steps that every new tree takes on its way to a version, from any front.
+//! The commit steps shared by all frontends: replicates a new tree and prepares its version for publication.
 //!
 //! ```text
-//! build_on(base) ─▶ store(tree) ─▶ finish ─▶ NewVersion::publish
-//! what is trusted   all the rest   is it outdated, and on what terms
+//! build_on(base) ─▶ store(tree) ─────▶ finish ─────────▶ NewVersion::publish
+//! decide what to    replicate the      check that it is
+//! trust             other chunks       current, set terms
 //! ```
 
 use p2p_node_cluster::{
@@ -23,10 +24,10 @@ use crate::{
     tree::{DraftNodes, EditableTree, StoredTree, TreeRoots, submit_all},
 };
 
-/// The version that a commit is to make.
+/// Describes the version that a commit will create.
 pub(crate) struct CommitTarget {
     pub(crate) name: Option<String>,
-    /// It also tells an edit, a whole tree and a two-way state from each other.
+    /// The variant also determines whether this is an edit, a whole tree or a two-way state.
     pub(crate) parent: VersionParent,
     pub(crate) key: Option<ContentKey>,
     pub(crate) replicas: u8,
@@ -50,16 +51,17 @@ impl CommitTarget {
 /// How far a commit relies on the chunks of an earlier version.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum BaseTrust {
-    /// It is live and was acknowledged with enough copies, so no machine frees its chunks and repair keeps them.
+    /// The version is live and was acknowledged with enough copies, so no machine frees its chunks and repair maintains
+    /// them.
     Trusted,
-    /// So it seems, but neither its publisher nor a quorum can say whether it was dropped.
+    /// The version appears trustworthy, but neither its publisher nor a quorum is reachable to confirm that it is live.
     Unconfirmed,
-    /// Its chunks must be renewed.
+    /// The version's chunks must be renewed.
     Untrusted,
 }
 
 impl BaseTrust {
-    /// Judges `base` for a new version with this many copies, without asking a peer.
+    /// Decides how far a new version with `replicas` copies can trust `base`, without asking any peer.
     pub(crate) fn of(fs: &Fs, base: &Publication, replicas: u8) -> Self {
         let live = fs.deps.catalogue.version(&base.publisher, &base.key(), base.version);
         let is_live = live.is_some_and(|live| live.root == base.root);
@@ -67,14 +69,14 @@ impl BaseTrust {
     }
 }
 
-/// One attempt at a version. Dropping it publishes nothing.
+/// One attempt to commit a version. Dropping it publishes nothing.
 pub(crate) struct VersionCommit<'a> {
     fs: &'a Fs,
     target: CommitTarget,
-    /// Only what the tree has beyond this version is examined.
+    /// The base version. Only chunks of the new tree that are not in the base are examined.
     base: Option<(&'a EditableTree, BaseTrust)>,
     sent: Option<SentCopies>,
-    /// Nodes that are stored although the base has them.
+    /// DAG nodes to store again even though the base contains them.
     resent: Vec<Chunk>,
     /// Why an untrusted base could not be renewed.
     incomplete: Option<FsError>,
@@ -85,17 +87,17 @@ impl<'a> VersionCommit<'a> {
         Self { fs, target, base: None, sent: None, resent: Vec::new(), incomplete: None }
     }
 
-    /// Spares the chunks of `base`, which has the target's key, as far as that is safe.
+    /// Skips re-sending the chunks of `base` where that is safe. `base` must have the same content key as the target.
     pub(crate) async fn build_on(&mut self, base: &'a EditableTree) -> Result<BaseTrust> {
         let mut trust = BaseTrust::of(self.fs, &base.head, self.target.replicas);
-        // An edit has nothing but its base, and must work offline. Its rebase finds out later what was freed.
+        // An edit cannot do without its base, and must work offline. A later rebase detects any freed chunks.
         if self.target.edited_head().is_none() {
             if trust == BaseTrust::Untrusted {
                 return Ok(trust);
             }
             if self.may_be_freed(base).await {
                 if self.fs.deps.locate.reachable() == 0 {
-                    // Alone, a machine publishes only what it holds whole.
+                    // With no peer reachable, publish only if this machine holds every chunk of the base.
                     self.fs.renew(&base.head, |_| true).await?;
                 } else {
                     trust = BaseTrust::Unconfirmed;
@@ -106,7 +108,7 @@ impl<'a> VersionCommit<'a> {
         Ok(trust)
     }
 
-    /// Returns whether the publisher of `base` may have dropped it long ago, unknown to this machine.
+    /// Returns whether the publisher of `base` may have dropped it long ago without this machine knowing.
     async fn may_be_freed(&self, base: &EditableTree) -> bool {
         let deps = &self.fs.deps;
         if base.head.publisher == self.fs.local() {
@@ -119,8 +121,8 @@ impl<'a> VersionCommit<'a> {
         !deps.locate.connected().contains(&base.head.publisher) && !deps.catalogue_sync.refresh(&base.name).await
     }
 
-    /// Says that the writer has `sent` all content beyond the base. If that was recent and made enough copies, the
-    /// content is not confirmed again.
+    /// Records that the writer has already sent all content that is not in the base. If `sent` is recent and made
+    /// enough copies, that content is not confirmed again.
     pub(crate) fn rely_on(&mut self, sent: SentCopies) {
         let awaited = if self.target.wait.leaves_slow { QUICK_COPIES } else { u8::MAX };
         let possible = self.fs.deps.locate.seen().min(self.target.replicas.min(awaited).into());
@@ -129,12 +131,12 @@ impl<'a> VersionCommit<'a> {
         }
     }
 
-    /// Has `nodes` stored with the tree, even if the base has them.
+    /// Stores `nodes` with the tree, even if the base already contains them.
     pub(crate) fn resend(&mut self, nodes: impl IntoIterator<Item = Chunk>) {
         self.resent.extend(nodes);
     }
 
-    /// Gives copies to every chunk of the tree that the commit does not rely on, and to its manifest.
+    /// Replicates the tree's manifest, and every chunk that is neither in a trusted base nor already sent.
     pub(crate) async fn store(
         &mut self,
         nodes: &DraftNodes<FetchJob>,
@@ -152,7 +154,7 @@ impl<'a> VersionCommit<'a> {
         if let Some((base, BaseTrust::Untrusted)) = self.base
             && !wait.local
         {
-            // A lost file blocks no edit of another one.
+            // Report a failure without failing the commit: a lost file must not block edits of other files.
             self.incomplete = self.fs.renew(&base.head, |_| true).await.err();
         }
         let report = job.finish().await?;
@@ -160,7 +162,7 @@ impl<'a> VersionCommit<'a> {
         Ok((self.draft(roots, kind, stored), report))
     }
 
-    /// Describes a stored tree whose plaintext is of this `kind`.
+    /// Builds the publication draft for a stored tree. `kind` is the kind of its plaintext.
     pub(crate) fn draft(&self, roots: TreeRoots, kind: ContentKind, stored: StoredTree) -> PublicationDraft {
         let CommitTarget { name, parent, key, replicas, .. } = &self.target;
         let mut draft = PublicationDraft {
@@ -181,20 +183,23 @@ impl<'a> VersionCommit<'a> {
         if let Some(key) = key.clone() {
             draft.root = Cid { codec: Codec::Raw, ..roots.content };
             draft.kind = ContentKind::Sealed;
-            // All members can read named content; unnamed content needs the printed key.
+            // Named content stores its wrapped key, so that all members can read it. Unnamed content needs the key
+            // printed for the user.
             if name.is_some() {
                 draft.wrapped_key = self.fs.wrap_key(&RootKey { codec: roots.content.codec, key });
             }
         }
         if let Some(head) = self.target.edited_head() {
             draft.label.clone_from(&head.label);
-            // Wrapped anew, a key from before a rotation would pass for one that no excluded machine knows.
+            // Keep the existing wrapping. Re-wrapping a key from before a key rotation would hide that a locked-out
+            // machine may know it.
             draft.wrapped_key = head.wrapped_key;
         }
         draft
     }
 
-    /// Fails with [`PublishError::Outdated`] if something that the commit relies on has ended. A new attempt can work.
+    /// Fails with [`PublishError::Outdated`] if the edited head has changed, the trusted base was dropped, or the
+    /// content was sent too long ago. The commit can then be retried.
     pub(crate) fn check_current(&self) -> Result<()> {
         let is_overtaken = match self.target.edited_head() {
             Some(head) => self.fs.follow(head)?.root != head.root,
@@ -211,8 +216,8 @@ impl<'a> VersionCommit<'a> {
         Ok(())
     }
 
-    /// Returns the version to publish, unless it is [outdated](Self::check_current). It is provisional unless
-    /// `is_fresh` says that it can have missed no other. The caller holds the name's lock.
+    /// Returns the version to publish, unless it is [outdated](Self::check_current). The version is marked provisional
+    /// unless `is_fresh` says that no newer version can have been missed. The caller holds the name's lock.
     pub(crate) fn finish(
         &self,
         draft: PublicationDraft,

@@ -1,6 +1,6 @@
-//! Turns edits into a version of the head that they find. No file content is read.
+//! Applies edits to the current head of a name and commits the result. No file content is read.
 //!
-//! Commands that wait for the same name share a version.
+//! Commands that are queued for the same name are batched into one version.
 
 use std::collections::HashSet;
 
@@ -23,19 +23,20 @@ use crate::{
     volume::{Publisher, Volume},
 };
 
-/// Attempts at a name that others keep changing. Each failure means that another version succeeded.
+/// Maximum commit attempts while others keep changing the name. Each failure means that another commit succeeded.
 const MAX_ATTEMPTS: usize = 16;
-/// Commands that may wait for one name. Each has a client connection, and a process has about this many.
+/// Maximum number of commands queued for one name. Each holds a client connection, and a process can have about this
+/// many open.
 const MAX_WAITING: usize = 1024;
 
-/// Where edits come from. The text is the label of the device that has made them, if one has.
+/// Where edits come from. The string is the label of the device that made them, if any.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum EditSource<'a> {
     /// A command that waits for its answer.
     Command(Option<&'a str>),
     /// The journal, whose writer was checked when the writes were acknowledged.
     Journal(SoleWriter, Option<&'a str>),
-    /// This version of this machine, which the head lacks.
+    /// A version published by this machine whose changes the head lacks.
     Rebase(&'a Publication),
 }
 
@@ -44,7 +45,8 @@ impl<'a> EditSource<'a> {
         if let Self::Command(device) | Self::Journal(_, device) = self { device } else { None }
     }
 
-    /// Returns the writer to which the edits were acknowledged. A version of `late` writes does not name it.
+    /// Returns the writer to which the edits were acknowledged. A version made of late writes does not record its
+    /// writer, so `late` supplies it.
     fn writer(self, late: Option<LateWrites>) -> Option<SoleWriter> {
         match self {
             Self::Command(_) => None,
@@ -55,7 +57,8 @@ impl<'a> EditSource<'a> {
         }
     }
 
-    /// Returns the `groups` as they are applied to `view`. A command's are extended here, where the head is known.
+    /// Returns `groups` as they will be applied to `view`. A command's edits are extended to SQLite log files here,
+    /// because the head is now known.
     pub(crate) async fn extend(
         self,
         view: &View,
@@ -69,10 +72,10 @@ impl<'a> EditSource<'a> {
         }
     }
 
-    /// Returns the source of the same edits in the name that theirs was renamed to.
+    /// Returns the source to use when the edits are forwarded to the new name of a renamed folder.
     pub(crate) fn forwarded(self) -> Self {
         let writer = self.writer(None);
-        // The number of the write would count the other name's own journal as published. Those numbers are dates.
+        // Reset the sequence number, which is a timestamp: it would mark the new name's own journal as published.
         let writer = writer.map(|writer| SoleWriter { sequence: writer.sequence.min(1), ..writer });
         writer.map_or(Self::Command(self.device()), |writer| Self::Journal(writer, self.device()))
     }
@@ -95,8 +98,8 @@ impl QueuedEdits {
 }
 
 impl Volume {
-    /// Applies a command's `groups` in order, each wholly or not at all, and publishes one version of them and of
-    /// concurrent commands. Once they have left the queue, that completes even if the caller is cancelled.
+    /// Applies a command's `groups` in order, each atomically, and publishes them in one version with the edits of
+    /// concurrent commands. Once the edits have left the queue, the commit completes even if the caller is cancelled.
     pub(crate) async fn edit(
         &self,
         tree: EditableTree,
@@ -148,14 +151,14 @@ impl Volume {
             let receipt = match &all {
                 Ok(all) => Ok(Receipt { placed: placed.by_ref().take(groups.len()).collect(), ..all.clone() }),
                 Err(why) if is_alone => Err(why.clone()),
-                // The content of another request may be the cause.
+                // Another request in the batch may have caused the failure, so retry this one alone.
                 Err(_) => self.commit_edits(publisher, &tree, &groups, wait, source).await,
             };
             let _cancelled = reply.send(receipt);
         }
     }
 
-    /// Applies `groups` to the head that continues `seen`, and again if another version comes first.
+    /// Applies `groups` to the head that continues `seen`, and retries if another version is published first.
     pub(crate) async fn commit_edits(
         &self,
         publisher: &mut Publisher,
@@ -191,7 +194,7 @@ impl Volume {
                 for edit in group {
                     match edit {
                         TreeEdit::Expect { .. } => {}
-                        // A removal seals nothing that the holder of an old key could not read before.
+                        // A removal encrypts no new content, so it is safe even with an old key and needs no key check.
                         TreeEdit::Remove { path } => self.fs.check_removal(&tree.head, path).await?,
                         _ => self.fs.check_claim(&tree.head, None).and_then(|()| self.fs.check_key(tree))?,
                     }
@@ -209,7 +212,8 @@ impl Volume {
         if is_known || !self.fs.has_lost_claim(head, writer) {
             return is_known;
         }
-        // The rest of the journal will find a head of this machine, which shows no loss.
+        // Mark the rest of the journal as late too. It will be applied to a head published by this machine, where the
+        // lost claim is no longer detectable.
         let sequence = self.state.lock().await.last.max(writer.sequence);
         publisher.late = Some(LateWrites { last: SoleWriter { sequence, ..writer }, root: None });
         true
@@ -243,10 +247,11 @@ impl Volume {
                 let is_looking = writer.kind == WriterKind::Drive
                     && claim.is_none_or(|claim| claim == LOCK_CLAIM)
                     && groups.iter().all(|group| has_only_side_effects(group));
-                // Such a version does not name its last write. Repeating these after a crash does no harm.
+                // A version with only side-effect files does not record its last write. Replaying such writes after a
+                // crash is harmless.
                 (if is_looking { claim } else { Some(writer) }, VersionParent::Edit(head))
             }
-            // A version with a change that does not fit stays a head.
+            // If a change could not be applied, the original version must remain a conflicting head.
             EditSource::Rebase(own) if placed.iter().any(Result::is_err) => {
                 (own.lineage.writer.or(fs.own_claim(&head)), VersionParent::Edit(head))
             }
@@ -256,7 +261,8 @@ impl Volume {
             }
         };
         let is_late = self.are_late(publisher, &tree.head, source).await;
-        // The version then lacks the number of its last write too. What a crash repeats fits, or is saved elsewhere.
+        // A version of late writes does not record its last write either. Writes replayed after a crash either apply
+        // again or are saved under another name.
         let writer = if is_late { fs.own_claim(&tree.head) } else { writer };
         let is_unchanged = roots == tree.roots() && matches!(parent, VersionParent::Edit(_));
         let mut commit = VersionCommit::new(fs, CommitTarget::editing(&tree, parent, wait));
@@ -266,7 +272,7 @@ impl Volume {
             if receipt.placed.iter().any(Result::is_ok) {
                 confirm_root(&nodes, root, &job).await?;
             }
-            // The edits may well change a newer version.
+            // The edits change nothing in this head, but they may change a newer one.
             self.ask_peers(wait).await;
             commit.check_current()?;
             return Ok(Receipt { report: Some(job.finish().await?), ..receipt });
@@ -274,7 +280,8 @@ impl Volume {
 
         commit.build_on(&tree).await?;
         let (draft, report) = commit.store(&nodes, roots, tree.head.kind).await?;
-        // Asking as late as possible leaves other machines the least time to edit the same version.
+        // Ask for newer versions as late as possible, which minimises the window for a concurrent edit of the same
+        // version.
         let is_fresh = self.ask_peers(wait).await;
         let new = commit.finish(draft, writer, is_fresh)?;
         let is_command = matches!(source, EditSource::Command(_));
@@ -293,11 +300,11 @@ impl Volume {
         Ok(Receipt { publication, report: Some(report), ..receipt })
     }
 
-    /// Repeats the head that continues `seen` with another claim, or with none.
+    /// Republishes the head that continues `seen` with the claim `writer`, or with no claim.
     pub(crate) async fn commit_claim(&self, seen: &Publication, writer: Option<SoleWriter>) -> Result<Receipt> {
         let mut publisher = self.publisher.lock().await;
         if writer.is_none() {
-            // This machine's own last writes would claim the name again.
+            // Publish this machine's pending writes first, or they would claim the name again.
             self.publish_earlier_writes(&mut publisher).await?;
         }
         let is_provisional = !self.ask_peers(CopyWait::default()).await;
@@ -318,13 +325,13 @@ impl Volume {
         Ok(Receipt::of(self.publish_edit(&mut publisher, &head, new, Some(Vec::new())).await?))
     }
 
-    /// Asks for newer versions, and returns whether none can be missing.
+    /// Asks the peers for newer versions. Returns `true` if a quorum answered, so that no version can have been missed.
     async fn ask_peers(&self, wait: CopyWait) -> bool {
         !wait.local && self.fs.deps.catalogue_sync.refresh(&self.published_name()).await
     }
 }
 
-/// Returns the entries that `changes` delete or replace. One that only moves is not among them.
+/// Returns the entries that `changes` delete or replace, excluding entries that are only moved.
 pub(crate) fn deleted(changes: &[PathChange]) -> Vec<(Vec<String>, p2p_protocol::Cid)> {
     let added: HashSet<_> = changes.iter().filter_map(|change| Some(change.new?.cid)).collect();
     let gone = changes.iter().filter_map(|change| Some((change.path.clone(), change.old?.cid)));

@@ -1,4 +1,4 @@
-//! Turns a whole tree into a version: an add, an import, a round of a synced folder, or a new name.
+//! Commits a whole tree as a version, for an add, an import, a round of a synced folder, or a new name.
 
 use p2p_node_cluster::{
     copies::replicate::ReplicationReport,
@@ -28,7 +28,7 @@ use crate::{
 pub(crate) enum NewRoot {
     /// An empty folder.
     Empty,
-    /// Content whose chunks are stored and listed.
+    /// Content whose chunks and manifest are already stored.
     Listed {
         content: Box<IngestOutcome>,
         /// Its file name, if it has one.
@@ -36,8 +36,8 @@ pub(crate) enum NewRoot {
         /// Its path as the user typed it.
         shown: String,
     },
-    /// A stored folder. Only what it has beyond the version `old`, which has the same key, is examined, and
-    /// confirmed unless it was `sent`.
+    /// A stored folder. Only chunks that are not in `old`, which has the same content key, are examined. Their copies
+    /// are confirmed unless `sent` covers them.
     Folder { root: TreeRoots, old: Option<Box<EditableTree>>, sent: Option<SentCopies> },
     /// A stored file or folder with the file name `label`.
     Upload { root: TreeRoots, kind: ContentKind, label: String },
@@ -50,9 +50,9 @@ pub(crate) enum NewRoot {
 pub(crate) struct WholeTree {
     pub(crate) request: TreeRequest,
     pub(crate) parent: VersionParent,
-    /// The version that the tree is a change of.
+    /// The version that the tree is based on.
     pub(crate) previous: Option<Publication>,
-    /// The roots of the heads that the name had.
+    /// The roots of the name's heads when the transaction began.
     pub(crate) known_roots: Vec<Cid>,
     pub(crate) key: Option<ContentKey>,
     /// Whether the name is encrypted.
@@ -61,15 +61,15 @@ pub(crate) struct WholeTree {
     pub(crate) preserve: bool,
     /// The policy of the name that the tree is copied from.
     pub(crate) copied: Option<NamePolicy>,
-    /// Whether a quorum answered, once the peers have been asked for newer versions.
+    /// Whether a quorum answered the query for newer versions. `None` until the peers have been asked.
     pub(crate) is_fresh: Option<bool>,
     pub(crate) root: NewRoot,
-    /// Unix milliseconds, if the version's time is not that of its commit.
+    /// The version's time in Unix milliseconds, if it differs from the time of the commit.
     pub(crate) time: Option<u64>,
 }
 
 impl WholeTree {
-    /// Checks that `author` may continue what the tree does, and returns the claim of the new version.
+    /// Checks that `author` may write to the timeline that the tree continues, and returns the new version's claim.
     pub(crate) fn claim(&self, fs: &Fs, shared: &SharedName, author: Author) -> Result<Option<SoleWriter>> {
         let current = fs.continued(shared, &self.parent).filter(|line| line.is_active()).map(Timeline::current);
         if self.request.parent == TreeParent::Nothing && shared.active().next().is_some() {
@@ -78,9 +78,10 @@ impl WholeTree {
         if author != Author::Command && shared.active().any(is_two_way) {
             return Err(FsError::TwoWay(self.request.name.clone().unwrap_or_default()));
         }
-        // A synced folder that has begun is saved beside another writer's version, and replaces nothing.
+        // A sync that is already running skips the claim check: its tree is saved beside the other writer's version and
+        // replaces nothing.
         let is_free = self.parent == VersionParent::Everything || self.request.is_resumed;
-        // A laptop that has only opened a file may sleep for weeks with its lock.
+        // A mere lock does not block commands, because a laptop that only opened a file may sleep for weeks.
         let is_only_locked =
             author == Author::Command && current.is_some_and(|current| current.lineage.writer == Some(LOCK_CLAIM));
         if let Some(current) = current.filter(|_| !is_free && !is_only_locked) {
@@ -120,7 +121,7 @@ impl<'a> WholeCommit<'a> {
         };
         let publication = &receipt.publication;
         match &whole.root {
-            // The version has another tree than the one that was stored.
+            // In a two-way name, the published tree differs from the one that was stored.
             _ if publication.lineage.has_state => {}
             NewRoot::Listed { content, .. } => {
                 if let Some(baseline) = &content.baseline {
@@ -166,7 +167,7 @@ impl<'a> WholeCommit<'a> {
                 let job = fs.begin_job(wait.replication(source.head.replicas)).await?;
                 confirm_root(&fs.nodes(&source), source.root(), &job).await?;
                 let mut draft = PublicationDraft::repeating(&source.head, 0);
-                // A file keeps its original name only for an extension that the new name lacks.
+                // A file keeps its original name as the label only if the new name has no extension.
                 if draft.kind != ContentKind::File || name.contains('.') {
                     draft.label.clone_from(&name);
                 }
@@ -215,7 +216,7 @@ impl<'a> WholeCommit<'a> {
         let is_fresh = match whole.is_fresh {
             Some(is_fresh) => is_fresh,
             None if wait.local => false,
-            // An unchanged folder replaces nothing, so it need not ask.
+            // An unchanged folder replaces nothing, so there is no need to ask for newer versions.
             None => is_unchanged || fs.deps.catalogue_sync.refresh(name).await,
         };
         let volume = fs.volume(name);
@@ -223,7 +224,8 @@ impl<'a> WholeCommit<'a> {
         volume.publish_earlier_writes(&mut publisher).await?;
         let before = catalogue.writable(name);
         let writer = whole.claim(fs, &before, author)?;
-        // A version replaces its machine's earlier ones, and a folder must not do that to an add that it has not seen.
+        // A version replaces all earlier ones from the same machine, so a sync must not publish over an add that it has
+        // not seen.
         let is_unseen = |head: &Publication| head.publisher == fs.local() && !whole.known_roots.contains(&head.root);
         if matches!(author, Author::Sync(_)) && before.active().flat_map(Timeline::heads).any(is_unseen) {
             return Err(FsError::Changed(name.to_owned()));
@@ -247,11 +249,11 @@ impl<'a> WholeCommit<'a> {
         }
         let parent = draft.parent.clone();
         let mut new = match commit.finish(draft, writer, is_fresh) {
-            // Only the author can make the tree again.
+            // A whole tree cannot be retried here, because only the author can rebuild it.
             Err(FsError::Publish(PublishError::Outdated(name))) => return Err(FsError::Changed(name)),
             new => new?,
         };
-        // A name that begins with edits of an empty folder is retained like any edited one.
+        // A name that starts as an empty folder with edits gets the same retention as any edited name.
         new.terms.is_edit = matches!(whole.root, NewRoot::Empty);
         let TreeRequest { keep, preserve, replicas: copies, .. } = whole.request;
         let time = whole.time.unwrap_or(new.time);
@@ -264,7 +266,7 @@ impl<'a> WholeCommit<'a> {
         Ok(Receipt { remarks, ..Receipt::of(publication) })
     }
 
-    /// Returns what is remarkable about the place of `added` among the versions that were there `before`.
+    /// Returns the notices about how `added` relates to the versions that existed `before`.
     fn remarks(&self, parent: &VersionParent, before: &SharedName, added: &Publication) -> Vec<VersionRemark> {
         let boxed = |version: &Publication| Box::new(version.clone());
         let is_other = |other: &&Publication| other.root != added.root;
@@ -282,7 +284,7 @@ impl<'a> WholeCommit<'a> {
         remarks
     }
 
-    /// Announces a provider record, which helps readers find the publisher. That fails on a lone node.
+    /// Announces a provider record, which helps readers find the publisher. This fails on a node without peers.
     fn announce(&self, root: Cid) {
         let network = self.fs.deps.network.clone();
         drop(self.fs.deps.tasks.task(async move {
@@ -293,8 +295,8 @@ impl<'a> WholeCommit<'a> {
     }
 }
 
-/// Describes a root without any content. Empty input or an empty file usually means a failed producer, and an empty
-/// folder a disk that is not mounted, or a new machine.
+/// If the root has no content, returns a description of its source for the error message. Empty input or an empty file
+/// usually means that the producing program failed. An empty folder usually means an unmounted disk or a new machine.
 fn emptiness(root: &NewRoot, draft: &PublicationDraft) -> Option<String> {
     match root {
         _ if draft.size > 0 => None,

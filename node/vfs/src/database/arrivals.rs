@@ -1,8 +1,9 @@
-//! Pairs a database and a log that come in two requests, as from a browser or over WebDAV.
+//! Pairs an SQLite database with its log when they are uploaded in separate requests, as from a browser or over WebDAV.
 //!
-//! A small log overtakes its database. Nothing in it says whose it is, so the database would take it for that of the
-//! file which it replaces. A log that does not follow a database therefore belongs to the next one. This is known only
-//! in memory: in doubt a log is removed, which leaves a sound database, and the log in the history.
+//! A small log can arrive before its database. A log does not identify its database, so it would be removed as
+//! belonging to the file that the new database replaces. A log that does not follow a database is therefore assigned to
+//! the next database at that path. The pairing is kept only in memory. When in doubt the log is removed, which leaves a
+//! consistent database, and the log remains in the history.
 
 use std::{collections::HashMap, sync::Mutex, time::Duration};
 
@@ -16,21 +17,21 @@ use crate::{
     tree::{TreeEdit, TreePath, WhenTaken, composed_path},
 };
 
-/// How long after a file its log may come.
+/// How long a file waits for its log to arrive.
 const LOG_WAIT: Duration = Duration::from_secs(300);
-/// How long after a log its database may come, which can be large.
+/// How long a log waits for its database, which may be a large upload.
 const DATABASE_WAIT: Duration = Duration::from_secs(3600);
-/// Files that are remembered, at about 200 bytes each. Beyond that the older half is forgotten.
+/// Maximum number of unpaired files remembered, at about 200 bytes each. At the limit, the older half is evicted.
 const MAX_UNPAIRED: usize = 4096;
 
-/// The files that have lately come alone, by their name and path in composed form.
+/// Recently uploaded files that are still unpaired, keyed by name and path in composed Unicode form.
 #[derive(Default, Debug)]
 pub(crate) struct DatabaseArrivals(Mutex<HashMap<(String, TreePath), UnpairedFile>>);
 
 #[derive(Clone, Copy, Debug)]
 struct UnpairedFile {
     until: Instant,
-    /// Unknown for a file that was moved there.
+    /// The file's root CID. `None` if the file arrived by a move.
     root: Option<Cid>,
 }
 
@@ -42,7 +43,7 @@ fn log_paths(database: &[String]) -> [TreePath; 2] {
     DatabaseLog::ALL.map(|log| with_ending(database, log.ending()))
 }
 
-/// Returns where an edit brings an entry, and its root if the edit has that.
+/// Returns the path at which an edit puts an entry, and the entry's root CID if the edit specifies it.
 fn arrival(edit: &TreeEdit) -> Option<(&TreePath, Option<Cid>)> {
     match edit {
         TreeEdit::Put { path, link, .. } => Some((path, Some(link.cid))),
@@ -52,14 +53,14 @@ fn arrival(edit: &TreeEdit) -> Option<(&TreePath, Option<Cid>)> {
 }
 
 impl DatabaseArrivals {
-    /// Notes what the `edits` have brought.
+    /// Records the arrival of every entry that `edits` put or move.
     pub(crate) fn note_edits(&self, name: &str, edits: &[TreeEdit]) {
         for (path, root) in edits.iter().filter_map(arrival) {
             self.note(name, path, root);
         }
     }
 
-    /// Notes that a file has come, and pairs it with those that wait for it.
+    /// Records that a file has arrived, and pairs it with any database or log that is waiting for it.
     pub(crate) fn note(&self, name: &str, path: &[String], root: Option<Cid>) {
         let (partners, wait) = match database_of_log(path) {
             Some(database) => (vec![database], DATABASE_WAIT),
@@ -80,12 +81,12 @@ impl DatabaseArrivals {
         unpaired.insert(key(name, path), UnpairedFile { until: now + wait, root });
     }
 
-    /// Returns whether the file at `path` has just come, and no log yet.
+    /// Returns whether the file at `path` arrived recently and has not been paired with a log yet.
     pub(crate) fn awaits_log(&self, name: &str, path: &[String]) -> bool {
         self.unpaired(name, path).is_some()
     }
 
-    /// Notes that the next log is not for the file at `path`.
+    /// Forgets the file at `path`, so that the next log is not paired with it.
     pub(crate) fn forget(&self, name: &str, path: &[String]) {
         lock(&self.0).remove(&key(name, path));
     }
@@ -96,7 +97,8 @@ impl DatabaseArrivals {
 }
 
 impl Fs {
-    /// Returns `edits` in which each database also puts the logs that have come ahead of it, so that they stay.
+    /// Returns `edits` plus a put for each log that arrived before its database, so that replacing the database does
+    /// not remove that log.
     pub(crate) async fn with_early_logs(&self, name: &str, edits: &[TreeEdit]) -> Result<Vec<TreeEdit>> {
         let mut extended = Vec::new();
         for edit in edits {
@@ -113,7 +115,8 @@ impl Fs {
         Ok(extended)
     }
 
-    /// Returns the edits that give the database at `path` these `logs`. It gets none that have come earlier.
+    /// Returns the edits that put `logs` beside the database at `path`. Logs that arrived earlier are no longer paired
+    /// with it.
     pub(crate) fn puts_of_logs(&self, name: &str, path: &[String], logs: &DatabaseLogs) -> Vec<TreeEdit> {
         for log in log_paths(path) {
             self.shared.arrivals.forget(name, &log);

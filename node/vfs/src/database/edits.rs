@@ -1,4 +1,4 @@
-//! Extends edits, so that a database that is removed, replaced or moved takes its logs and its index along.
+//! Extends edits so that removing, replacing or moving an SQLite database also affects its logs and WAL index.
 
 use std::collections::HashSet;
 
@@ -14,8 +14,8 @@ use crate::{
     two_way::{DescribedLink, describe_root},
 };
 
-/// Returns the `groups` with the edits of logs that they leave out. `view` is the tree that they will change, and
-/// `nodes` are its nodes. A group that cannot be examined gets the error in `admitted`.
+/// Returns `groups`, extended with the edits that the affected databases' logs need. `view` is the tree that they will
+/// change, and `nodes` are its DAG nodes. If a group cannot be examined, the error is stored in its slot of `admitted`.
 #[boxed]
 pub(crate) async fn keep_databases_whole(
     view: &View,
@@ -32,7 +32,7 @@ pub(crate) async fn keep_databases_whole(
             {
                 *admitted = Err(why);
             }
-            // The additions come first, because the last edit gives the outcome of its group.
+            // The added edits come first, because the last edit determines the outcome of its group.
             follower.edits.push(edit.clone());
         }
         extended.push(std::mem::take(&mut follower.edits));
@@ -40,21 +40,21 @@ pub(crate) async fn keep_databases_whole(
     extended
 }
 
-/// All its paths are in composed form.
+/// Derives the log edits for a sequence of edits. All paths in its sets are in composed Unicode form.
 struct LogFollower<'a> {
     view: &'a View,
     nodes: &'a DraftNodes<FetchJob>,
-    /// Where the author itself removes or moves an entry. What it does with a log stands.
+    /// Paths that the author's own edits remove or move away. An explicit edit of a log is never overridden.
     leaving: HashSet<TreePath>,
-    /// Where it puts one.
+    /// Paths at which the author's own edits put an entry.
     arriving: HashSet<TreePath>,
-    /// What the view has, and the edits so far have taken away.
+    /// Paths in the view that the edits so far have removed or moved away.
     gone: HashSet<TreePath>,
-    /// The current group.
+    /// The edits of the current group.
     edits: Vec<TreeEdit>,
 }
 
-/// A log or an index in the view.
+/// A log or WAL index file in the view.
 struct CompanionFile {
     ending: &'static str,
     path: TreePath,
@@ -140,7 +140,7 @@ impl<'a> LogFollower<'a> {
         Ok(())
     }
 
-    /// Removes the logs at `path` if `link` is a file that takes this path, and is not their database.
+    /// Removes the logs of `path` if `link` is a file that will occupy the path and is not the logs' own database.
     async fn put_file(&mut self, path: &[String], link: ChildLink, taken: WhenTaken) -> Result<()> {
         if self.companions(path).await?.is_empty() {
             return Ok(());
@@ -154,7 +154,7 @@ impl<'a> LogFollower<'a> {
         self.clear(path, (new.kind == StateKind::File).then_some(link)).await
     }
 
-    /// Returns whether `new` has at most another time or other attributes than the `old` file at `path`.
+    /// Returns whether `new` has the same bytes as the `old` file at `path`, ignoring times and attributes.
     async fn has_same_bytes(&self, path: &[String], old: ChildLink, new: ChildLink) -> bool {
         let entries = (self.view.lookup(path).await, self.view.describe(String::new(), new).await);
         let (Ok(Some(old_entry)), Ok(new_entry)) = entries else { return false };
@@ -163,11 +163,13 @@ impl<'a> LogFollower<'a> {
                 || self.nodes.has_same_bytes(old.cid, self.nodes, new.cid).await)
     }
 
-    /// Removes the logs of the file at `path`, which goes or gives way to `new`. Those that come with `new` stay.
+    /// Removes the logs of the file at `path`, which is being deleted or replaced by `new`. Logs that arrive with `new`
+    /// are kept.
     async fn clear(&mut self, path: &[String], new: Option<ChildLink>) -> Result<()> {
         let mut stale = self.companions(path).await?;
         stale.retain(|companion| !self.arriving.contains(&composed_path(&companion.path)));
-        // SQLite rebuilds an index that does not fit, and programs that have the path open share it.
+        // Keep the WAL index on replacement: SQLite rebuilds a mismatched index, and programs that have the path open
+        // share it.
         stale.retain(|companion| new.is_none() || companion.ending != scanner::DATABASE_INDEX);
         if stale.is_empty() {
             return Ok(());
@@ -191,7 +193,7 @@ impl<'a> LogFollower<'a> {
         self.view.fs().are_database(self.nodes, &Vec::from_iter(links.map(|link| link.cid))).await
     }
 
-    /// Returns the files that are named like logs of `path`, but for those that the author takes away itself.
+    /// Returns the files that are named like logs of `path`, except those that the author's edits remove or move.
     async fn companions(&self, path: &[String]) -> Result<Vec<CompanionFile>> {
         let mut found = Vec::new();
         for ending in companion_endings() {

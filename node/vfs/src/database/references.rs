@@ -1,4 +1,4 @@
-//! Finds the logs of a database that is read by reference.
+//! Finds the log files of an SQLite database that is read by reference.
 
 use p2p_node_cluster::copies::fetch::ChunkSource as _;
 use p2p_node_content::{
@@ -21,8 +21,8 @@ fn split_key(reference: &str) -> (&str, &str) {
 }
 
 impl Fs {
-    /// Returns the logs that hold a part of the file at `reference`, if that is a database and has any. Their
-    /// references stay with its version. Cancel-safe.
+    /// Returns the non-empty logs of the file at `reference`, if it is a database and has any. The returned references
+    /// are fixed to the database's version. Cancel-safe.
     ///
     /// # Errors
     /// Fails as [`resolve`](Self::resolve) does.
@@ -34,7 +34,7 @@ impl Fs {
         if !matches!(inspect.reference_form(path), Ok(ContentPathForm::Inside)) {
             return Ok(None);
         }
-        // Most files have no such neighbour, and so are not read.
+        // Look for logs first: most files have none, and then need not be read.
         let mut neighbours = Vec::new();
         for log in DatabaseLog::ALL {
             let reference = [path.trim_end_matches('/'), log.ending(), key].concat();
@@ -71,7 +71,7 @@ impl Fs {
         }
     }
 
-    /// Returns a reference to the same content that no later version changes.
+    /// Returns a reference to the same content that is fixed to its version, so that later versions do not affect it.
     fn with_fixed_version(&self, reference: &str) -> String {
         let reference = self.deps.inspect.normalise(reference);
         let has_key = !split_key(&reference).1.is_empty();

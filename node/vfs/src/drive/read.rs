@@ -1,4 +1,4 @@
-//! Looks entries up, lists directories and reads files. All of it is cancel-safe.
+//! The drive's read operations: lookups, directory listings and file reads. All are cancel-safe.
 
 use std::{ops::Range, time::Duration};
 
@@ -14,11 +14,11 @@ use crate::{
     tree::{TreePath, join_path},
 };
 
-/// How long a name may take to open. That waits for peers after a start, or to apply the journal to a new version.
+/// Timeout for opening a name. Opening may wait for peers after a start, or to apply the journal to a new version.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(8);
-/// How long a reference counts as resolved. One with today's date moves on.
+/// How long a resolved version reference is cached. A reference with today's date can resolve to a newer version later.
 const VERSION_LIFETIME: Duration = Duration::from_secs(1);
-/// Entries of a directory that are described at once, at 300 bytes each.
+/// Maximum number of directory entries loaded at once, at 300 bytes each.
 const PAGE_ENTRIES: usize = 16_384;
 
 pub(super) fn kind_of(kind: ContentKind) -> DriveKind {
@@ -54,11 +54,11 @@ fn is_absent(why: &FsError) -> bool {
 }
 
 impl Drive {
-    /// Returns the folder that a reference denotes. It follows its name unless the reference has a version, or is not
-    /// what the plain name resolves to.
+    /// Resolves a reference to a folder. The result follows the name's current version, unless the reference specifies
+    /// a version or resolves to something other than the plain name does.
     ///
     /// # Errors
-    /// Fails if the reference is unknown or ambiguous, or is no folder.
+    /// Fails if the reference is unknown or ambiguous, or is not a folder.
     #[boxed]
     pub async fn locate(&self, reference: &str) -> Result<DrivePath> {
         let found = self.fs.view_entry(reference).await?;
@@ -74,7 +74,7 @@ impl Drive {
         Ok(DrivePath { version: Some(self.fs.exact_reference(&tree.head)), path: found.path })
     }
 
-    /// Has this machine cache what is read, up to `bytes` or else the usual limit.
+    /// Enables this machine's read cache, limited to `bytes` or else to the default size.
     #[boxed]
     pub async fn use_cache(&self, bytes: Option<u64>) {
         self.fs.deps.fetch.size_read_cache(bytes).await;
@@ -97,13 +97,13 @@ impl Drive {
         }
         let (name, path) = at.path.split_first().ok_or(FsError::AtTop)?;
         let mut view = self.fs.view(name).await?;
-        // Left to itself, the merger would take longer than the two seconds in which a change is to show.
+        // Merge now: the background merger could miss the two-second target for showing a remote change.
         if view.tree().head.lineage.has_state && self.merged.get(name) != Some(self.fs.deps.catalogue.fingerprint()) {
             self.merged.insert(name.clone(), self.fs.deps.catalogue.fingerprint());
             let _goes_on = timeout(PEER_TIMEOUT, self.fs.prepare_two_way(&view.tree().head)).await;
             view = self.fs.view(name).await?;
         }
-        // A reference has many spellings, and a file has one.
+        // A reference can be spelled in many ways, but a drive path must match the name exactly.
         if composed(&view.tree().name) == composed(name) {
             Ok((view, path))
         } else {
@@ -111,7 +111,7 @@ impl Drive {
         }
     }
 
-    /// Returns what is at a path, with no more than its stored time.
+    /// Returns the entry at a path, without deriving a modification time if none is stored.
     pub(super) async fn find(&self, at: &DrivePath) -> Result<Option<FsEntry>> {
         match self.view(at).await {
             Ok((view, path)) => view.lookup(&path).await,
@@ -145,7 +145,8 @@ impl Drive {
         Ok(Some(DriveEntry { status: status_of(&entry), content, target: entry.target.map(Vec::from) }))
     }
 
-    /// Returns a number that changes with anything in the name of a path. Fails if that is unknown.
+    /// Returns a number that changes whenever anything in the name containing `at` changes. Fails if the name is
+    /// unknown.
     #[boxed]
     pub async fn revision(&self, at: &DrivePath) -> Result<u64> {
         let tree = self.view(at).await?.0.tree().clone();
@@ -156,14 +157,14 @@ impl Drive {
     /// Lists a directory. No content is fetched.
     ///
     /// # Errors
-    /// Fails if the root of any entry is unavailable, because programs take a missing entry for a deleted one.
+    /// Fails if the root chunk of any entry is unavailable, because programs would treat an omitted entry as deleted.
     #[boxed]
     pub async fn list(&self, at: &DrivePath) -> Result<DriveListing> {
         if at.is_top() {
             let names = timeout(OPEN_TIMEOUT, self.list_names()).await;
             return names.map_err(|_| FsError::Unanswered("the list of folders".to_owned()))?;
         }
-        // It is taken first, so that it is never newer than the entries.
+        // Read the revision first, so that it is never newer than the entries.
         let revision = Some(self.revision(at).await?);
         let (view, path) = self.view(at).await?;
         let links = view.links_in_passing(&path).await?;
@@ -176,20 +177,22 @@ impl Drive {
         Ok(DriveListing { revision, entries })
     }
 
-    /// Returns the Unix seconds of the versions and snapshots of a name. Fails if that is unknown or ambiguous.
+    /// Returns the times of a name's versions and snapshots, in Unix seconds. Fails if the name is unknown or
+    /// ambiguous.
     #[boxed]
     pub async fn version_times(&self, name: &str) -> Result<Vec<i64>> {
         let versions = self.fs.history(name).await?.into_iter().filter(|version| version.is_content());
         Ok(versions.map(|version| (version.time_milliseconds / 1000).cast_signed()).collect())
     }
 
-    /// Returns the bytes of `range` that a file has, in pieces. Fails if they are unavailable.
+    /// Reads the part of `range` that lies within the file, in pieces. Fails if the bytes are unavailable.
     #[boxed]
     pub async fn read(&self, file: &FileToken, range: Range<u64>) -> Result<Vec<Bytes>> {
         self.open(file)?.read_at(range).await
     }
 
-    /// As [`read`](Self::read), ahead of a sequential reader. A file that would flood the cache is not cached.
+    /// Like [`read`](Self::read), but prefetches for a sequential reader. A file that would flood the cache is not
+    /// cached.
     #[boxed]
     pub async fn read_ahead(&self, file: &FileToken, range: Range<u64>) -> Result<Vec<Bytes>> {
         self.open(file)?.streaming().read_at(range).await

@@ -1,4 +1,4 @@
-//! The top of the drive, whose entries are names, and moves from one name to another.
+//! Implements the drive's root directory, whose entries are the names, and moves between names.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +18,8 @@ use crate::{
     Author, CopyWait, Durability, FsEntry, FsError, If, Result, TreeParent, TreeRequest, View, tree::WhenTaken,
 };
 
-/// An encrypted name counts as a directory, because only its root says what it is.
+/// Returns a name's status from the catalogue alone. An encrypted name is reported as a directory, because only its
+/// root chunk reveals its kind.
 fn status_in_catalogue(version: &Publication) -> DriveStatus {
     DriveStatus::plain(kind_of(version.kind), ((version.time_milliseconds / 1000).cast_signed(), 0))
 }
@@ -43,7 +44,8 @@ impl Drive {
         Ok(DriveListing { revision: None, entries: names.into_iter().collect() })
     }
 
-    /// A folder that cannot be read is shown all the same, so that it holds up no listing of the names.
+    /// Looks up a name in the root directory. An unreadable folder is still shown, so that it does not block the
+    /// listing of names.
     pub(super) async fn lookup_name(&self, at: &DrivePath) -> Result<Option<DriveEntry>> {
         match timeout(PEER_TIMEOUT, self.describe(at)).await {
             Err(_)
@@ -58,7 +60,8 @@ impl Drive {
         }
     }
 
-    /// It waits for no copies, because a kernel keeps other calls out of a directory in which one is made.
+    /// Creates a name as an empty folder. Does not wait for copies, because the kernel blocks other calls in a
+    /// directory during a `mkdir` there.
     pub(super) async fn make_name(&self, at: &DrivePath, metadata: FileMetadata) -> Result<()> {
         let name = exact_name(at)?;
         let _offline = timeout(PEER_TIMEOUT, self.fs.refresh(std::slice::from_ref(&name))).await;
@@ -83,15 +86,15 @@ impl Drive {
         self.fs.remove_moved(&tree).await.map(drop)
     }
 
-    /// Returns the mark with which this content went to the trash under the name `at`.
+    /// Returns the trash marker of the name `at`, if the trashed content has this `root`.
     fn trashed_as(&self, at: &DrivePath, root: Cid) -> Option<Publication> {
         let shared = self.fs.writable(&self.fs.published_form(&at.shown()));
         let mut marks = shared.timelines().iter().filter(|line| line.is_in_trash()).map(|line| line.current());
         marks.find(|mark| mark.root.hash == root.hash).cloned()
     }
 
-    /// Moves an entry in place of `old` without reading its content. It leaves only after a version of the other name
-    /// has it.
+    /// Moves an entry to another name, replacing `old`, without reading its content. The source is removed only after a
+    /// version of the target name contains the entry.
     pub(super) async fn move_to_other_name(
         &self,
         from: &DrivePath,
@@ -120,7 +123,7 @@ impl Drive {
         } else if old.is_some() {
             return Err(FsError::Exists(to.shown()));
         } else if let Some(mark) = self.trashed_as(to, entry.link.cid) {
-            // A move that is undone, as from a file manager's trash, finds the history again.
+            // When a move is undone, as from a file manager's trash, restore the name so that it regains its history.
             self.fs.restore(mark).await?;
         } else if entry.is_directory {
             self.fs.begin_copy(&exact_name(to)?, &tree, source).await?.commit(Durability::Copies).await?;
@@ -137,7 +140,7 @@ impl Drive {
     }
 }
 
-/// Returns the name at `at`, unless a lookup would trim it.
+/// Returns the name at `at`. Fails if it has leading or trailing whitespace, which a lookup would trim.
 fn exact_name(at: &DrivePath) -> Result<String> {
     let name = at.shown();
     if name.trim() == name {

@@ -1,6 +1,7 @@
-//! Changes of the drive. Each is one transaction, which is in the journal when it returns.
+//! The drive's write operations. Each is one transaction, and is in the journal when it returns.
 //!
-//! Each looks at its paths first. The commit then finds their directories open, and waits for no peer under its lock.
+//! Each operation looks up its paths first. The commit then finds their directories already loaded, and does not wait
+//! for a peer while it holds its lock.
 
 use std::time::Duration;
 
@@ -18,7 +19,8 @@ use crate::{
     tree::{check_new_path, composed_path},
 };
 
-/// A log that is never closed is saved this often. Most copies end sooner, so that no machine sees half of them.
+/// Longest interval between saves of a file that is never closed, such as a log. Most file copies finish sooner, so
+/// other machines do not see them half-written.
 const MAX_WRITE_BACK: Duration = Duration::from_secs(600);
 
 /// Removes `old`, which is at `path`, unless it has changed or is a directory with entries.
@@ -40,7 +42,7 @@ fn check_kind(at: &DrivePath, entry: &FsEntry, wants_directory: bool) -> Result<
 }
 
 impl Transaction {
-    /// Dates the directory that has gained or lost `path`.
+    /// Sets the modification time of the parent directory of `path` to now.
     pub(super) fn touch_parent(&mut self, path: &[String]) {
         let above = &path[..path.len().saturating_sub(1)];
         self.set_directory(above, FileMetadata { mode: None, mtime: Some(file_time_now()) });
@@ -58,7 +60,7 @@ impl FileDraft {
 }
 
 impl DrivePath {
-    /// Returns the name and the path in it, unless this is the top or in a version.
+    /// Splits the path into the name and the path within it. Fails for the root directory and for a read-only version.
     fn changeable(&self) -> Result<(&String, &[String])> {
         if self.version.is_some() {
             return Err(FsError::InVersion(self.shown()));
@@ -101,10 +103,10 @@ impl Drive {
         self.lookup(at).await
     }
 
-    /// Stores a file that is still being written, as the base of further writes. No reader sees it.
+    /// Stores a file that is still being written, as the base for further writes. Readers do not see it.
     ///
     /// # Errors
-    /// Fails if the name cannot be written, a leaf that changes in part is unavailable, or there is no space.
+    /// Fails if the name cannot be written, a partly overwritten leaf is unavailable, or there is no space.
     #[boxed]
     pub async fn stage(&self, at: &DrivePath, draft: &FileDraft) -> Result<FileToken> {
         let (transaction, _) = self.begin_file(at).await?;
@@ -116,8 +118,8 @@ impl Drive {
         Ok(token)
     }
 
-    /// Returns the time after which the writes to an open file should be saved, although no program has asked. What is
-    /// [staged](Self::stage) lasts only for the grace period.
+    /// Returns how long writes to an open file may stay unsaved if no program asks for a save. The limit exists because
+    /// [staged](Self::stage) chunks last only for the grace period.
     pub fn write_back_period(&self) -> Duration {
         MAX_WRITE_BACK.min(self.fs.deps.grace_period / 4)
     }
@@ -127,17 +129,18 @@ impl Drive {
         Ok(FileToken::new(head, at.shown(), file.link))
     }
 
-    /// Puts a file at its path, and makes the folders above it again if they were removed. It may be repeated.
+    /// Saves a file at its path, and recreates its parent folders if they were removed. It is safe to retry.
     ///
     /// # Errors
-    /// As [`stage`](Self::stage). A new mode or time alone fails if the file has changed since it was seen.
+    /// Fails as [`stage`](Self::stage) does. A change of only the mode or time also fails if the file has changed since
+    /// it was opened or last saved.
     #[boxed]
     pub async fn save(&self, at: &DrivePath, draft: &FileDraft) -> Result<DriveEntry> {
         let (mut transaction, path) = self.begin_file(at).await?;
         let seen = draft.seen.as_ref().map(FileToken::root).transpose()?;
         let old = self.find(at).await?;
         let is_annotated = |old: &&FsEntry| Some(old.link.cid) == seen && !old.annotation.attributes.is_empty();
-        // Other programs' attributes, such as checksums, hold for as long as the content.
+        // Attributes set by other programs, such as checksums, stay valid as long as the content is unchanged.
         let file = if let Some(old) = old.as_ref().filter(is_annotated).filter(|_| draft.has_same_content()) {
             transaction.annotate(old, &FileAnnotation { metadata: draft.metadata(), ..old.annotation.clone() }).await?
         } else {
@@ -155,7 +158,7 @@ impl Drive {
         };
         let content = Some(self.token_of(&transaction, at, &file)?);
         match seen {
-            // The first attempt may have ended before its write was safe, so this one is committed too.
+            // This is a retry. The first attempt may have ended before its write was durable, so commit again.
             _ if old.as_ref().is_some_and(|old| old.link.cid == root) => {}
             Some(seen) if draft.has_same_content() => transaction.expect(path, If::Is(seen)),
             seen => transaction.has_read(path, seen),
@@ -164,7 +167,7 @@ impl Drive {
             transaction.mkdir(&path[..path.len() - 1], true);
             let parent = DrivePath { path: at.path[..at.path.len() - 1].to_vec(), ..at.clone() };
             if path.len() > 1 && self.find(&parent).await?.is_none() {
-                // It may have been private.
+                // The removed folder may have been private, so recreate it for the owner only.
                 transaction
                     .set_directory(&path[..path.len() - 1], FileMetadata { mode: Some(0o700), ..draft.metadata() });
             }
@@ -177,7 +180,7 @@ impl Drive {
         Ok(DriveEntry { status, content, target: None })
     }
 
-    /// Makes a directory, which at the top is a name. Fails if the path is taken or cannot be written.
+    /// Creates a directory, or a name if it is in the root directory. Fails if the path exists or cannot be written.
     #[boxed]
     pub async fn make_directory(&self, at: &DrivePath, mode: u32) -> Result<()> {
         let metadata = FileMetadata { mode: Some(mode), mtime: Some(file_time_now()) };
@@ -204,7 +207,8 @@ impl Drive {
         transaction.commit(Durability::Journal).await.map(drop)
     }
 
-    /// Sets the mode or time of a directory, or the time of a link. Those of a file are [saved](Self::save) with it.
+    /// Sets the mode or time of a directory, or the time of a symbolic link. A file's mode and time are set by
+    /// [saving](Self::save) it.
     ///
     /// # Errors
     /// Fails if there is no such entry, or it cannot be written.
@@ -223,7 +227,8 @@ impl Drive {
         transaction.commit(Durability::Journal).await.map(drop)
     }
 
-    /// Removes an empty directory, or else a file or link. Fails if there is none, or it cannot be written.
+    /// Removes an empty directory if `is_directory` is set, and otherwise a file or symbolic link. Fails if there is no
+    /// such entry, or it cannot be written.
     #[boxed]
     pub async fn remove(&self, at: &DrivePath, is_directory: bool) -> Result<()> {
         let (mut transaction, path) = self.begin(at).await?;
@@ -237,10 +242,10 @@ impl Drive {
         transaction.commit(Durability::Journal).await.map(drop)
     }
 
-    /// Moves an entry. If it `replaces`, a file may take the place of a file, and a directory that of an empty one.
+    /// Moves an entry. If `replaces` is set, a file may replace a file, and a directory may replace an empty directory.
     ///
     /// # Errors
-    /// Fails if either path cannot be written. [`FsError::OtherKey`] says that the entry must be copied instead.
+    /// Fails if either path cannot be written. [`FsError::OtherKey`] means that the entry must be copied instead.
     #[boxed]
     pub async fn rename(&self, from: &DrivePath, to: &DrivePath, replaces: bool) -> Result<()> {
         let (name, target) = to.changeable()?;

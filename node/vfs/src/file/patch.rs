@@ -1,4 +1,4 @@
-//! The writes to a file that are not stored yet.
+//! Buffers the writes to a file that have not been stored yet.
 
 use std::{collections::BTreeMap, ops::Range};
 
@@ -7,22 +7,23 @@ use serde::{Deserialize, Serialize};
 
 use super::within;
 
-/// The longest file that can be patched, as on ext4. Each save handles one link per GiB.
+/// Maximum size of a file that can be patched, the same as on ext4. Each save processes one link per GiB.
 pub const MAX_FILE_BYTES: u64 = 16 << 40;
-/// The size of a standard leaf: what is fetched to read one byte, and stored to change one.
+/// The size of a standard leaf chunk. Reading one byte fetches a whole leaf, and changing one byte stores a whole leaf.
 pub const LEAF_BYTES: u64 = p2p_protocol::chunker::STANDARD_CHUNK_BYTES as u64;
-/// Memory that a write takes beside its bytes.
+/// Memory used per write in addition to its data.
 const WRITE_OVERHEAD_BYTES: u64 = 128;
 
-/// A file as the start of a stored *base*, then zeros, with writes on top. A clone shares the bytes.
+/// A modified file, represented as a prefix of a stored *base*, followed by zeros, with writes overlaid. Clones share
+/// the written bytes.
 ///
-/// It is serialised without its [`writes`](Self::writes), which a sender can thus pass on without a copy.
+/// The [`writes`](Self::writes) are not serialised, so that a sender can transmit them separately without copying.
 #[derive(Clone, Default, Debug, Serialize, Deserialize)]
 pub struct FilePatch {
-    /// The bytes of the base that no truncation has cut off.
+    /// The length of the prefix of the base that remains after truncations.
     kept: u64,
     size: u64,
-    /// By offset. None is empty, and none overlap.
+    /// The written data by offset. Entries are never empty and never overlap.
     #[serde(skip)]
     writes: BTreeMap<u64, Bytes>,
     #[serde(skip)]
@@ -40,7 +41,7 @@ impl FilePatch {
         self.size
     }
 
-    /// Returns an upper bound of the memory that it takes.
+    /// Returns an upper bound on the memory that the patch uses.
     pub fn memory_bytes(&self) -> u64 {
         self.memory_bytes
     }
@@ -72,7 +73,7 @@ impl FilePatch {
         self.writes.insert(offset, bytes);
     }
 
-    /// Cuts the file off, or fills it up with zeros.
+    /// Sets the file's length to `size`, truncating it or extending it with zeros.
     pub fn truncate(&mut self, size: u64) {
         self.split_at(size);
         self.writes.split_off(&size);
@@ -102,14 +103,14 @@ impl FilePatch {
         self.writes_in(range).next().is_some()
     }
 
-    /// Returns a patch that reads like this one in `range`.
+    /// Returns a patch with only the writes in `range`. Reads within that range give the same result.
     #[must_use]
     pub fn only(&self, range: Range<u64>) -> Self {
         let writes = self.writes_in(range).collect();
         Self { writes, ..*self }
     }
 
-    /// Returns the bytes of the base that a read of `range` needs. They are its start, or none.
+    /// Returns the range of the base that a read of `range` needs. It is a prefix of `range`, and may be empty.
     pub fn base_range(&self, range: &Range<u64>) -> Range<u64> {
         let base = range.start..range.end.min(self.kept).max(range.start);
         let written: u64 = self.writes_in(base.clone()).map(|(_, bytes)| bytes.len() as u64).sum();

@@ -1,4 +1,4 @@
-//! Keeps the writes of devices apart: each version says whose it has, and no device drops a file that is not its own.
+//! Attributes journalled writes to devices, and keeps a snapshot before a device replaces a file that it did not write.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,10 +11,12 @@ use crate::{
     tree::{EditableTree, TreeEdit, TreePath, composed_path},
 };
 
-/// Writers that take more turns than this share a version. Two phones would otherwise make one for each photo.
+/// If the writer changes this many times or more within a batch, the writers share a version. Two phones uploading at
+/// once would otherwise create one version per photo.
 const MAX_TURNS: usize = 4;
 
-/// The roots that logins have lately put, with their ids. A file that is not among them counts as another's.
+/// Recently written file roots, each with the id of the login that wrote it. Any other file is treated as someone
+/// else's.
 pub(crate) type RecentPuts = RecentValues<(Cid, String), (), 256>;
 
 /// Returns how many of the oldest `writes` go into one version.
@@ -24,7 +26,7 @@ pub(super) fn batch_length(writes: &[JournalEntry]) -> usize {
     if turns.count() < MAX_TURNS {
         return first;
     }
-    // What one writer drops or moves of another's must be in a version first.
+    // End the batch before one writer touches another's files, so that those files are in a version first.
     let mut writers = BTreeMap::<TreePath, _>::new();
     for (at, write) in writes.iter().enumerate() {
         for path in write.edits.iter().flat_map(TreeEdit::paths).map(|path| composed_path(path)) {
@@ -39,7 +41,7 @@ pub(super) fn batch_length(writes: &[JournalEntry]) -> usize {
 }
 
 impl Fs {
-    /// Returns what history calls the authors of these `writes`, if a device is among them.
+    /// Returns the authors of `writes` as the history shows them, or `None` if no write came from a device.
     pub(super) fn devices_of(&self, writes: &[&JournalEntry]) -> Option<String> {
         let labels = BTreeSet::from_iter(writes.iter().map(|write| Some(write.login.as_ref()?.label.clone())));
         labels.last()?.as_ref()?;
@@ -47,8 +49,8 @@ impl Fs {
         Some(Vec::from_iter(named).join(" or "))
     }
 
-    /// Keeps `tree` for the trash period if a device replaces a file of it that is not its own: two phones both make an
-    /// `IMG_0001.JPG`. The caller holds the name's lock.
+    /// Keeps `tree` for the trash period if a device replaces a file that it did not write, as when two phones both
+    /// upload `IMG_0001.JPG`. The caller holds the name's lock.
     pub(super) async fn keep_replaced(&self, tree: &EditableTree, writes: &[&JournalEntry]) -> Result<()> {
         let view = View::of(self, tree.clone());
         let own = &self.shared.recent_puts;

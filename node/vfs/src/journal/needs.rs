@@ -1,7 +1,8 @@
-//! Law 17: what waiting writes need of a store, which may be full.
+//! Lists the chunks that unpublished writes need, so that garbage collection can free all others in a full store.
 //!
-//! They are applied to the newest version, whose own references protect it. Beyond that they need the content that they
-//! put, and what they replace in the version that their author saw: a conflict copy may be made of that.
+//! The writes are applied to the newest version, which its own references protect. In addition they need the content
+//! that they put, and the content that they replace in the version their author saw, from which a conflict copy may be
+//! made.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashSet},
@@ -15,17 +16,17 @@ use p2p_protocol::{Cid, Codec, dag::links, seal::WrappedKey};
 
 use crate::{Fs, FsError, Result, commit::QueuedEdits, tree::TreeEdit};
 
-/// Nodes read at a time. Most are on this disk.
+/// Maximum number of DAG nodes read concurrently. Most are on the local disk.
 const CONCURRENT_READS: usize = 32;
 
-/// The roots that waiting writes need, by the name and the key under which they are read.
+/// The roots that unpublished writes need, grouped by name and encryption key.
 type NeededRoots = BTreeMap<(String, Option<WrappedKey>), BTreeSet<Cid>>;
 
 impl Fs {
     /// Tells garbage collection which chunks the journals need, whenever it asks.
     pub(crate) async fn report_needed_chunks(self) {
         let mut questions = self.deps.references.questions_to_writer();
-        // A collection asks once for each page of rows.
+        // Cache the answer, because garbage collection asks once for each page of the reference table.
         let mut listed = NeededRoots::new();
         let mut chunks = Arc::<NeededChunks>::default();
         while let Some(reply) = questions.recv().await {
@@ -58,7 +59,8 @@ impl Fs {
         all
     }
 
-    /// Fails if a node is on a machine that is away, because its children may be here.
+    /// Returns all chunks reachable from the roots. Fails if a DAG node is only on an offline machine, because its
+    /// children may be stored here.
     async fn chunks_below(&self, all: &NeededRoots) -> Result<NeededChunks> {
         let mut needed = NeededChunks::default();
         for ((name, wrapped_key), roots) in all {
@@ -91,7 +93,8 @@ impl Fs {
         Ok(needed)
     }
 
-    /// Returns whether a removal is in the journal of `name` or behind it. The writes before it then share its reserve.
+    /// Returns whether a removal is in the journal of `name` or queued behind it. If so, the earlier writes may use the
+    /// space that is reserved for removals.
     pub(crate) async fn has_waiting_removal(&self, name: &str) -> bool {
         let name = p2p_node_util::plain_text::composed(name);
         if !lock(&self.shared.journals).contains_key(&*name) {

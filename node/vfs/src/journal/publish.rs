@@ -21,30 +21,33 @@ use crate::{
     volume::{Publisher, Volume, VolumeState},
 };
 
-/// Time without a write after which a version is made. A program that saves in several steps takes less.
+/// Idle time after the last write before a version is published. The steps of one save are closer together than this.
 const QUIET: Duration = Duration::from_secs(2);
-/// The same for a two-way name, whose saves are to be on the other disks within three seconds.
+/// Idle time before publishing a two-way name, whose saves should reach the other disks within three seconds.
 const TWO_WAY_QUIET: Duration = Duration::from_secs(1);
-/// The same after the [last step](WriteStep::Last) of a save, which other mounts are to show within two seconds.
+/// Idle time before publishing after the [last step](WriteStep::Last) of a save, which other mounts should show within
+/// two seconds.
 const MOUNT_QUIET: Duration = Duration::from_millis(400);
-/// Least time from one version to the next that [`MOUNT_QUIET`] allows. Every version stays for a day.
+/// Minimum interval between versions when [`MOUNT_QUIET`] applies. It limits their number, since each is kept for a
+/// day.
 const MOUNT_INTERVAL: Duration = Duration::from_secs(1);
-/// Age at which a write is published although others follow. That leaves 2 s of the promised ten for the copies.
+/// Age at which a write is published even if more keep arriving. This leaves 2 s of the promised 10 s for replication.
 const MAX_AGE: Duration = Duration::from_secs(8);
-/// Writes per version, which bounds the directories that its draft holds.
+/// Maximum number of writes per version, which bounds the number of directories in its draft.
 const MAX_BATCH: usize = 4096;
-/// Bounds of the doubling pause after a failure. The lower is also the pause while only placeholders wait.
+/// Bounds of the exponential backoff after a failure. The minimum is also the delay while only placeholders are
+/// pending.
 const MIN_PAUSE: Duration = Duration::from_secs(1);
 const MAX_PAUSE: Duration = Duration::from_secs(60);
 
-/// Returns the copies that the writes to a name wait for. restic takes a finished backup to have all of them.
+/// Returns how many copies the writes to a name wait for. restic assumes that a finished backup has all its copies.
 fn journal_wait(version: &Publication) -> CopyWait {
     if version.writer_kind() == Some(WriterKind::Restic) { CopyWait::default() } else { CopyWait::BACKGROUND }
 }
 
 struct JournalPublisher {
     volume: Volume,
-    /// Chosen in the first round, when the catalogue is known.
+    /// The idle time before publishing. Chosen in the first round, when the catalogue is known.
     quiet: Option<Duration>,
 }
 
@@ -77,8 +80,8 @@ impl Worker for JournalPublisher {
 }
 
 impl Volume {
-    /// Publishes all writes that were acknowledged so far, and returns the last version that this run made of any. It
-    /// completes even if the caller is cancelled. After an error the writes stay in the journal.
+    /// Publishes all writes acknowledged so far, and returns the last version made from the journal since the node
+    /// started. It completes even if the caller is cancelled. After an error the writes stay in the journal.
     pub(crate) async fn publish(&self) -> Result<Option<Receipt>> {
         let volume = self.clone();
         let publishing = self.fs.deps.tasks.task(async move {
@@ -89,14 +92,15 @@ impl Volume {
         publishing.await.ok().flatten().ok_or_else(|| ReadError::Stopped(self.name.clone()))?
     }
 
-    /// Publishes the oldest writes, except for placeholders that still wait, and returns their number.
+    /// Publishes the oldest writes, except placeholders that are still waiting for content, and returns their number.
     pub(crate) async fn publish_due(self) -> Result<usize> {
         let mut publisher = self.publisher.lock().await;
         self.rebase_if_behind(&mut publisher).await;
         self.publish_batch(&mut publisher, true).await
     }
 
-    /// Makes the head contain all that this machine has acknowledged, as far as it knows of newer versions.
+    /// Publishes all writes acknowledged so far, after rebasing earlier edits onto any newer head that this machine
+    /// knows.
     pub(crate) async fn publish_earlier_writes(&self, publisher: &mut Publisher) -> Result<()> {
         self.rebase_if_behind(publisher).await;
         let last = self.state.lock().await.last;
@@ -116,7 +120,8 @@ impl Volume {
         self.fs.deps.tasks.drive(plan, JournalPublisher { volume: self.clone(), quiet: None });
     }
 
-    /// Returns when the oldest writes are to be published. Without any, the next write starts another publisher.
+    /// Returns when the oldest writes are due for publication. Returns `None` if the journal is empty; the next write
+    /// then starts a new publisher task.
     async fn next_due(&self, quiet: Duration) -> Option<Instant> {
         let previous = self.publisher.lock().await.last.as_ref().map(|(_, at)| *at);
         let mut state = self.state.lock().await;
@@ -152,7 +157,7 @@ impl Volume {
             let unpublished = batch.iter().filter(|entry| entry.sequence > published);
             let (fitting, others): (Vec<_>, Vec<_>) =
                 unpublished.partition(|entry| tree.as_ref().is_some_and(|tree| entry.applies_to(tree, published)));
-            // They are saved first, because the new version will count them as done.
+            // Save the inapplicable writes first, because the new version will mark them as published.
             self.save_entries_elsewhere(&others).await?;
             let Some(tree) = tree.as_ref().filter(|_| !fitting.is_empty()) else { break };
             let groups: Vec<_> = fitting.iter().map(|entry| entry.checked_edits()).collect();
@@ -173,7 +178,8 @@ impl Volume {
                         }
                         self.fs.save_elsewhere(fitting[0], &written).await?;
                         if !written.leftovers.is_empty() {
-                            // They are only duplicates by now, and a failure must not have the batch saved again.
+                            // The leftovers are only duplicates now. Ignore a failure, or the batch would be saved
+                            // again.
                             receipt = self
                                 .commit_writes(publisher, tree, &written.leftovers, source)
                                 .await
@@ -183,7 +189,7 @@ impl Volume {
                     receipt.placed.clear();
                     version = Some(receipt);
                 }
-                // One write whose content is lost must not hold up all others.
+                // Bisect the batch, so that one write with lost content does not block the others.
                 Err(why) if self.fs.is_lost(&why) && batch.len() > 1 => {
                     batch.truncate(batch.len() / 2);
                     continue;
@@ -211,7 +217,7 @@ impl Volume {
         Ok(batch.len())
     }
 
-    /// Has the version of a drive's `writes` examined, unless they only add files.
+    /// Starts a check for mass rewrites in the version made from a drive's `writes`, unless they only add files.
     fn watch_rewrites(&self, writes: &[&JournalEntry], device: Option<String>, receipt: &Receipt) {
         let may_drop = |write: &&JournalEntry| {
             write.kind == WriterKind::Drive
@@ -231,7 +237,7 @@ impl Volume {
         }
     }
 
-    /// Returns what the name has become, if a rename has removed it.
+    /// Returns the current tree under the new name, if this name was renamed.
     async fn renamed_tree(&self) -> Option<EditableTree> {
         let shared = self.fs.writable(&self.published_name());
         let current = self.fs.renamed_to(shared.timelines().first()?).await?;
@@ -252,7 +258,8 @@ impl Volume {
         }
     }
 
-    /// Reads the new directories above `paths`, which a light machine has sent away, so that they open offline.
+    /// Caches the new parent directories of `paths`, so that they can be opened offline. A light machine does not
+    /// otherwise keep them after sending them.
     async fn cache_directories(self, paths: HashSet<TreePath>) -> Result<()> {
         let view = self.fs.view(&self.name).await?;
         for path in paths {
@@ -261,7 +268,7 @@ impl Volume {
         Ok(())
     }
 
-    /// Has the peers confirm a version of the journal. Its writes count as unpublished until then.
+    /// Asks the peers to confirm a version made from the journal. Its writes count as unpublished until then.
     async fn confirm_and_count(self, version: Option<Receipt>) {
         if let Some(receipt) = version {
             let wait = journal_wait(&receipt.publication);
@@ -270,8 +277,8 @@ impl Volume {
         self.fs.count_journal(&self.name, &self.state.lock().await.journal, None);
     }
 
-    /// Moves the placeholders whose content may still come to the end of the journal, and returns the number of entries
-    /// before them. Finder and Explorer put an empty file first, and that must not become a version.
+    /// Moves placeholders whose content may still arrive to the end of the journal, and returns the number of entries
+    /// before them. Finder and Explorer upload an empty file first, which must not become a version.
     async fn hold_placeholders_back(&self, state: &mut VolumeState) -> Result<usize> {
         let uploads = lock(&self.uploads).clone();
         let mut changed_later = HashSet::<TreePath>::new();
@@ -291,7 +298,7 @@ impl Volume {
         }
         let count = due.len();
         if held.last().zip(due.first()).is_some_and(|(first, last)| first.sequence < last.sequence) {
-            // If a crash leaves both records, the same empty file is put twice.
+            // If a crash leaves both the old and the renumbered record, the same empty file is merely put twice.
             let old = held.iter().map(|entry| (entry.key(), None)).collect();
             for entry in held.iter_mut().rev() {
                 state.last += 1;

@@ -1,6 +1,7 @@
-//! The records of acknowledged writes that no version contains yet (`SPEC.md`, "Local records of writers").
+//! The on-disk records of acknowledged writes that are not in a version yet (`SPEC.md`, "Local records of writers").
 //!
-//! A move cannot be applied twice. So each version names the last entry that it contains, and a start skips those.
+//! A move cannot be applied twice. Each version therefore records the last journal entry that it contains, and entries
+//! up to that one are skipped after a restart.
 
 use bytes::Bytes;
 use p2p_node_platform::FileTime;
@@ -37,14 +38,14 @@ pub struct JournalEntry {
     pub(crate) wrapped_key: Option<WrappedKey>,
     pub(crate) replicas: u8,
     pub(crate) time: LocalTime,
-    /// What was at the paths that it overwrites. Other content there is not this write's to drop.
+    /// The content that was at each path that the write overwrites. The write must not discard any other content there.
     pub(crate) expects: Vec<(TreePath, Option<Cid>)>,
-    /// A put replaces a file, and nothing else does.
+    /// The edits. Only a put may replace an existing file.
     pub edits: Vec<TreeEdit>,
     pub(crate) login: Option<LoginMark>,
-    /// When this run made or loaded it.
+    /// When the entry was created, or loaded from disk.
     pub(crate) at: Instant,
-    /// This is not saved.
+    /// Not stored on disk.
     pub(crate) step: WriteStep,
 }
 
@@ -59,7 +60,7 @@ pub struct JournalRecord {
     edits: Vec<RecordedEdit>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     expects: Vec<(TreePath, Option<String>)>,
-    /// The directories that must be empty before the edits. An earlier release skips this field and the next.
+    /// The directories that must be empty before the edits. Older releases ignore this field and `directories`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     empty: Vec<TreePath>,
     /// The modes and times that directories get after the edits.
@@ -84,13 +85,13 @@ impl JournalEntry {
         self.sequence > published && self.wrapped_key == tree.head.wrapped_key
     }
 
-    /// Returns its edits, which fail if another version has changed what they overwrite.
+    /// Returns the edits, preceded by preconditions that fail if another version has changed what they overwrite.
     pub(crate) fn checked_edits(&self) -> Vec<TreeEdit> {
         let expects = self.expects.iter().map(|(path, cid)| TreeEdit::Expect { path: path.clone(), cid: *cid });
         expects.chain(self.edits.iter().cloned()).collect()
     }
 
-    /// Returns the content that it puts.
+    /// Returns the path and link of each entry that the write puts.
     pub(crate) fn files(&self) -> impl Iterator<Item = (TreePath, ChildLink)> {
         let put = |edit: &TreeEdit| {
             if let TreeEdit::Put { path, link, .. } = edit { Some((path.clone(), *link)) } else { None }
@@ -176,7 +177,7 @@ impl JournalEntry {
     }
 }
 
-/// Returns the readable entries, those of each name in order. No chunk goes while another is unreadable.
+/// Returns the readable journal entries, in order within each name. While any entry is unreadable, no chunk is freed.
 pub(crate) fn load(store: &Store) -> Result<Vec<JournalEntry>, StoreError> {
     Ok(JOURNAL.readable_of(store, None)?.into_iter().map(|(_, entry)| entry).collect())
 }

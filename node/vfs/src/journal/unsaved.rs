@@ -1,4 +1,6 @@
-//! Saves the files of writes that no longer fit their name under a new one, at the paths where the user last saw them.
+//! Saves the files of writes that can no longer be applied to their name.
+//!
+//! They go into a new name, `NAME unsaved`, at the paths where the user last saw them.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -11,27 +13,27 @@ use crate::{
     tree::{TreeEdit, TreePath, WhenTaken, composed_path, numbered_name},
 };
 
-/// Bytes of a name that the name for its unsaved files repeats.
+/// Maximum number of bytes of the original name that are used in `NAME unsaved`.
 const STEM_BYTES: usize = 200;
 
 struct WrittenFile {
     link: ChildLink,
-    /// Whether the name has it at this path.
+    /// Whether the original name contains the file at this path.
     is_placed: bool,
 }
 
-/// The files that a series of writes leaves, after their own moves and removals.
+/// The files that remain after a series of writes, taking their own moves and removals into account.
 #[derive(Default)]
 pub(super) struct WrittenFiles {
     files: BTreeMap<TreePath, WrittenFile>,
-    /// The paths at which a write found a file, and which are thus no temporary ones.
+    /// The paths at which a write replaced an existing file. These are not temporary paths.
     replaced: HashSet<TreePath>,
-    /// Removals of the files that got into the name under a temporary path, but not from there to their own.
+    /// Edits that remove files which were written under a temporary path, but could not be moved to their final path.
     pub(super) leftovers: Vec<Vec<TreeEdit>>,
 }
 
 impl WrittenFiles {
-    /// Follows the next write. `is_placed` says that it was applied to the name.
+    /// Tracks the effect of the next write. `is_placed` says whether it was applied to the name.
     pub(super) fn follow(&mut self, entry: &JournalEntry, is_placed: bool) {
         for edit in &entry.edits {
             match edit {
@@ -66,8 +68,8 @@ impl WrittenFiles {
 }
 
 impl Fs {
-    /// Publishes the `written` files that are not in their name, and names those whose content is lost. `sample` is
-    /// one of their writes, which all have the same key.
+    /// Publishes the `written` files that are missing from their name under a new name, and reports those whose content
+    /// is lost. `sample` is any one of the writes, which all have the same key.
     pub(super) async fn save_elsewhere(&self, sample: &JournalEntry, written: &WrittenFiles) -> Result<()> {
         let JournalEntry { name, replicas, wrapped_key, .. } = sample;
         let key = wrapped_key.and_then(|wrapped| self.unwrap_key(&wrapped)).map(|root| root.key);
@@ -91,7 +93,7 @@ impl Fs {
         let mut names = std::iter::once(wanted.clone()).chain((2..).map(|number| numbered_name(&wanted, number)));
         let saved_as = names.find(|name| self.deps.catalogue.by_name(name).is_empty()).unwrap_or_default();
         match self.create_with_key(saved_as.clone(), *replicas, key.clone(), in_folders).await {
-            // Without the folders, no path is too long or in the way of another.
+            // Fall back to a flat layout, in which no path is too long or collides with another.
             Err(FsError::NotFolder(_) | FsError::BadPath { .. }) => {
                 self.create_with_key(saved_as.clone(), *replicas, key, flat).await?
             }

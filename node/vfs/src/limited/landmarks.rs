@@ -1,6 +1,7 @@
-//! Finds the entries that show where a tree has exclude patterns or a git repository.
+//! Finds a tree's *landmarks*: the entries that indicate exclude patterns or a git repository.
 //!
-//! A `.p2pignore` anywhere can link to any file. So a name is walked once in each run, and after that only its changes.
+//! A `.p2pignore` in any folder can be a symbolic link to any file, so the whole tree matters. Each name is walked once
+//! after the node starts, and after that only its changes are examined.
 
 use std::{
     collections::BTreeSet,
@@ -19,13 +20,14 @@ use crate::{
     tree::{DraftNodes, EditableTree, TreePath},
 };
 
-/// With the short names that Windows gives them.
+/// File names that a limited login may not write, each followed by its Windows 8.3 short name.
 const RESERVED_NAMES: [&str; 6] = [PATTERN_FILE, "p2pign~1", ".git", "git~1", TWO_WAY_DIRECTORY, "p2p-sy~1"];
-/// What makes a folder of any name a repository. The second is that of a linked working tree (gitrepository-layout(5)).
+/// Sets of entries that make any folder a git repository. The second set is that of a linked working tree
+/// (gitrepository-layout(5)).
 const REPOSITORY_SIGNS: [&[&str]; 2] = [&REPOSITORY_ENTRIES, &["HEAD", "commondir"]];
 const CONCURRENT_READS: usize = 64;
 
-/// By name, the version that was last examined. A household's devices write to fewer names than this.
+/// The last examined version of each name. A household's devices write to fewer names than the cache holds.
 pub(crate) type LandmarkCache = RecentValues<String, Arc<tokio::sync::Mutex<Option<ExaminedVersion>>>, 32>;
 
 pub(crate) struct ExaminedVersion {
@@ -33,11 +35,11 @@ pub(crate) struct ExaminedVersion {
     landmarks: TreeLandmarks,
 }
 
-/// The paths that end in a reserved name or in a sign of a repository, as they are spelled.
+/// The paths, in their original spelling, whose last component is a reserved name or indicates a git repository.
 #[derive(Clone, Default)]
 pub(super) struct TreeLandmarks(BTreeSet<TreePath>);
 
-/// Returns a form in which the names are equal that some disk takes for one.
+/// Normalises a file name, so that names which some file system treats as the same compare equal.
 fn folded(name: &str) -> String {
     let is_ignored_by_hfs =
         |c| matches!(c, '\u{200c}'..='\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{206a}'..='\u{206f}' | '\u{feff}');
@@ -48,7 +50,8 @@ pub(super) fn folded_path(path: &[String]) -> TreePath {
     path.iter().map(|name| folded(name)).collect()
 }
 
-/// Returns whether a limited login may write nothing of this name. A conflict copy counts like its original.
+/// Returns whether a limited login is forbidden to write an entry with this name. A conflict copy is treated like its
+/// original.
 pub(super) fn is_reserved(name: &str) -> bool {
     let name = folded(name);
     RESERVED_NAMES.contains(&name.split(" (conflict, ").next().unwrap_or_default())
@@ -70,7 +73,7 @@ impl TreeLandmarks {
         }
     }
 
-    /// Notes a path and those above it, whether or not they exist yet.
+    /// Records any landmarks among `path` and its ancestors, whether or not they exist yet.
     pub(super) fn note_along(&mut self, path: &[String]) {
         for end in 1..=path.len() {
             self.note(&path[..end]);
@@ -81,7 +84,7 @@ impl TreeLandmarks {
         self.0.extend(other.0);
     }
 
-    /// Notes what the stored `root` has, as if it were at `top`.
+    /// Records the landmarks in the stored tree `root`, as if it were at the path `top`.
     pub(super) async fn scan(
         &mut self,
         fs: &Fs,
@@ -100,7 +103,7 @@ impl TreeLandmarks {
             let listings = join_all(reads).await;
             for ((path, _), listing) in batch.iter().zip(listings) {
                 let entries = match listing {
-                    // Law 5: a lost file blocks no other change.
+                    // A lost file must not block other changes.
                     Err(why) if fs.is_lost(&why) => None,
                     listing => listing?,
                 };
@@ -111,7 +114,8 @@ impl TreeLandmarks {
         Ok(())
     }
 
-    /// Notes what the folder of `path` has. It may be huge, so it is listed only if `path` could complete a repository.
+    /// Records the landmarks in the parent folder of `path`. That folder may be huge, so it is listed only if `path`
+    /// could complete a repository.
     pub(super) async fn look_beside(&mut self, view: &View, path: &[String]) -> Result<()> {
         let Some((name, above)) = path.split_last() else { return Ok(()) };
         if is_sign(name) && view.is_directory(above).await? {
@@ -128,11 +132,11 @@ impl TreeLandmarks {
         Ok(())
     }
 
-    /// Notes all that is below `path`.
+    /// Records the landmarks below `path`.
     pub(super) async fn look_below(&mut self, view: &View, path: &[String]) -> Result<()> {
         if view.is_directory(path).await? {
             let found = Mutex::new(self);
-            // One reserved name decides the matter.
+            // Stop at the first reserved name, which is enough to refuse the edit.
             let note = |path: &[String], entry: &FsEntry| {
                 lock(&found).note(path);
                 is_reserved(&entry.name)
@@ -147,7 +151,7 @@ impl TreeLandmarks {
         self.0.iter().filter(|path| path.last().is_some_and(|name| is_reserved(name))).cloned().collect()
     }
 
-    /// Returns, folded, the reserved paths and the repositories.
+    /// Returns the case-folded paths of the reserved entries and of the git repositories.
     pub(super) fn protected(&self) -> Vec<TreePath> {
         let all = BTreeSet::from_iter(self.0.iter().map(|path| folded_path(path)));
         let mut protected = Vec::from_iter(self.reserved().iter().map(|path| folded_path(path)));
@@ -162,7 +166,8 @@ impl TreeLandmarks {
 }
 
 impl Fs {
-    /// Returns the landmarks of a version. The walk outlasts a client that gives up, so that its next attempt succeeds.
+    /// Returns the landmarks of a version. The walk continues if the client gives up, so that its next attempt
+    /// succeeds.
     pub(super) async fn landmarks_of(&self, tree: &EditableTree) -> Result<TreeLandmarks> {
         let cache = &self.shared.landmarks;
         let last = cache.get(&tree.name).unwrap_or_else(|| cache.insert(tree.name.clone(), Arc::default()));

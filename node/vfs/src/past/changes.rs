@@ -18,8 +18,8 @@ use crate::{
     tree::{DraftNodes, TreeComparer, TreePath, roots, take_moves},
 };
 
-/// Nodes that are read to count the changes of one version, and the time for all versions. A list of versions must
-/// not wait for a machine that is away, or for a large tree.
+/// Limits on counting changes: the DAG nodes read per version, and the total time for all versions. A list of versions
+/// must not wait for an offline machine or a large tree.
 const MAX_COUNTING_READS: usize = 4096;
 const COUNTING_TIME: Duration = Duration::from_secs(2);
 
@@ -79,7 +79,7 @@ impl Past<'_> {
     pub async fn diff(&self, old: &str, new: Option<String>) -> Result<(String, Vec<FileChange>)> {
         let new = match new {
             Some(new) => match (self.fs.find_version(old), self.fs.find_version(&new)) {
-                // A path also applies to another version of the same name.
+                // If only `old` has a path, and `new` is another version of the same name, use that path for both.
                 (Ok((before, path)), Ok((after, own))) if own.is_empty() && before.subject() == after.subject() => {
                     crate::tree::join_path(&new, &path)
                 }
@@ -113,14 +113,14 @@ impl Past<'_> {
         Ok((named.label.clone(), file_changes(&mut TreeComparer::new(&before, &after), vec![start]).await?))
     }
 
-    /// Counts what each of these versions, given newest first, changed since the one that it continues. There is no
-    /// count for the oldest, and where it would take too long.
+    /// Counts the changes that each of `versions`, given newest first, made to its predecessor. The count is `None` for
+    /// the oldest version, and where counting would take too long.
     #[boxed]
     pub async fn count_changes(&self, versions: &[Publication]) -> Vec<Option<ChangeCounts>> {
         let deadline = Instant::now() + COUNTING_TIME;
         let count = |at: usize| async move {
             let (new, mut earlier) = (&versions[at], versions[at + 1..].iter().filter(|old| old.is_content()));
-            // Another machine's version in between may be from a time without contact.
+            // Skip intervening versions that another machine may have made while the two were disconnected.
             let old = earlier.find(|old| new.continues(old) || old.publisher == new.publisher);
             timeout_at(deadline, self.count_between(old.filter(|_| Instant::now() < deadline)?, new))
                 .await
@@ -134,7 +134,7 @@ impl Past<'_> {
     async fn count_between(&self, old: &Publication, new: &Publication) -> Result<Option<ChangeCounts>> {
         let old = self.fs.open_version(old.clone())?;
         let new = self.fs.open_version(new.clone())?;
-        // With another key every file has another address.
+        // With a different key every file has a different CID, so the versions cannot be compared.
         if !new.head.is_content() || old.content_key() != new.content_key() {
             return Ok(None);
         }

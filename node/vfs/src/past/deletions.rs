@@ -1,4 +1,4 @@
-//! Decides what a version has deleted, and which of that the trash keeps.
+//! Determines which entries a version deleted, and which of them the trash keeps.
 
 use std::collections::{HashMap, HashSet};
 
@@ -15,20 +15,20 @@ use crate::{
     tree::{TreeComparer, TreePath, roots, take_moves},
 };
 
-/// A program removes a folder file by file, and a drive or a synced folder makes a version of that every few seconds.
-/// Deletions with a longer pause between them are separate acts.
+/// Deletions separated by a longer pause count as separate operations. A program removes a folder file by file, and a
+/// drive or a synced folder publishes a version every few seconds while it does.
 const MAX_PAUSE_MILLISECONDS: u64 = 60_000;
 
-/// A file or a whole folder that a version lacks.
+/// A file or a whole folder that a version deleted.
 pub(super) struct Deletion {
     pub(super) path: TreePath,
     pub(super) link: ChildLink,
-    /// The files in it that have not just moved.
+    /// The number of files in it that were deleted rather than moved.
     pub(super) files: u64,
 }
 
-/// Takes out of the topmost `changes` what has only moved: also a file that is now in a new folder, or has replaced
-/// another, as the chosen side of a conflict does.
+/// Removes moves from the topmost `changes`. This includes a file that moved into a new folder, or that replaced
+/// another file, as the chosen side of a conflict does.
 pub(super) async fn skip_moves(comparer: &mut TreeComparer<'_, FetchJob>, changes: &mut Vec<PathChange>) {
     take_moves(changes);
     let gone = changes.iter().filter(|change| change.new.is_none()).filter_map(|change| change.old);
@@ -42,9 +42,9 @@ pub(super) async fn skip_moves(comparer: &mut TreeComparer<'_, FetchJob>, change
         }
     };
     let written = changes.iter().filter(|change| change.new.is_some()).cloned().collect();
-    // What is not seen to arrive counts as deleted, so a folder that cannot be read hides no deletion.
+    // Ignore read errors: a file not seen at a new path counts as deleted, so an unreadable folder hides no deletion.
     let _unreadable = comparer.visit(written, DiffDepth::Files, count).await;
-    // Of several equal files that have gone, only as many have moved as have arrived.
+    // If several identical files disappeared, only as many count as moved as appeared elsewhere.
     changes.retain(|change| match change.old.and_then(|link| arrivals.get_mut(&link)) {
         Some(arrived @ 1..) if change.new.is_none() => {
             *arrived -= 1;
@@ -55,7 +55,7 @@ pub(super) async fn skip_moves(comparer: &mut TreeComparer<'_, FetchJob>, change
 }
 
 impl Past<'_> {
-    /// Returns what `new` lacks of `old`, sorted by path.
+    /// Returns the entries of `old` that are missing from `new`, sorted by path.
     #[boxed]
     pub(super) async fn deletions(&self, old: &Publication, new: &Publication) -> Result<Vec<Deletion>> {
         let old = self.fs.open_version(old.clone())?;
@@ -64,14 +64,14 @@ impl Past<'_> {
         let mut comparer = TreeComparer::new(&before, &after);
         let mut changes = comparer.list(roots(old.root(), new.root()), DiffDepth::Topmost).await?;
         if changes.first().is_some_and(|change| change.path.is_empty()) {
-            // One of the two is a single file. In the place of a folder, it has deleted all that was in that.
+            // One of the two roots is a single file. If it replaced a folder, everything in that folder was deleted.
             let entries = before.entries(old.root()).await?.into_iter().flatten();
             changes = entries.map(|(name, link)| PathChange { path: vec![name], old: Some(link), new: None }).collect();
         }
         skip_moves(&mut comparer, &mut changes).await;
         let (changed, added): (Vec<_>, Vec<_>) = changes.into_iter().partition(|change| change.old.is_some());
 
-        // 16 bytes for each file, so that a million fit.
+        // Short ids keep this at 16 bytes per file, so that a million files fit in memory.
         let mut gone = Vec::new();
         let mut arrived = HashSet::new();
         let note = |file: PathChange| match (file.old, file.new) {
@@ -94,8 +94,8 @@ impl Past<'_> {
             .collect())
     }
 
-    /// Returns the topmost paths that `new` lacks of `old`, each with its number of files. A moved file does not count.
-    /// Cancel-safe.
+    /// Returns the topmost paths of `old` that are missing from `new`, each with its number of files. Moved files are
+    /// not counted. Cancel-safe.
     ///
     /// # Errors
     /// Fails if a directory that differs cannot be read.
@@ -105,8 +105,9 @@ impl Past<'_> {
         Ok(with_files.map(|deletion| (deletion.path, deletion.files)).collect())
     }
 
-    /// Returns the version that has the folder `path` as it was before a program began to empty it. `versions` has the
-    /// last one with that folder first, and then the earlier ones. The folder itself went at `removed_milliseconds`.
+    /// Returns the version that has the folder `path` as it was before a program began to empty it. `versions` starts
+    /// with the last version that has the folder, followed by the earlier ones. The folder itself was deleted at
+    /// `removed_milliseconds`.
     pub(super) async fn before_emptying<'a>(
         &self,
         versions: &'a [Publication],
@@ -116,7 +117,7 @@ impl Past<'_> {
         let mut found = &versions[0];
         let mut next_deletion = removed_milliseconds;
         for earlier in &versions[1..] {
-            // A command deletes a folder in one step, and has no writer.
+            // A version without a writer comes from a command, which deletes a folder in one step.
             let may_belong = found.writer_kind().is_some()
                 && next_deletion.abs_diff(found.time_milliseconds) <= MAX_PAUSE_MILLISECONDS;
             if !may_belong || !matches!(self.only_deletes(earlier, found, path).await, Ok(true)) {
@@ -128,7 +129,7 @@ impl Past<'_> {
         found
     }
 
-    /// Returns whether `new` lacks something of the folder `path` in `old`, and has changed nothing else in it.
+    /// Returns whether `new` deleted entries from the folder `path` of `old`, and changed nothing else in it.
     #[boxed]
     async fn only_deletes(&self, old: &Publication, new: &Publication, path: &[String]) -> Result<bool> {
         let before = self.fs.view_of(old)?;
@@ -139,8 +140,8 @@ impl Past<'_> {
         Ok(!changes.is_empty() && changes.iter().all(|change| change.new.is_none()))
     }
 
-    /// Returns the version that restoring a removed name brings back. That is its mark, unless a drive has emptied the
-    /// folder first, as `rm -r` and file managers do.
+    /// Returns the version that restoring a removed name brings back. This is its trash marker, unless the folder was
+    /// first emptied through a drive, as `rm -r` and file managers do.
     #[boxed]
     pub async fn content_in_trash(&self, line: &Timeline) -> Publication {
         let mark = line.current();

@@ -1,8 +1,8 @@
-//! Law 15: what `forget`, `rm --now` or a lower `--keep` drops can be restored for the grace period.
+//! Keeps versions dropped by `forget`, `rm --now` or a lower `--keep` restorable for the grace period.
 //!
-//! The chunks stay that long anyway. Each machine keeps the dropped publications in a list of its own, which no
-//! catch-up or merge sees, so the machine that gave the command cannot erase it. What an archive holds is restored in
-//! the same way.
+//! Their chunks stay that long anyway. Each machine records the dropped publications in a local list that catalogue
+//! sync and merging never touch, so the machine that ran the command cannot erase it. Versions held by an archive are
+//! restored in the same way.
 
 use std::{
     cmp::Reverse,
@@ -33,7 +33,8 @@ pub(crate) const FORMATS: StoredFormats = &[&DROPPED];
 #[derive(Serialize, Deserialize)]
 struct DropRecord {
     name: String,
-    /// Seconds of this machine's running time, as for the grace period of the chunks.
+    /// When the version was dropped, in seconds of this machine's running time, which also times the chunks' grace
+    /// period.
     since: u64,
     dropped_milliseconds: u64,
     /// A version, snapshot or trash tree, without its signature.
@@ -47,7 +48,7 @@ pub struct DroppedVersion {
     pub version: Publication,
     /// When this machine learnt of the drop, in Unix milliseconds.
     pub dropped_milliseconds: u64,
-    /// The end of its grace period, or on an archive of its trash period, if this machine runs until then.
+    /// When its grace period ends (on an archive, its trash period), assuming that this machine keeps running.
     pub until_milliseconds: u64,
 }
 
@@ -64,7 +65,8 @@ fn count_versions<'a>(kept: impl Iterator<Item = &'a Publication>) -> u64 {
 
 struct DropWatcher {
     fs: Fs,
-    /// By name, the drops that are not on this disk yet. The catalogue had them all, and tells of each only once.
+    /// Drops that are not yet recorded on disk, by name. They must be kept here, because the catalogue reports each
+    /// only once.
     unlisted: BTreeMap<String, Vec<Publication>>,
 }
 
@@ -90,12 +92,12 @@ impl Worker for DropWatcher {
 }
 
 impl Past<'_> {
-    /// Runs a user's `command`, which drops versions of `name`. What goes is listed here and announced to the other
-    /// machines, also if the command fails halfway. The caller holds the name's lock.
+    /// Runs a user's `command` that drops versions of `name`. The dropped versions are recorded as restorable and
+    /// announced to the other machines, even if the command fails halfway. The caller holds the name's lock.
     pub(crate) async fn with_way_back<T>(&self, name: &str, command: impl Future<Output = Result<T>>) -> Result<T> {
         let before = self.fs.deps.catalogue.kept_for(name);
         let outcome = command.await;
-        // The command may be what empties a full disk.
+        // A failure to record the drop is not fatal, because the command may be needed to empty a full disk.
         if let Err(error) = self.note_own_drop(name, before).await {
             tracing::warn!(%error, "cannot list the dropped versions, so they may not be restorable");
         }
@@ -107,7 +109,7 @@ impl Past<'_> {
         let catalogue = &self.fs.deps.catalogue;
         let staying: BTreeSet<_> = catalogue.kept_for(name).iter().map(Publication::version_key).collect();
         dropped.retain(|old| !staying.contains(&old.version_key()));
-        // Another machine may have thinned its own meanwhile.
+        // Ignore other machines' versions, which their publishers may have pruned meanwhile.
         dropped.retain(|old| old.publisher == self.fs.local() || catalogue.is_excluded(&old.publisher));
         if dropped.is_empty() {
             return Ok(());
@@ -119,7 +121,7 @@ impl Past<'_> {
         Ok(listed?)
     }
 
-    /// On an archive, lets go of the versions that a command here has `chosen`. They have the grace period still.
+    /// On an archive, releases the held versions that match `chosen`. They remain restorable for the grace period.
     pub(crate) async fn release_held(
         &self,
         subject: &EntrySubject,
@@ -135,12 +137,12 @@ impl Past<'_> {
         Ok(archive.release(subject, chosen).await?)
     }
 
-    /// Returns what an archive holds of one name or of all content.
+    /// Returns the versions that this archive holds, of one name or of all content.
     pub(crate) fn held(&self, name: Option<&str>) -> Result<Vec<HeldVersion>> {
         Ok(self.fs.deps.archive.as_ref().map(|archive| archive.held(name)).transpose()?.unwrap_or_default())
     }
 
-    /// Lists and reports what the users of other machines drop, until the node stops.
+    /// Starts the worker that records and reports versions dropped on other machines. It runs until the node stops.
     pub(crate) fn watch_drops(&self) {
         self.fs
             .deps
@@ -164,7 +166,7 @@ impl Past<'_> {
         let since = self.fs.now();
         let dropped_milliseconds = now_milliseconds();
         let mut changes = Vec::new();
-        // What was signed can be encoded.
+        // Encoding cannot fail for a publication that was signed.
         for publication in dropped.iter().filter_map(|old| old.to_unsigned_bytes().ok()) {
             let key = DROPPED.key(name, &blake3::hash(&publication).as_bytes()[..16]);
             let record = DropRecord { name: name.to_owned(), since, dropped_milliseconds, publication };
@@ -185,17 +187,17 @@ impl Past<'_> {
             if self.grace_left(&record).is_none() {
                 changes.push((key, None));
             } else if record.since > self.fs.now() {
-                // The clock goes back if the index is rebuilt.
+                // The running-time clock goes back if the store's index is rebuilt.
                 changes.push((key, Some(DROPPED.encode(&DropRecord { since: self.fs.now(), ..record }))));
             }
         }
         if changes.is_empty() { Ok(()) } else { self.fs.deps.store.change_records(changes).await }
     }
 
-    /// Returns the listed publications of one name or of all, by name.
+    /// Returns the publications recorded as dropped, of one name or of all, grouped by name.
     fn load_dropped(&self, name: Option<&str>) -> Result<BTreeMap<String, Vec<DroppedVersion>>> {
         let mut found: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        // These come first, because they stay longer than the same version on the list.
+        // Versions held by the archive come first, because they are kept longer than the same version's drop record.
         for HeldVersion { name, publication, withdrawn_milliseconds, left } in self.held(name)? {
             let Some(name) = name else { continue };
             found.entry(name).or_default().push(DroppedVersion {
@@ -218,22 +220,22 @@ impl Past<'_> {
         Ok(found)
     }
 
-    /// Returns the listed trash trees of the name of `version`.
+    /// Returns the trash trees recorded as dropped for the name of `version`.
     pub(super) fn dropped_trash_trees(&self, version: &Publication) -> Result<Vec<DroppedVersion>> {
         let name = version.name.as_deref().unwrap_or_default();
         let entry = Some(trash_tree_name(name));
         Ok(self.load_dropped(Some(name))?.into_values().flatten().filter(|of| of.version.name == entry).collect())
     }
 
-    /// Returns the dropped versions of one name or of all, by name and then newest first. A snapshot has the name and
-    /// number of its version.
+    /// Returns the dropped versions of one name or of all, sorted by name and then newest first. A snapshot is returned
+    /// with the name and number of its version.
     ///
     /// # Errors
-    /// Fails if the store does.
+    /// Fails if the store fails.
     pub fn dropped_versions(&self, name: Option<&str>) -> Result<Vec<DroppedVersion>> {
         let mut found = Vec::new();
         for listed in self.all_dropped(name)?.chunk_by(|a, b| a.version.name == b.version.name) {
-            // A snapshot can outlast its version, and the reverse.
+            // Omit versions that are still retained: a snapshot can outlive its version, and vice versa.
             let kept = self.fs.deps.catalogue.kept_for(listed[0].version.name.as_deref().unwrap_or_default());
             let mut seen: HashSet<_> = kept.iter().map(|kept| (number(kept), kept.root)).collect();
             found.extend(listed.iter().filter(|of| seen.insert((of.version.version, of.version.root))).cloned());
@@ -241,7 +243,8 @@ impl Past<'_> {
         Ok(found)
     }
 
-    /// Like [`dropped_versions`](Self::dropped_versions), with those that were dropped twice or live on elsewhere.
+    /// Like [`dropped_versions`](Self::dropped_versions), but includes duplicates and versions that are still retained
+    /// in another form.
     fn all_dropped(&self, name: Option<&str>) -> Result<Vec<DroppedVersion>> {
         let mut found = Vec::new();
         for (name, mut listed) in self.load_dropped(name)? {
@@ -254,7 +257,7 @@ impl Past<'_> {
                 let of_publisher = || shared.timelines().iter().find(|line| line.by(old.publisher).next().is_some());
                 let Some(line) = own_line.or_else(of_publisher) else { continue };
                 let version = number(&old);
-                // Like a snapshot, it is restored although its timeline lacks it.
+                // Present the version as a snapshot, so that it can be restored although it is not in its timeline.
                 let lineage =
                     Lineage { origins: line.current().origins(), snapshot_of: Some(version), ..old.lineage.own_part() };
                 let version = Publication { name: Some(name.clone()), version, floor: version, lineage, ..old };
@@ -272,7 +275,7 @@ impl Past<'_> {
             }
             match self.fs.link_in(&version, path).await {
                 Ok(Some(_)) => return Ok(Some(version)),
-                // An absent machine may have it, and an older content would pass for the last.
+                // Fail if an offline machine may have this version, or older content would be mistaken for the latest.
                 Err(why) if !self.fs.is_lost(&why) => return Err(why),
                 Ok(None) | Err(_) => {}
             }
@@ -293,7 +296,8 @@ impl Past<'_> {
         Ok(found.pop().map(|version| (version, asked.path)))
     }
 
-    /// Returns how many versions this machine would drop at once if the name of `current` were removed past the trash.
+    /// Returns how many versions this machine would drop immediately if the name of `current` were removed, bypassing
+    /// the trash.
     pub fn count_dropped_by_removal(&self, current: &Publication) -> u64 {
         let Some(name) = &current.name else { return u64::from(current.publisher == self.fs.local()) };
         let catalogue = &self.fs.deps.catalogue;

@@ -1,4 +1,4 @@
-//! The worker that ends the periods of versions and deleted files.
+//! The background worker that expires old versions and deleted files.
 
 use std::time::Duration;
 
@@ -7,14 +7,14 @@ use p2p_protocol::reconcile::Fingerprint;
 
 use crate::{Fs, Past};
 
-/// Leaves the time to meet the other machines after a start.
+/// Delay before the first round after a start, which leaves time to connect to the other machines.
 const FIRST_ROUND: Duration = Duration::from_secs(300);
 
 impl Past<'_> {
     pub(crate) fn start_retention(&self) {
         let interval = Duration::from_secs(self.check_interval());
         let plan = WorkerPlan {
-            // A machine that never runs for an hour must end its periods too.
+            // Run the first round early, so that expiry also happens on a machine that is never up for a full hour.
             first: NextRound::After(interval.min(FIRST_ROUND)),
             gauge: Some(self.fs.deps.replicate.traffic_gauge()),
             retry_on: Some(self.fs.deps.locate.changes()),
@@ -24,10 +24,11 @@ impl Past<'_> {
     }
 }
 
-/// Thins the versions and snapshots of names that nothing writes, and frees the deleted files whose time is over.
+/// Prunes the versions and snapshots of names that are not being written, and frees deleted files whose trash period is
+/// over.
 struct RetentionWorker {
     fs: Fs,
-    /// The catalogue in which all periods have been started.
+    /// The catalogue fingerprint at which `start_periods` last succeeded.
     examined: Option<Fingerprint>,
 }
 

@@ -1,4 +1,6 @@
-//! Drops the versions of a name from before a date. Law 6: other machines drop theirs after their trash period.
+//! Implements `forget`, which drops the versions of a name from before a date.
+//!
+//! Other machines drop their own versions only after their trash period.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -16,35 +18,35 @@ use crate::{CopyWait, FsError, Past, Receipt, Result};
 /// Whether `forget` changes anything.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ForgetMode {
-    /// It only says what would go.
+    /// Only report what would be dropped.
     DryRun,
-    /// It drops that.
+    /// Drop the versions.
     Drop,
 }
 
-/// What `forget` has dropped, or has asked others to.
+/// What `forget` has dropped, or has asked other machines to drop.
 #[derive(Clone, Debug)]
 pub struct Forgotten {
     /// The name.
     pub name: String,
     /// The number of versions and snapshots.
     pub versions: u64,
-    /// The bytes of one copy that no other version of the name has.
+    /// The bytes per copy that are freed, because no other version of the name uses them.
     pub bytes: u64,
-    /// The time until these are free, if the other machines have this one's periods.
+    /// The time until those bytes are freed, assuming that the other machines use the same periods as this one.
     pub delay: Duration,
     /// The machines that have versions of their own to drop.
     pub others: BTreeSet<PeerId>,
-    /// The copies of the request to them.
+    /// The receipt for publishing the request to those machines.
     pub receipt: Option<Receipt>,
 }
 
 impl Past<'_> {
     /// Drops the versions and snapshots of a name that were made before the Unix time `milliseconds`, and the paths
-    /// that were deleted before it. Heads stay.
+    /// that were deleted before then. Heads are kept.
     ///
     /// # Errors
-    /// Fails if the reference is no whole name that this machine may change, or if a machine's program is too old.
+    /// Fails if the reference is not a whole name that this machine may change, or if a machine runs too old a release.
     #[boxed]
     pub async fn forget(&self, reference: &str, milliseconds: u64, mode: ForgetMode) -> Result<Forgotten> {
         self.fs.refresh(&[reference.to_owned()]).await;
@@ -83,7 +85,8 @@ impl Past<'_> {
             && let Err(error) = self.keep_deleted_since(line, milliseconds).await
             && !self.fs.is_lost(&error)
         {
-            // That version has all that was deleted since. The others go, because this is how a full store gets room.
+            // Version `last` contains everything deleted since. The others are still dropped, because this is how a
+            // full store frees space.
             tracing::warn!(%error, "cannot move the deleted files of {name} to the trash, so version {last} is kept");
             bounds = bounds.sparing(last);
         }
@@ -119,12 +122,12 @@ impl Past<'_> {
         }
         drop(publisher);
 
-        // The grace period keeps the lists of chunks for now.
+        // The manifests of the dropped versions are still readable during the grace period.
         let mut tally = ChunkTally::default();
         tally.add_versions(self.fs, &staying).await;
         let mut emptied = Vec::new();
         for tree in trash_trees {
-            // What cannot be read is not counted.
+            // Unreadable trash trees are not counted.
             if tree.publisher != self.fs.local() {
                 tally.add_versions(self.fs, &[tree]).await;
             } else if self.tally_deleted_since(&tree, milliseconds, &mut tally).await.unwrap_or(false) {
@@ -144,7 +147,8 @@ impl Past<'_> {
         Ok(Forgotten { name, versions, bytes, delay, others, receipt })
     }
 
-    /// Adds to `tally` what a trash tree has of the deletions from a Unix time on. Returns whether it has earlier ones.
+    /// Adds to `tally` the files in a trash tree that were deleted at or after the Unix time `milliseconds`. Returns
+    /// whether the tree also has earlier deletions.
     async fn tally_deleted_since(&self, tree: &Publication, milliseconds: u64, tally: &mut ChunkTally) -> Result<bool> {
         let mut has_earlier = false;
         for batch in self.batches_in(tree).await? {

@@ -19,9 +19,9 @@ use crate::{
 pub struct PathVersion {
     /// The version of the whole name.
     pub version: Publication,
-    /// What happened to the path since the version that is kept before it.
+    /// How the path changed since the previous retained version.
     pub change: FileChangeKind,
-    /// What the path is now, or what it was before its removal.
+    /// The entry at the path in this version, or the entry before its removal.
     pub entry: FsEntry,
 }
 
@@ -29,9 +29,9 @@ pub struct PathVersion {
 struct PathState {
     version: Publication,
     link: Option<ChildLink>,
-    /// The newest rows of a database are only in these.
+    /// The logs, if the entry is an SQLite database. Its newest rows exist only in the logs.
     logs: DatabaseLogs,
-    /// Set if the version has gone, and only the trash has that content.
+    /// Set if the version was pruned, and only the trash has this content.
     batch: Option<TrashBatch>,
 }
 
@@ -45,7 +45,7 @@ impl Past<'_> {
         let (found, path, versions) = self.find_past(reference).await?;
         let states: Vec<_> = versions.into_iter().map(|version| self.path_state(version, &path)).collect();
         let mut states: Vec<_> = stream::iter(states).buffered(CONCURRENT_VERSIONS).try_collect().await?;
-        // A trash that is out of reach must not hide the versions.
+        // An unreachable trash must not hide the versions, so its error is deferred.
         let trash = self.add_states_from_trash(&found, &path, &mut states).await;
 
         let mut changed = Vec::new();
@@ -78,13 +78,13 @@ impl Past<'_> {
     async fn path_state(&self, version: Publication, path: &[String]) -> Result<PathState> {
         let view = self.fs.view_of(&version)?;
         let link = view.link(path).await?;
-        // A log that is out of reach must not hide the versions.
+        // An unreachable database log must not hide the versions.
         let logs = view.logs_of(path).await.unwrap_or_default();
         Ok(PathState { version, link, logs, batch: None })
     }
 
-    /// Inserts the deleted contents of `path`, dated by their deletion. Once a new file has that path, nothing else
-    /// lists them.
+    /// Inserts into `states` the contents of `path` that are in the trash, dated by their deletion. Once a new file has
+    /// the same path, no other listing shows them.
     async fn add_states_from_trash(
         &self,
         found: &Publication,

@@ -33,25 +33,26 @@ pub struct RemovedPath {
     pub name: String,
     /// Its path in the name.
     pub path: TreePath,
-    /// What it was.
+    /// The entry as it was before the deletion.
     pub entry: FsEntry,
-    /// The number of the version that it comes back from.
+    /// The number of the version that it would be restored from.
     pub version: u64,
     /// The reference that reads and restores it.
     pub reference: String,
     /// The time of the next known version, in Unix milliseconds.
     pub removed_milliseconds: u64,
-    /// The end of its trash period. It stays longer if a version has it, and what the trash leaves out only so.
+    /// The end of its trash period. It stays restorable for longer if a retained version has it. An entry that the
+    /// trash excludes is restorable only from a version.
     pub until_milliseconds: u64,
 }
 
-/// An earlier version, or what the trash has of one.
+/// An earlier version, or the part of one that is in the trash.
 pub(super) struct FormerTree {
     pub(super) view: View,
-    /// Where the view has the root of the name.
+    /// The path in `view` that corresponds to the root of the name.
     root: TreePath,
     version: u64,
-    /// The reference to that root.
+    /// The reference that resolves to `root`.
     pub(super) reference: String,
 }
 
@@ -73,16 +74,19 @@ impl Past<'_> {
         let version = batch.name.version;
         let writer = batch.view.tree().head.publisher;
         let mut reference = format!("{name}@{version}");
-        // Machines that were apart can have used the same number.
+        // Machines that were disconnected from each other may have used the same version number.
         if self.fs.deps.catalogue.current_with_name(name).iter().any(|newest| newest.publisher != writer) {
             reference = format!("{}/{reference}", self.fs.machine_in_reference(&writer));
         }
         FormerTree { view: batch.view.clone(), root: batch.name.locate(&[]), version, reference }
     }
 
-    /// Returns the deleted files and folders at or below a reference, the latest deletion first. What has only moved is
-    /// not deleted. A deleted folder stands for what was in it, unless there is a `text`: then up to `limit` entries at
-    /// any depth are found by its words. Also returns why some versions could not be read. Cancel-safe.
+    /// Returns the deleted files and folders at or below a reference, most recently deleted first. Moved entries are
+    /// not included.
+    ///
+    /// A deleted folder is listed as one entry, unless `text` is given: then up to `limit` entries at any depth are
+    /// matched against its words. If some versions could not be read, the first error is returned with the results.
+    /// Cancel-safe.
     ///
     /// # Errors
     /// Fails if the name is unknown.
@@ -105,7 +109,7 @@ impl Past<'_> {
         let mut steps = Vec::new();
         let mut waiting = batches.iter().peekable();
         for at in 1..versions.len() {
-            // The trash knows the time of a deletion, where the next snapshot may be a month later.
+            // Prefer the trash, which records the time of a deletion. The next snapshot may be a month later.
             while let Some(batch) = waiting.next_if(|batch| batch.name.version >= versions[at].version) {
                 steps.push(search.in_batch(batch).boxed());
             }
@@ -135,13 +139,13 @@ impl Past<'_> {
 }
 
 impl RemovedPath {
-    /// Moves the deletion to the time of the last version that had the path, if a wrong clock has dated it earlier. The
-    /// trash counts running time, so its period cannot have begun before that.
+    /// Corrects a deletion time that a wrong clock put before the last version that had the path. The trash period is
+    /// measured in running time, so it cannot have begun before that version.
     fn correct_time(&mut self, versions: &[Publication], period: Duration) {
         let earlier = versions.iter().filter(|version| version.version <= self.version);
         let times = earlier.map(|version| version.time_milliseconds).filter(|time| *time <= now_milliseconds());
         let error = times.max().unwrap_or(0).saturating_sub(self.removed_milliseconds);
-        // The end of a dropped version's grace period comes from this machine's clock.
+        // Do not shift the end of a dropped version's grace period, which comes from this machine's clock.
         if Duration::from_millis(self.until_milliseconds.saturating_sub(self.removed_milliseconds)) <= period {
             self.until_milliseconds = self.until_milliseconds.saturating_add(error);
         }
@@ -153,13 +157,14 @@ struct RemovalSearch<'a> {
     fs: &'a Fs,
     current: View,
     top: &'a [String],
-    /// Folded.
+    /// The search text, normalised with `fold`.
     text: Option<&'a str>,
     limit: usize,
 }
 
 impl RemovalSearch<'_> {
-    /// Returns what `new` deleted of the first of `versions`, which the earlier ones follow.
+    /// Returns the paths that `new` deleted from `versions[0]`. The rest of `versions` are its predecessors, newest
+    /// first.
     async fn between(&self, versions: &[Publication], new: &Publication) -> Result<Vec<RemovedPath>> {
         let Self { fs, top, .. } = *self;
         let before = fs.view_of(&versions[0])?;
@@ -174,7 +179,7 @@ impl RemovalSearch<'_> {
         let mut entries = Vec::new();
         for PathChange { path, old, new } in gone {
             let Some(link) = old else { continue };
-            // A file or link in the place of a folder has deleted what was in that.
+            // If a file or link replaced a folder, the folder's contents count as deleted.
             if old_nodes.is_directory(link.cid).await? {
                 let full = fs.past().before_emptying(versions, &path, time).await;
                 if *full != versions[0]
@@ -210,7 +215,7 @@ impl RemovalSearch<'_> {
         Ok(removed)
     }
 
-    /// Returns what the current version lacks of these deleted `entries` of `source`.
+    /// Returns the parts of these deleted `entries` of `source` that are still missing from the current version.
     async fn still_absent(
         &self,
         source: &FormerTree,
@@ -229,7 +234,7 @@ impl RemovalSearch<'_> {
             let Some(link) = change.old else { continue };
             let is_opened = change.path == top || change.new.is_some();
             if self.text.is_some() {
-                // The entry's own name counts only if it is gone.
+                // Match the entry's own name only if nothing exists at its path now.
                 let first = change.path.len() + usize::from(change.new.is_some());
                 let start = vec![PathChange { new: None, ..change }];
                 let visit = |file: PathChange| {
@@ -250,7 +255,7 @@ impl RemovalSearch<'_> {
         let mut removed = Vec::new();
         for path in paths {
             if let Some(mut entry) = source.view.lookup(&source.locate(&path)).await? {
-                // The size of a folder is that of its chunks, which needs no walk.
+                // Report a folder's size as the total size of its chunks, which avoids walking it.
                 entry.content.size =
                     if entry.kind == ContentKind::Directory { entry.link.tsize } else { entry.content.size };
                 removed.push(RemovedPath {

@@ -1,4 +1,4 @@
-//! Brings paths back: from a version, from the trash, or from a version that a user has dropped.
+//! Restores paths from a version, from the trash, or from a version that a user has dropped.
 
 use std::collections::HashSet;
 
@@ -19,15 +19,15 @@ use crate::{
 /// What a reference asks to restore.
 struct PathToRestore {
     reference: String,
-    /// The head that gets it.
+    /// The head that the path is restored into.
     head: Publication,
     path: TreePath,
     source: FormerTree,
-    /// Whether the reference names an earlier version, so that it replaces what is there now.
+    /// Whether the reference specifies an earlier version, in which case the restored entry replaces the current one.
     replaces: bool,
 }
 
-/// The next version of one head, and the paths that it has got back so far.
+/// The pending transaction on one head, and the paths that it restores so far.
 struct Restoration {
     head: Publication,
     transaction: Transaction,
@@ -35,11 +35,12 @@ struct Restoration {
 }
 
 impl Past<'_> {
-    /// Makes a new version in which one path is as the version of the reference has it. A reference to the current
-    /// version stands for the last one that had the path. Returns the receipt, and the reference that was restored.
+    /// Publishes a new version in which one path is restored from the version in `reference`. A reference to the
+    /// current version means the last version that had the path. Returns the receipt, and the reference that was
+    /// restored.
     ///
     /// # Errors
-    /// Fails if that version lacks the path or has another key, or if the name has a writer.
+    /// Fails if that version lacks the path or has a different key, or if a writer has claimed the name.
     #[boxed]
     pub async fn restore_path(&self, reference: &str) -> Result<(Receipt, String)> {
         self.fs.refresh(&[reference.to_owned()]).await;
@@ -48,8 +49,8 @@ impl Past<'_> {
         Ok((planned.remove(0).transaction.commit(Durability::Copies).await?, restored))
     }
 
-    /// Like [`restore_path`](Self::restore_path), with one version for all paths of a name. A version for each would
-    /// push those out of the history that the rest are to come from.
+    /// Like [`restore_path`](Self::restore_path), but restores all paths of a name in one version. One version per path
+    /// could push out of the history the versions that the remaining paths are restored from.
     ///
     /// # Errors
     /// If one path is refused, none is restored.
@@ -60,7 +61,7 @@ impl Past<'_> {
         for reference in references {
             found.push(self.find_path_to_restore(reference).await?);
         }
-        // A folder comes before what was deleted from it earlier, and a database before its logs.
+        // Sorting restores a folder before entries that were deleted from it earlier, and a database before its logs.
         found.sort_by(|a, b| a.path.cmp(&b.path));
         let mut planned = Vec::new();
         for path in found {
@@ -120,7 +121,7 @@ impl Past<'_> {
             return Err(FsError::LogOfOther { log: restored, database: join_path(&then.reference, &database) });
         }
         transaction.mkdir(&path[..path.len() - 1], true);
-        // A private folder comes back private.
+        // Restore the modes of missing parent folders, so that a private folder stays private.
         for above in (1..path.len()).map(|end| &path[..end]) {
             if entry.annotation.metadata.mode.is_some()
                 && now.link(above).await?.is_none()
@@ -150,7 +151,8 @@ impl Past<'_> {
         Ok(restored)
     }
 
-    /// Returns the mode and time of a deleted folder. In the trash, one that only leads to a file has neither.
+    /// Returns the mode and time of a deleted folder. In the trash, a folder that is only the parent of a deleted file
+    /// has neither, so the folder's own last version is consulted.
     async fn former_metadata(&self, name: &str, then: &FormerTree, folder: &[String]) -> Option<FileMetadata> {
         let metadata = then.view.lookup(&then.locate(folder)).await.ok()??.annotation.metadata;
         if metadata.mode.is_some() {
@@ -168,7 +170,7 @@ impl Past<'_> {
         if self.fs.find_version(reference).is_err()
             && let Some((dropped, path)) = self.find_dropped(reference)?
             && let Ok(head) = self.fs.follow(&dropped)
-            // For a one-way folder the advice is `get`, which reads no dropped version.
+            // Skip claimed names: for a one-way folder the error advises `get`, which cannot read a dropped version.
             && self.fs.check_claim(&head, None).is_ok()
         {
             return Ok(PathToRestore {
@@ -198,12 +200,13 @@ impl Past<'_> {
             }
         }
         let batches = match self.trash_batches(head).await {
-            // No version is missing in which the path could have had a later content.
+            // The trash is not needed if no version after the match was pruned, because it cannot have later content.
             Err(_) if last.is_some_and(|(at, _)| versions[at].version + at as u64 >= head.version) => Vec::new(),
             batches => batches?,
         };
         for batch in batches {
-            // A snapshot can have an earlier content than the trash, and a version only the rest of an emptied folder.
+            // Prefer the trash if it has later content than the version found, or if that version has only the remains
+            // of a folder that was being emptied.
             let is_better = last.is_none_or(|(at, _)| {
                 batch.name.version > versions[at].version
                     || at > 0 && batch.name.removed_milliseconds == versions[at - 1].time_milliseconds

@@ -1,7 +1,7 @@
-//! Laws 6 and 7: a name's policy travels with it, and what leaves the current version can be had back.
+//! Applies each name's retention policy, which is stored in its versions, so that replaced content stays restorable.
 //!
-//! Edits, drives and synced folders keep every version for a day, then daily and monthly snapshots. A whole add keeps
-//! a count of versions. This carries out what [`periods`](super::rules::periods) decides.
+//! Edits, drives and synced folders keep every version for a day, then daily and monthly snapshots. An add of a whole
+//! tree keeps a fixed number of versions. This module carries out the decisions of [`periods`](super::rules::periods).
 
 use futures::TryStreamExt as _;
 use p2p_node_store::{RecordKind, RecordTable, StoreError, StoredFormats};
@@ -19,11 +19,11 @@ use crate::{
 };
 
 const RETENTION: RecordTable<RetentionRecord> = RecordTable::json(RecordKind::Retention);
-/// The last `--keep` of an earlier release, which is only read.
+/// The last `--keep` value as recorded by older releases. This table is only read.
 const EARLIER_KEEP: RecordTable<u64> = RecordTable::number(RecordKind::EarlierKeep);
 pub(crate) const FORMATS: StoredFormats = &[&RETENTION, &EARLIER_KEEP];
 
-/// Periods are checked this often per trash period, but at least hourly and at most once a second.
+/// Number of expiry checks per trash period. The interval is clamped to between one second and one hour.
 const CHECKS_PER_PERIOD: u64 = 24;
 
 fn content_numbers(line: &Timeline) -> Vec<u64> {
@@ -34,7 +34,7 @@ impl Past<'_> {
     /// Returns the policy that the next version of `line` inherits.
     pub(crate) fn policy_of(&self, line: &Timeline) -> NamePolicy {
         line.policy().unwrap_or_else(|| {
-            // An earlier release noted the count on the adding machine alone. Elsewhere the versions show it.
+            // Older releases recorded the count only on the adding machine. Other machines infer it from the versions.
             let key = EARLIER_KEEP.key(line.current().name.as_deref().unwrap_or_default(), &[]);
             // A count that cannot be read may have been 0, which keeps all versions.
             let noted = EARLIER_KEEP.get(&self.fs.deps.store, &key).unwrap_or(Some(0));
@@ -44,8 +44,8 @@ impl Past<'_> {
         })
     }
 
-    /// Takes the snapshots that are due before a new version of `line` at the time `time`, and returns how many
-    /// versions stay with it (0: all). The caller holds the name's lock.
+    /// Takes the snapshots that are due before a new version of `line` dated `time`, and returns how many versions to
+    /// keep, including the new one (0 means all). The caller holds the name's lock.
     pub(crate) async fn retain(
         &self,
         name: &str,
@@ -64,7 +64,8 @@ impl Past<'_> {
         let own: Vec<_> = line.by(self.fs.local()).rev().filter(|own| own.is_content()).collect();
         let timed: Vec<_> = own.iter().copied().filter(|own| rule == RetentionRule::Timed || is_timed(own)).collect();
         let saved = match self.retention_record(name) {
-            // Any period may still run, so all versions stay. The write itself goes ahead.
+            // Without the record, any retention period may still be running, so keep all versions. The write goes
+            // ahead.
             Err(StoreError::Unreadable(_)) => {
                 return self.keep_versions(name, line, &timed, u64::MAX, time, wait).await;
             }
@@ -87,8 +88,8 @@ impl Past<'_> {
         self.keep_versions(name, line, &timed, keep, time, wait).await
     }
 
-    /// Does the rest of [`retain`](Self::retain), once `keep` versions are to stay. `timed` are those that get
-    /// snapshots.
+    /// The second half of [`retain`](Self::retain), after the number of versions to `keep` is decided. `timed` are the
+    /// versions that are eligible for snapshots.
     async fn keep_versions(
         &self,
         name: &str,
@@ -98,20 +99,21 @@ impl Past<'_> {
         time: u64,
         wait: CopyWait,
     ) -> Result<u64> {
-        // A name that keeps all versions needs snapshots only for the day when it has more than an entry can hold.
+        // A name that keeps all versions needs snapshots only in case it later outgrows its catalogue entry.
         let first = if keep == u64::MAX { timed.len().saturating_sub(1) } else { 0 };
         if self.fs.has_snapshots().await {
             self.fs.deps.catalogue.take_snapshots(name, &timed[first..], time).await?;
         }
-        // The new version is one of them.
+        // `keep` includes the new version, which is not in `line` yet.
         let keep = self.keep_deleted(line, keep - 1, wait).await? + 1;
         Ok(if keep == u64::MAX { 0 } else { keep })
     }
 
-    /// Starts all periods anew for a name that has got the history of another. The caller holds the name's lock.
+    /// Restarts all retention periods of a name that has received another name's history. The caller holds the name's
+    /// lock.
     pub(crate) async fn begin_retention(&self, name: &str) -> Result<()> {
         let mut record = match self.retention_record(name) {
-            // Nothing is thinned meanwhile.
+            // Nothing is pruned while the record is unreadable.
             Err(StoreError::Unreadable(_)) => return Ok(()),
             read => read?.unwrap_or_default(),
         };
@@ -120,7 +122,8 @@ impl Past<'_> {
         Ok(self.save_retention(name, record).await?)
     }
 
-    /// Ends all periods of a name, whose user has chosen a count of versions. The caller holds the name's lock.
+    /// Drops this machine's snapshots and retention record of a name, because the user has chosen a fixed number of
+    /// versions. The caller holds the name's lock.
     pub(crate) async fn end_retention(&self, name: &str) -> Result<()> {
         self.fs.deps.catalogue.drop_own_snapshots(name).await?;
         if RETENTION.get_readable(&self.fs.deps.store, &RETENTION.key(name, &[]))?.is_some() {
@@ -129,8 +132,8 @@ impl Past<'_> {
         Ok(())
     }
 
-    /// Keeps `tree` for the trash period, because a command is about to delete or replace these entries of it. The last
-    /// such snapshot serves if it has them all. The caller holds the name's lock.
+    /// Keeps a snapshot of `tree` for the trash period, because a command is about to delete or replace the entries in
+    /// `gone`. The previous such snapshot is reused if it contains them all. The caller holds the name's lock.
     pub(crate) async fn keep_before_deletion(&self, tree: &EditableTree, gone: &[(TreePath, Cid)]) -> Result<()> {
         if gone.is_empty() || self.fs.deps.trash_period.is_zero() || !self.fs.has_snapshots().await {
             return Ok(());
@@ -154,7 +157,7 @@ impl Past<'_> {
     async fn begin_trash_period(&self, name: &str, snapshot: Option<Publication>) -> Result<()> {
         let Some(snapshot) = snapshot else { return Ok(()) };
         let saved = match self.retention_record(name) {
-            // The snapshot then stays until the period of a later one ends.
+            // The snapshot is then kept until the trash period of a later snapshot ends.
             Err(StoreError::Unreadable(_)) => return Ok(()),
             read => read?,
         };
@@ -163,7 +166,7 @@ impl Past<'_> {
         Ok(self.save_retention(name, record).await?)
     }
 
-    /// Starts the period of snapshots from before deletions that have none, as after a change of the network.
+    /// Starts the trash period for pre-deletion snapshots that have none running, as after a change of network.
     async fn watch_deletions(&self, name: &str) -> Result<()> {
         let unwatched = || {
             let snapshot = self.fs.deps.catalogue.snapshot_before_deletion(name)?;
@@ -189,7 +192,7 @@ impl Past<'_> {
         true
     }
 
-    /// Thins the versions and snapshots of each name in which a period has ended.
+    /// Prunes the versions and snapshots of each name in which a retention period has ended.
     pub(crate) async fn prune_all(&self) -> Result<(), Setback> {
         let mut worst = WorstSetback::default();
         for (_, mut record) in RETENTION.readable_of(&self.fs.deps.store, None)? {
@@ -208,7 +211,8 @@ impl Past<'_> {
         worst.into_result()
     }
 
-    /// Starts the trash period of each request to forget versions that this machine has, and of its trash trees.
+    /// Starts the trash period for each request to forget versions that this machine published, and for this machine's
+    /// trash trees.
     pub(crate) async fn start_periods(&self) -> Result<(), Setback> {
         let mut worst = WorstSetback::default();
         let catalogue = &self.fs.deps.catalogue;
@@ -229,7 +233,7 @@ impl Past<'_> {
                 let volume = self.fs.volume(name);
                 let _publisher = volume.publisher.lock().await;
                 let mut record = match self.retention_record(name) {
-                    // The other names go on, and this one is tried again.
+                    // Continue with the other names. This one is retried in the next round.
                     Err(error) => {
                         worst.note(Err::<(), _>(self.fs.setback(error.into())));
                         continue;
@@ -246,7 +250,7 @@ impl Past<'_> {
         worst.into_result()
     }
 
-    /// Ends the periods of a name that were over at `time`.
+    /// Prunes the versions and snapshots of `name` whose retention periods had ended by `time`.
     async fn prune(&self, name: &str, time: u64) -> Result<()> {
         let trash_seconds = self.fs.deps.trash_period.as_secs();
         let volume = self.fs.volume(name);
@@ -260,7 +264,7 @@ impl Past<'_> {
             // The name may have been removed and added anew since.
             for line in self.fs.deps.catalogue.writable(name).active() {
                 let below = asked.min(self.fs.deps.catalogue.forgotten_below(line));
-                // Snapshots from before deletions end with their own period.
+                // Pass 0 to keep pre-deletion snapshots, which expire after their own trash period.
                 self.with_way_back(name, async { Ok(self.fs.deps.catalogue.forget(line, below, 0).await?) }).await?;
             }
         }
@@ -286,7 +290,7 @@ impl Past<'_> {
         Ok(self.save_retention(name, record).await?)
     }
 
-    /// Returns the seconds between two checks of the periods.
+    /// Returns the interval between expiry checks, in seconds.
     pub(crate) fn check_interval(&self) -> u64 {
         let trash_seconds = self.fs.deps.trash_period.as_secs();
         if trash_seconds == 0 { HOUR } else { (trash_seconds / CHECKS_PER_PERIOD).clamp(1, HOUR) }

@@ -1,6 +1,6 @@
-//! The decisions about a name's past. They read no clock, catalogue or disk.
+//! Pure decision logic for version retention and the trash. It reads no clock, catalogue or disk.
 //!
-//! Periods are in seconds of this machine's running time, because a wrong date would end them at once.
+//! Periods are measured in seconds of this machine's running time, because a wrong wall clock could end them at once.
 
 pub mod batches;
 pub mod forgetting;

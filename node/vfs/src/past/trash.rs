@@ -1,7 +1,8 @@
-//! Law 15: no version is thinned before the files that were deleted from it are in a [trash tree](super::trash_tree).
+//! Links deleted files into a [trash tree](super::trash_tree) before the versions that contain them are pruned.
 //!
-//! When the first such version is due, its writer examines all its later ones too. A name that keeps every version for
-//! a day therefore changes its tree once a day, and one that keeps ten at every tenth add.
+//! When the first such version is due for pruning, its publisher examines all its later versions too. A name that keeps
+//! every version for a day therefore updates its trash tree once a day, and a name that keeps ten versions updates it
+//! at every tenth add.
 
 use std::time::Duration;
 
@@ -25,9 +26,10 @@ use crate::{CopyWait, FsError, Past, Result, View, records::KeyedByName as _};
 const DELETED: RecordTable<TrashRecord> = RecordTable::json(RecordKind::Deleted);
 pub(crate) const FORMATS: StoredFormats = &[&DELETED];
 
-/// An entry loses its oldest version at [`MAX_VERSIONS`], whatever the name keeps. This leaves room for a second try.
+/// Number of versions at which deleted files are linked even if no pruning is due. A catalogue entry loses its oldest
+/// version at [`MAX_VERSIONS`] regardless of policy, and the margin allows for a second attempt.
 const CROWDED_VERSIONS: u64 = MAX_VERSIONS as u64 * 3 / 4;
-/// The longest pause after a failure. Without one, each write would wait for a machine that is away.
+/// Maximum delay before retrying after a failure. Without a delay, every write would wait for an offline machine.
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(300);
 
 /// Returns the versions with content, newest first.
@@ -36,8 +38,8 @@ fn contents(line: &Timeline) -> impl DoubleEndedIterator<Item = &Publication> {
 }
 
 impl Past<'_> {
-    /// Prepares for dropping all but `keep` versions of `line`, and returns how many must stay. That is more if deleted
-    /// files cannot be linked now. The caller holds the name's lock.
+    /// Moves deleted files to the trash in preparation for pruning `line` to `keep` versions. Returns how many versions
+    /// must be kept, which exceeds `keep` if the files cannot be linked now. The caller holds the name's lock.
     #[boxed]
     pub(crate) async fn keep_deleted(&self, line: &Timeline, keep: u64, wait: CopyWait) -> Result<u64> {
         let trash_seconds = self.fs.deps.trash_period.as_secs();
@@ -68,7 +70,8 @@ impl Past<'_> {
         Ok(keep.max(record.versions_needed(&sources)))
     }
 
-    /// Links what was deleted from this machine's unexamined versions, from the Unix time `from_milliseconds` on.
+    /// Links into the trash the files that were deleted from this machine's unexamined versions at or after the Unix
+    /// time `from_milliseconds`.
     #[boxed]
     async fn link_deleted(
         &self,
@@ -84,7 +87,7 @@ impl Past<'_> {
             if old.publisher != self.fs.local() || old.version <= examined {
                 continue;
             }
-            // No floor passes a head, so the versions above it can wait too.
+            // `old` is a head. Pruning never goes past a head, so the later versions can wait too.
             let Some(next) = versions[..at].iter().rfind(|next| next.continues(old)) else { break };
             if deletes_into_trash(next) && next.time_milliseconds >= from_milliseconds {
                 entries.extend(self.entries_for_trash(&versions[at..], next).await?);
@@ -102,7 +105,8 @@ impl Past<'_> {
         Ok(())
     }
 
-    /// Returns what `next` has deleted of the first of `versions`, which the earlier ones follow.
+    /// Returns the entries that `next` deleted from `versions[0]`. The rest of `versions` are its predecessors, newest
+    /// first.
     async fn entries_for_trash(&self, versions: &[Publication], next: &Publication) -> Result<Vec<TrashEntry>> {
         let last = self.fs.open_version(versions[0].clone())?;
         let nodes = self.fs.nodes(&last);
@@ -138,8 +142,8 @@ impl Past<'_> {
         Ok(entries)
     }
 
-    /// Links what was deleted from the Unix time `milliseconds` on, because a user is about to drop the versions from
-    /// before it. The caller holds the name's lock.
+    /// Links into the trash the files deleted at or after the Unix time `milliseconds`, because a user is about to drop
+    /// the versions from before then. The caller holds the name's lock.
     pub(super) async fn keep_deleted_since(&self, line: &Timeline, milliseconds: u64) -> Result<()> {
         if self.fs.deps.trash_period.is_zero() || contents(line).all(|of| of.time_milliseconds < milliseconds) {
             return Ok(());
@@ -149,8 +153,8 @@ impl Past<'_> {
         Ok(self.save_trash_record(&record).await?)
     }
 
-    /// Links the deleted files of the timeline of `old` into the trash of the name that it has as `renamed`. The caller
-    /// holds the lock of the new name.
+    /// After a rename, links the deleted files of the timeline of `old` into the trash of the new name, whose version
+    /// is `renamed`. The caller holds the lock of the new name.
     #[boxed]
     pub(crate) async fn carry_trash(&self, old: &Publication, renamed: &Publication) -> Result<()> {
         let mut entries = Vec::new();
@@ -165,7 +169,7 @@ impl Past<'_> {
         Ok(self.save_trash_record(&record).await?)
     }
 
-    /// Makes sure that the periods in this machine's trash trees of a name are watched, even if its record was lost.
+    /// Ensures that this machine's trash trees of a name will expire, even if their local record was lost.
     pub(crate) async fn watch_trash(&self, current: &Publication) -> Result<()> {
         let name = current.name.as_deref().unwrap_or_default();
         if self.fs.deps.catalogue.trash_trees(name).iter().all(|tree| tree.publisher != self.fs.local()) {
@@ -180,7 +184,7 @@ impl Past<'_> {
         Ok(())
     }
 
-    /// Takes the files whose period is over out of this machine's trash trees.
+    /// Removes the files whose trash period is over from this machine's trash trees.
     #[boxed]
     pub(crate) async fn expire_deleted(&self) -> Result<(), Setback> {
         let mut worst = WorstSetback::default();
@@ -200,7 +204,8 @@ impl Past<'_> {
         worst.into_result()
     }
 
-    /// Returns this machine's newest version, if it is retained by count. Timed ones are thinned when a period ends.
+    /// Returns this machine's newest version and its timeline, if it is retained by count. Versions under the timed
+    /// rule are pruned when a period ends instead.
     fn last_add<'a>(&self, shared: &'a SharedName) -> Option<(&'a Timeline, &'a Publication)> {
         let line = shared.timeline_by(&self.fs.local())?;
         let newest = line.newest_by(&self.fs.local())?;
@@ -208,7 +213,8 @@ impl Past<'_> {
         (rule == RetentionRule::Counted).then_some((line, newest))
     }
 
-    /// Drops the versions that an add has kept because of a `failure`. Otherwise only the next add would, if one came.
+    /// Prunes the extra versions that an add retained because of `failure`. Otherwise they would stay until the next
+    /// add, which may never come.
     #[boxed]
     async fn prune_after(&self, name: &str, failure: TrashFailure) -> Result<()> {
         let volume = self.fs.volume(name);
@@ -219,14 +225,14 @@ impl Past<'_> {
             return Err(FsError::NotUpgraded(name.to_owned()));
         }
         let policy = newest.terms().policy.stronger(self.policy_of(line));
-        // The count includes a new version. None comes, so one more stays than the next add would leave.
+        // The count includes a new version, but none is published here, so one more version stays than after an add.
         let keep = self
             .retain(name, Some(line), RetentionRule::Counted, policy, newest.time_milliseconds, CopyWait::default())
             .await?;
         if keep > 0 {
             self.fs.deps.catalogue.prune(name, keep).await?;
         }
-        // It is still there if no version was left to examine.
+        // The failure is still recorded if no version was left to examine.
         let record = self.trash_record(newest)?;
         if record.failure == Some(failure) {
             self.save_trash_record(&TrashRecord { failure: None, ..record }).await?;

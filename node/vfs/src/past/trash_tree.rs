@@ -4,9 +4,9 @@
 //! 12-1767000000000-86400-2/taxes/2025.ods
 //! ```
 //!
-//! This *batch* has what was deleted after version 12, at that Unix time, and was linked when the writer's clock read
-//! 86400. Its deleted entries lie at depth 2. So `taxes` only leads to them, and must never pass for that version's
-//! whole folder.
+//! Each top-level directory is a *batch*. This one holds the entries deleted after version 12, at the given Unix time,
+//! and was linked when the writer's running-time clock read 86400. Its deleted entries are at depth 2. `taxes` is
+//! therefore only their parent, and must never be mistaken for that version's complete folder.
 
 use std::cmp::Reverse;
 
@@ -30,17 +30,17 @@ pub(crate) struct TrashBatch {
     pub(super) name: BatchName,
     /// The whole trash tree.
     pub(super) view: View,
-    /// If a user has dropped the tree: when its grace period ends, in Unix milliseconds.
+    /// When the tree's grace period ends, in Unix milliseconds. Set only if a user has dropped the tree.
     pub(super) dropped_until: Option<u64>,
 }
 
 impl TrashBatch {
-    /// Returns whether `path` is one of its entries, or lies in one.
+    /// Returns whether `path` is one of the batch's deleted entries, or is inside one.
     pub(super) async fn has(&self, path: &[String]) -> Result<bool> {
         Ok(path.len() >= self.name.depth && self.view.link(&self.name.locate(path)).await?.is_some())
     }
 
-    /// Returns its entries below `top`, or `top` itself if that lies in one.
+    /// Returns the batch's deleted entries below `top`, or `top` itself if it is inside a deleted entry.
     pub(super) async fn entries(&self, top: &[String]) -> Result<Vec<(TreePath, ChildLink)>> {
         let mut open = Vec::from_iter(self.view.link(&self.name.locate(top)).await?.map(|link| (top.to_vec(), link)));
         let mut entries = Vec::new();
@@ -64,7 +64,7 @@ impl Past<'_> {
         Ok(names.map(|name| TrashBatch { name, view: view.clone(), dropped_until: None }).collect())
     }
 
-    /// Returns the batches of a tree, to be linked whole into another.
+    /// Returns each batch of `tree` as a single entry, to be linked into another trash tree.
     pub(super) async fn batches_as_entries(&self, tree: &Publication) -> Result<Vec<TrashEntry>> {
         let attribute_view = View::of_attributes(self.fs, self.fs.open_version(tree.clone())?);
         let mut entries = Vec::new();
@@ -75,7 +75,7 @@ impl Past<'_> {
                 Some(view) => view.link(&attribute_path(&directory)).await?,
                 None => None,
             };
-            // Another machine's running time means nothing here.
+            // Another machine's running time is meaningless here, so its batches start a new trash period.
             let since = if self.fs.deps.catalogue.is_own_trash_tree(tree) { batch.name.since } else { self.fs.now() };
             let batch = BatchName { since, ..batch.name };
             entries.push(TrashEntry { batch, path: Vec::new(), link, attributes, wrapped_key: tree.wrapped_key });
@@ -106,7 +106,7 @@ impl Past<'_> {
             batches.extend(self.batches_in(&tree).await?);
         }
         for dropped in self.dropped_trash_trees(version)? {
-            // Machines with a shorter grace period may have freed it.
+            // Skip an unreadable tree: machines with a shorter grace period may have freed it.
             for batch in self.batches_in(&dropped.version).await.unwrap_or_default() {
                 batches.push(TrashBatch { dropped_until: Some(dropped.until_milliseconds), ..batch });
             }
@@ -120,7 +120,8 @@ impl Past<'_> {
     #[boxed]
     pub(crate) async fn find_in_trash(&self, reference: &str) -> Option<(Publication, TrashBatch, TreePath)> {
         let asked = self.fs.deps.inspect.numbered_path(reference).filter(|asked| !asked.path.is_empty())?;
-        // After a rename, another version can have got that number.
+        // Check that the retained version has the path, because after a rename a different version may have that
+        // number.
         if let Ok((retained, path)) = self.fs.find_version(reference)
             && (self.trash_trees_of(&retained).is_empty() || self.fs.link_in(&retained, &path).await.ok()?.is_some())
         {
@@ -139,8 +140,8 @@ impl Past<'_> {
         None
     }
 
-    /// Returns the reference under which a reader finds `reference`. A deleted file keeps its `NAME@VERSION/path`
-    /// after that version has gone.
+    /// Rewrites `reference` to point into the trash if its content is only there. This keeps `NAME@VERSION/path` valid
+    /// for a deleted file after that version is pruned.
     pub(crate) async fn readable_reference(&self, reference: &str) -> String {
         match self.find_in_trash(reference).await {
             Some((_, batch, path)) => join_path(&self.batch_reference(&batch), &path),
@@ -155,8 +156,8 @@ impl Past<'_> {
         format!("{root}/{}", batch.name)
     }
 
-    /// Links `entries` into this node's trash trees of the name of `current`, and takes out the batches that are
-    /// `over`. Returns the start of the oldest period that runs then. The caller holds the name's lock.
+    /// Links `entries` into this node's trash trees for the name of `current`, and removes the batches that are `over`.
+    /// Returns the start of the oldest remaining trash period. The caller holds the name's lock.
     #[boxed]
     pub(super) async fn change_trash(
         &self,
@@ -191,7 +192,7 @@ impl Past<'_> {
                 None => Ok(Vec::new()),
             };
             let (old, batches) = match batches {
-                // Nothing can be had from a tree without its root, and it must not keep later files out.
+                // A tree whose root is lost is useless. Replace it, so that files deleted later can still be kept.
                 Err(why) if self.fs.is_lost(&why) => {
                     is_changed = true;
                     (None, Vec::new())
@@ -237,7 +238,8 @@ impl Past<'_> {
         placed[0].clone()?;
         let (nodes, attributes) = self.fs.edit_attributes(nodes, start.attributes, &groups, &placed).await?;
         let job = self.fs.begin_job(wait.replication(current.replicas)).await?;
-        // No version is dropped without this tree, so a full store could otherwise never be emptied.
+        // Use the reserved space: no version is pruned until this tree is stored, so a full store could otherwise never
+        // be emptied.
         job.allow_reserve();
         // The files are still in live versions, so only the new directories need copies.
         let StoredTree { listing, chunks, size } =

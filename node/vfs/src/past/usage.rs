@@ -1,4 +1,4 @@
-//! Adds up the chunks of a name: those of its current version, of earlier ones, and of what was deleted.
+//! Measures the space that a name uses for its current version, its earlier versions and its trash.
 
 use std::collections::HashSet;
 
@@ -19,25 +19,25 @@ use crate::{
     tree::{DraftNodes, TreeComparer, roots, take_moves},
 };
 
-/// Chunks of a flat manifest that are read per step.
+/// Number of chunks read per step from a flat manifest.
 const BATCH: usize = 4096;
 
-/// The bytes of one copy of a name. A chunk counts once, in the first field that has it.
+/// The size in bytes of one copy of a name. Each chunk is counted once, in the first field that it belongs to.
 #[derive(Clone, Debug)]
 pub struct NameUsage {
-    /// The current version, or the mark of a name in the trash.
+    /// The current version, or the trash marker of a removed name.
     pub version: Publication,
-    /// Of the current version.
+    /// Bytes of the current version.
     pub current: u64,
-    /// Of the files that the trash keeps, or of the whole name if that was removed.
+    /// Bytes of the deleted files in the trash, or of the whole name if it was removed.
     pub trash: u64,
-    /// Of earlier versions and snapshots.
+    /// Bytes of earlier versions and snapshots.
     pub versions: u64,
-    /// Whether some lists of chunks are on no reachable machine, so that the numbers are too low.
+    /// Whether some manifests are not on any reachable machine, so that the numbers are too low.
     pub is_incomplete: bool,
 }
 
-/// Tells the chunks of one store apart.
+/// Returns a prefix of the chunk's hash that is long enough to be unique within one store.
 pub(crate) fn short_id(cid: Cid) -> [u8; 8] {
     cid.hash.digest.first_chunk().copied().unwrap_or_default()
 }
@@ -47,7 +47,7 @@ pub(crate) trait ChunkVisitor: Send {
     fn visit(&mut self, chunk: ChunkRef) -> impl Future<Output = ()> + Send;
 }
 
-/// Adds up their bytes.
+/// A visitor that sums the lengths of the chunks.
 impl ChunkVisitor for u64 {
     async fn visit(&mut self, chunk: ChunkRef) {
         *self += u64::from(chunk.length);
@@ -58,7 +58,7 @@ impl ChunkVisitor for u64 {
 #[derive(Default)]
 pub(crate) struct ChunkTally {
     seen: HashSet<[u8; 8]>,
-    /// The manifest that was counted last. The next is read only where it differs.
+    /// The manifest that was counted last. Only the parts of the next manifest that differ from it are read.
     last: Option<ManifestRef>,
     pub(crate) is_incomplete: bool,
 }
@@ -109,7 +109,7 @@ impl ChunkTally {
         }
     }
 
-    /// Returns the bytes not counted before of the entries that `snapshot` has and `current` lacks.
+    /// Counts the entries that `snapshot` has and `current` lacks, and returns the bytes that were not counted before.
     async fn add_deleted(&mut self, fs: &Fs, snapshot: &Publication, current: &Publication) -> Result<u64> {
         let (old, new) = (fs.open_version(snapshot.clone())?, fs.open_version(current.clone())?);
         let [before, after] = [&old, &new].map(|tree| fs.nodes(tree));
@@ -121,7 +121,7 @@ impl ChunkTally {
         self.add_links(&before, deleted).await
     }
 
-    /// Returns the bytes not counted before of these files and folders.
+    /// Counts these files and folders, and returns the bytes that were not counted before.
     pub(super) async fn add_links(&mut self, nodes: &DraftNodes<FetchJob>, links: Vec<ChildLink>) -> Result<u64> {
         let mut bytes = 0;
         for link in links {
@@ -141,11 +141,11 @@ impl ChunkTally {
 }
 
 impl Past<'_> {
-    /// Returns the current version of everything that takes space, or of what a reference names. What is in the trash
-    /// has its mark.
+    /// Returns the current version of the name in `reference`, or of everything that uses space. A name in the trash is
+    /// represented by its trash marker.
     ///
     /// # Errors
-    /// Fails if the reference is unknown or has a path, or if the store does.
+    /// Fails if the reference is unknown or has a path, or if the store fails.
     #[boxed]
     pub async fn space_takers(&self, reference: Option<String>) -> Result<Vec<Publication>> {
         if let Some(reference) = reference {
@@ -159,10 +159,10 @@ impl Past<'_> {
         Ok(all)
     }
 
-    /// Returns the bytes that all retained versions and snapshots would take if they shared nothing.
+    /// Returns the bytes that all retained versions and snapshots would use without deduplication.
     ///
     /// # Errors
-    /// Fails if the store does.
+    /// Fails if the store fails.
     #[boxed]
     pub async fn unshared_bytes(&self) -> Result<u64> {
         let mut bytes = 0_u64;
@@ -182,7 +182,7 @@ impl Past<'_> {
         Ok(bytes)
     }
 
-    /// Returns what the timeline of `version` takes. Cancel-safe.
+    /// Returns the space that the timeline of `version` uses. Cancel-safe.
     #[boxed]
     pub async fn usage(&self, version: Publication) -> NameUsage {
         let shared = self.fs.deps.catalogue.shared(&version.subject());
@@ -196,7 +196,7 @@ impl Past<'_> {
             usage.current = tally.add_versions(self.fs, std::slice::from_ref(&usage.version)).await;
             usage.trash = tally.add_versions(self.fs, &trash_trees).await;
             for snapshot in &deletions {
-                // What cannot be told apart counts with the versions.
+                // If the comparison fails, the deleted files are counted under `versions` instead.
                 usage.trash += tally.add_deleted(self.fs, snapshot, &usage.version).await.unwrap_or(0);
             }
             usage.versions = tally.add_versions(self.fs, &[earlier, deletions].concat()).await;

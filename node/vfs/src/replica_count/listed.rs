@@ -1,4 +1,4 @@
-//! Reads the chunks that a version lists, and those of the list itself, in batches.
+//! Lists a version's chunks in batches, including the chunks of its manifest.
 
 use p2p_node_cluster::copies::fetch::FetchJob;
 use p2p_node_content::inspect::PublicationChunks;
@@ -9,7 +9,7 @@ use p2p_protocol::{
     replication::KeyRangeSet,
 };
 
-/// Chunks per question to a peer.
+/// Number of chunks per query to a peer.
 const BATCH: usize = 1024;
 
 enum ListReader<'a> {
@@ -22,12 +22,12 @@ pub(crate) struct ListedChunks<'a> {
     reader: ListReader<'a>,
     manifest: Option<ManifestRef>,
     base: Option<ManifestRef>,
-    /// Whether the list has ended early, because no connected machine has a part of it.
+    /// Whether the listing ended early, because part of the manifest is not on any connected machine.
     pub(crate) is_unreadable: bool,
 }
 
 impl<'a> ListedChunks<'a> {
-    /// Begins to read. Chunks that `base` lists too may be left out.
+    /// Begins listing the chunks of `version`. Chunks that are also in the manifest `base` may be omitted.
     pub(crate) fn new(version: &Publication, base: Option<ManifestRef>, job: &'a FetchJob) -> Self {
         let manifest = version.listing.prefix_tree(version.chunks);
         let reader = match manifest {
@@ -37,7 +37,7 @@ impl<'a> ListedChunks<'a> {
         Self { job, reader, manifest, base, is_unreadable: false }
     }
 
-    /// Returns the base for the next version, after the last batch.
+    /// Returns the manifest to use as `base` for the next version. Call it after the last batch.
     pub(crate) fn as_base(&self) -> Option<ManifestRef> {
         if self.is_unreadable { None } else { self.manifest }
     }
@@ -57,7 +57,7 @@ impl<'a> ListedChunks<'a> {
                         let Some(changes) = changes else { break };
                         batch.extend(changes.iter().filter(|change| change.added).map(|change| change.chunk));
                     }
-                    // The gap may be in the base, whose version can have been freed since.
+                    // The unreadable part may be in the base, which may have been freed since. Retry without a base.
                     _ if self.base.is_some() => {
                         self.base = None;
                         **diff = ManifestDiff::new(None, self.manifest, KeyRangeSet::all());

@@ -18,7 +18,8 @@ use crate::{
     two_way::{DescribedLink, describe_root},
 };
 
-/// Nodes that one comparison reads. A larger change is judged by that part, because its folder waits meanwhile.
+/// Maximum number of DAG nodes that one comparison reads. A larger change is judged by the part that was read, because
+/// the folder's sync waits meanwhile.
 const MAX_READS: usize = 1 << 14;
 const CONCURRENT_READS: usize = 32;
 
@@ -26,7 +27,7 @@ pub(super) struct RewrittenFile {
     pub(super) path: TreePath,
     /// The id of its new content.
     content: [u8; 32],
-    /// Its roots.
+    /// The file's root CIDs before and after the rewrite.
     pub(super) old: Cid,
     pub(super) new: Cid,
 }
@@ -36,8 +37,8 @@ pub(super) fn path_hash(path: &[String]) -> u32 {
     u32::from_be_bytes([a, b, c, d])
 }
 
-/// Returns the files of `old` that have other content in `new`, in random order, and stops soon after `enough`.
-/// Content that came from one of the `merged` heads is left out, and so is what cannot be read.
+/// Returns the files of `old` that have different content in `new`, in random order, and stops soon after `enough`
+/// files. Content that came from one of the `merged` heads is excluded, as are unreadable files.
 pub(super) async fn rewritten_files(
     fs: &Fs,
     old: &EditableTree,
@@ -63,7 +64,8 @@ pub(super) async fn rewritten_files(
     files
 }
 
-/// Returns the changes of a person's files. A directory that only one tree has is not read.
+/// Returns the changes between two trees, ignoring temporary and side-effect files. A directory that is in only one
+/// tree is not read.
 async fn changes(fs: &Fs, old: &EditableTree, new: &EditableTree) -> Vec<PathChange> {
     let [before, after] = [old, new].map(|tree| fs.nodes(tree));
     let mut comparer = TreeComparer::new(&before, &after);
@@ -80,8 +82,8 @@ async fn changes(fs: &Fs, old: &EditableTree, new: &EditableTree) -> Vec<PathCha
     changes
 }
 
-/// Returns the changes that put one entry in the place of another. Ransomware turns `a.jpg` into `a.jpg.locked` or
-/// into a random name, so a new entry also replaces one that has left its directory.
+/// Returns the changes that replace one entry with another. Ransomware renames `a.jpg` to `a.jpg.locked` or to a random
+/// name, so a new entry is also paired with one that was removed from the same directory.
 fn replacements(mut changes: Vec<PathChange>) -> Vec<PathChange> {
     take_moves(&mut changes);
     changes.sort_unstable_by(|a, b| a.path.cmp(&b.path));
@@ -109,7 +111,7 @@ async fn compare(
     Some(RewrittenFile { path: change.path.clone(), content, old: change.old?.cid, new: change.new?.cid })
 }
 
-/// Returns what identifies a file's content, whatever its time and mode.
+/// Returns an id of a file's content that does not depend on its time or mode.
 async fn content_id(nodes: &DraftNodes<FetchJob>, link: Option<ChildLink>) -> Option<[u8; 32]> {
     match describe_root(nodes, link?).await.ok()? {
         DescribedLink::Entry(content) => Some(content.id),

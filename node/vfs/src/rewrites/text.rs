@@ -1,4 +1,5 @@
-//! Tells a formatter, a checkout or a package manager from ransomware: they leave text as text.
+//! Checks whether rewritten text files are still text, which distinguishes a formatter, a checkout or a package manager
+//! from ransomware.
 
 use std::{ops::Range, time::Duration};
 
@@ -13,27 +14,27 @@ use tokio::time::timeout;
 use super::{HAND_FILES, files::RewrittenFile};
 use crate::{Result, file::LEAF_BYTES, tree::DraftNodes};
 
-/// Files that are examined. A change that has scrambled a fifth of its files passes less than once in a hundred times.
+/// Number of files sampled. A change that scrambled a fifth of its files passes the check less than 1 % of the time.
 const SAMPLE_FILES: usize = 100;
-/// Of the sample, one file in this many may be something else than text, such as a picture in a library.
+/// One in this many sampled files may be non-text, such as an image in a library.
 const TOLERATED: usize = 10;
-/// Bytes that are read at the start, in the middle and at the end of a file. Ransomware often encrypts only a part.
+/// Number of bytes read at each of the start, middle and end of a file. Ransomware often encrypts only a part.
 const WINDOW_BYTES: u64 = 4096;
 const CONCURRENT_FILES: usize = 8;
-/// The folder waits meanwhile, and the old content may be on a machine that does not answer.
+/// Time limit for the check. The folder's sync waits meanwhile, and the old content may be on an unresponsive machine.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
-/// The length from which a run of letters and digits is taken for encoded bytes.
+/// Minimum length at which a run of letters and digits is treated as encoded binary data.
 const MIN_ENCODED_RUN: usize = 20;
 
-/// Returns whether nearly all `files`, which are in random order, were text and are still ordinary text. What cannot be
-/// read is not.
+/// Returns whether nearly all `files`, which must be in random order, were text and are still ordinary text. An
+/// unreadable file counts as non-text.
 pub(super) async fn are_still_text(
     before: &DraftNodes<FetchJob>,
     after: &DraftNodes<FetchJob>,
     files: &[RewrittenFile],
 ) -> bool {
     let sample = &files[..files.len().min(SAMPLE_FILES)];
-    // Otherwise each small edit of a film would download chunks that it has not touched.
+    // For small changes, skip large files. Otherwise each small edit of a video would download untouched chunks.
     let max_bytes = if files.len() <= HAND_FILES { LEAF_BYTES } else { u64::MAX };
     let checks = sample.iter().map(|file| async move {
         has_only(after, file.new, max_bytes, is_ordinary_text).await.unwrap_or(false)
@@ -44,7 +45,8 @@ pub(super) async fn are_still_text(
     timeout(READ_TIMEOUT, too_many.next()).await == Ok(None)
 }
 
-/// Returns whether each window of the file at `root` passes the `test`. A file of over `max_bytes` fails unread.
+/// Returns whether each sampled window of the file at `root` passes `test`. Returns `false` without reading the content
+/// if the file is larger than `max_bytes`.
 async fn has_only(nodes: &DraftNodes<FetchJob>, root: Cid, max_bytes: u64, test: fn(&[u8]) -> bool) -> Result<bool> {
     let chunk = nodes.read(root).await?;
     let size = nodes.valid(FileWalker::new(&chunk, 0..u64::MAX))?.size();
@@ -58,7 +60,7 @@ async fn has_only(nodes: &DraftNodes<FetchJob>, root: Cid, max_bytes: u64, test:
     for start in starts {
         let mut window = read(nodes, &chunk, start..start + WINDOW_BYTES).await?;
         is_utf_16 |= start == 0 && matches!(window[..], [0xff, 0xfe, ..] | [0xfe, 0xff, ..]);
-        // That leaves the Latin letters of UTF-16 as ASCII.
+        // Dropping the zero bytes turns the Latin letters of UTF-16 into ASCII.
         window.retain(|byte| *byte != 0 || !is_utf_16);
         if !test(&window) {
             return Ok(false);
@@ -84,7 +86,8 @@ async fn read(nodes: &DraftNodes<FetchJob>, root: &p2p_protocol::Chunk, range: R
     Ok(window)
 }
 
-/// Accepts UTF-8 and the older code pages. One in nine bytes of ciphertext is a control character.
+/// Returns whether `bytes` have no control characters other than whitespace and escape. This accepts UTF-8 and legacy
+/// code pages, and rejects ciphertext, in which one byte in nine is a control character.
 fn is_text(bytes: &[u8]) -> bool {
     const ESCAPE: u8 = 0x1b;
     bytes.iter().all(|byte| !byte.is_ascii_control() || byte.is_ascii_whitespace() || *byte == ESCAPE)
@@ -97,18 +100,20 @@ pub fn is_ordinary_text(bytes: &[u8]) -> bool {
     !content.is_empty() && is_text(content) && !is_hex(content) && !is_base64(content)
 }
 
-/// A list of decimal numbers is not hex.
+/// Returns whether `content` is hexadecimal. It must have both letters and digits, so a list of decimal numbers does
+/// not match.
 fn is_hex(content: &[u8]) -> bool {
     content.iter().all(|byte| byte.is_ascii_hexdigit() || byte.is_ascii_whitespace())
         && content.iter().any(u8::is_ascii_alphabetic)
         && content.iter().any(u8::is_ascii_digit)
 }
 
-/// Also finds base64 and hex that have a header or a wrapper, by the share of the bytes that lie in long runs.
+/// Returns whether over half of `content` consists of long runs of base64 symbols. This also detects base64 and hex
+/// with a header or a wrapper.
 fn is_base64(content: &[u8]) -> bool {
     let is_symbol = |byte: &u8| byte.is_ascii_alphanumeric() || b"+/=".contains(byte);
     let is_encoded = |run: &&[u8]| {
-        // A tiny file is one short run, with its padding or with capitals inside.
+        // A tiny encoded file is a single short run, recognised by its padding or by capitals after the first letter.
         let is_tiny_file = run.len() == content.len()
             && run.len().is_multiple_of(4)
             && run[1..].iter().any(|byte| byte.is_ascii_uppercase() || *byte == b'=');

@@ -1,7 +1,9 @@
-//! Remembers, for each entry of this machine, its last acknowledged version and who acknowledged it.
+//! Records, for each of this machine's catalogue entries, the last acknowledged version and the machines that
+//! acknowledged it (its *witnesses*).
 //!
-//! A commit's receipt covers only the chunks of that commit. It therefore extends a proof, but cannot close an earlier
-//! gap. Such an entry is *pending*, and a worker asks about it whenever another machine is connected.
+//! A commit's receipt covers only the chunks of that commit. It can therefore extend a proof, but cannot close an
+//! earlier gap. An entry with such a gap is *pending*, and a worker asks about it whenever another machine is
+//! connected.
 
 use std::{
     collections::{BTreeSet, HashSet},
@@ -28,22 +30,24 @@ use tokio::{
 use super::{NOT_ACKNOWLEDGED, REPLICATED, SaveCheck, SaveState};
 use crate::{Fs, Receipt};
 
-/// By the network tag and the entry's key. Unnamed content has one only while it is pending.
+/// Keyed by the network tag and the entry's key. Unnamed content has a record only while it is pending.
 const RECORDS: RecordTable<Acknowledgement> = RecordTable::json(RecordKind::Acknowledged);
 pub(crate) const FORMATS: StoredFormats = &[&RECORDS];
 
 /// Bounds of the worker's pause, which doubles while entries stay pending.
 const MIN_PAUSE: Duration = Duration::from_secs(1);
 const MAX_PAUSE: Duration = Duration::from_secs(30);
-/// After a round, the worker rests this many times as long, so that a huge backlog takes a tenth of the time.
+/// After a round, the worker sleeps for this multiple of the round's duration, so that a huge backlog uses only a tenth
+/// of the time.
 const REST_FACTOR: u32 = 9;
 
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Acknowledgement {
-    /// The version up to which all that this machine has written is on the `witnesses`, or 0.
+    /// The version up to which all of this machine's writes are stored on the `witnesses`, or 0.
     pub(super) version: u64,
-    /// Peer ids. It may name more machines than have the chunks, which only ends the proof earlier.
+    /// The peer ids of the acknowledging machines. Listing more machines than have the chunks is safe: it only
+    /// invalidates the proof earlier.
     pub(super) witnesses: BTreeSet<String>,
     /// Whether a later version is known to lack its acknowledgement.
     pub(super) is_pending: bool,
@@ -60,14 +64,14 @@ impl Acknowledgement {
     }
 }
 
-/// What is in memory of the records.
+/// The in-memory state that accompanies the acknowledgement records.
 #[derive(Default, Debug)]
 pub(crate) struct Acknowledgements {
     pending: Mutex<BTreeSet<EntryKey>>,
-    /// A count of peer changes, and the entries whose witnesses have been heard since it was reached. A machine can be
-    /// wiped only while it is disconnected, so these need no further comparison.
+    /// A value of the peer-change counter, and the entries whose witnesses were verified at that value. A machine can
+    /// be wiped only while it is disconnected, so these entries need no new check until the counter changes.
     fresh: Mutex<(u64, HashSet<EntryKey>)>,
-    /// Held from the read of a record to its write.
+    /// Held across each read-modify-write of a record.
     pub(super) writing: tokio::sync::Mutex<()>,
     became_pending: Notify,
 }
@@ -119,8 +123,8 @@ impl Fs {
         [RECORDS.prefix(), &self.deps.catalogue.ledger().network_tag(), entry].concat().into()
     }
 
-    /// Returns `None` for an entry that was last written before the upgrade. A record that cannot be read, or that has
-    /// lost a witness, proves nothing.
+    /// Returns an entry's acknowledgement, or `None` if the entry was last written by a release that kept none. A
+    /// record that is unreadable, or one of whose witnesses has left, is returned as empty.
     pub(super) fn acknowledgement(&self, entry: &EntryKey) -> Option<Acknowledgement> {
         let read = RECORDS.get(&self.deps.store, &self.acknowledgement_key(&entry.0));
         let record = read.unwrap_or_else(|_| Some(Acknowledgement::default()))?;
@@ -139,7 +143,7 @@ impl Fs {
         }
         let store = &self.deps.store;
         let key = self.acknowledgement_key(&entry.0);
-        // On a disk that hangs, the write would hold up every answer.
+        // Skip the write if the disk is not writable: on a hanging disk it would delay every answer.
         if RECORDS.get(store, &key).is_ok_and(|old| old == record) || !store.last_disk_status().writable {
             return;
         }
@@ -152,8 +156,8 @@ impl Fs {
         }
     }
 
-    /// Gives a new name its record, so that a crash during its confirmation does not make it pass for one from before
-    /// the upgrade.
+    /// Creates an empty record for a new name. Otherwise, after a crash during its confirmation, it would be mistaken
+    /// for a name from a release that kept no acknowledgements.
     pub(crate) async fn expect_acknowledgement(&self, version: &Publication) {
         let _writing = self.shared.acknowledgements.writing.lock().await;
         if version.publisher == self.local() && version.name.is_some() && self.acknowledgement(&version.key()).is_none()
@@ -162,8 +166,8 @@ impl Fs {
         }
     }
 
-    /// Records what a commit's receipt proves, and returns the state of that commit's changes. The confirmation began
-    /// at this count of `peer_changes`.
+    /// Records what a commit's receipt proves, and returns the save state of that commit's changes. `peer_changes` is
+    /// the value of the peer-change counter when the confirmation began.
     pub(crate) async fn note_receipt(&self, receipt: &Receipt, peer_changes: u64) -> Option<SaveState> {
         let version = &receipt.publication;
         let entry = version.key();
@@ -172,7 +176,7 @@ impl Fs {
         }
         let writing = self.shared.acknowledgements.writing.lock().await;
         if self.deps.catalogue.current(&self.local(), &entry)?.version != version.version {
-            // No machine was asked about a version that is superseded, so its successor has to answer for it.
+            // A superseded version is not sent for confirmation, so prove its successor instead.
             drop(writing);
             return Some(self.prove(entry, SaveCheck::Background).await);
         }
@@ -187,7 +191,7 @@ impl Fs {
         let history = self.deps.catalogue.history(&self.local(), &entry);
         let previous = history.iter().map(|earlier| earlier.version).find(|earlier| *earlier < version.version);
         let continues_proof = !old.is_pending && previous.is_none_or(|previous| previous <= old.version);
-        // Without a report, as after a restore, it lists chunks that this commit has not examined.
+        // Without a replication report, as after a restore, the version has chunks that this commit did not examine.
         let covers_chunks = has_chunks.is_some() || !version.is_content();
         let record = if is_acknowledged && (covers_chunks && continues_proof || version.name.is_none()) {
             if old.version == 0 && version.name.is_some() {
@@ -196,7 +200,7 @@ impl Fs {
             let all = old.witnesses().into_iter().chain(witnesses.iter().copied()).chain(self.connected_witnesses());
             Acknowledgement::of(version, &all.collect())
         } else {
-            // A name that is alone now needs its proof once a second machine joins.
+            // A name on the only storing machine will need a proof once a second machine joins.
             let needs_proof = !self.wants_no_second_copy(version) && (version.name.is_some() || !is_exempt);
             Acknowledgement { is_pending: needs_proof && !is_proven, ..old }
         };
@@ -210,8 +214,8 @@ impl Fs {
     }
 }
 
-/// Finds out when repair or the outbox has brought a pending version to another machine, so that this is still known
-/// once that machine is offline again.
+/// A worker that detects when repair or the outbox has copied a pending version to another machine. It records this, so
+/// that the proof holds once that machine is offline again.
 struct BackgroundProver {
     fs: Fs,
     peers: watch::Receiver<u64>,
@@ -235,7 +239,7 @@ impl Worker for BackgroundProver {
         let rest = (REST_FACTOR * began.elapsed()).min(MAX_PAUSE);
         self.rests_until = Instant::now() + rest.max(MIN_PAUSE);
         self.pause = (2 * self.pause).min(MAX_PAUSE);
-        // The verdict reports the missing copies, so they are no setback of this worker.
+        // Missing copies are reported by the health verdict, so they are not a failure of this worker.
         Ok(if is_done { NextRound::WhenWoken } else { NextRound::After(REST_FACTOR * began.elapsed() + self.pause) })
     }
 

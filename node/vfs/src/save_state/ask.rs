@@ -1,4 +1,5 @@
-//! Asks the other machines for the record and the chunks of a version that has no valid acknowledgement.
+//! Asks the other machines whether they have the publication and the chunks of a version that has no valid
+//! acknowledgement.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +15,7 @@ use p2p_protocol::{
 use super::{NOT_ACKNOWLEDGED, REPLICATED, SaveCheck, SaveState, acknowledgements::Acknowledgement};
 use crate::{Fs, replica_count::ListedChunks};
 
-/// The machines that have something, or else its state.
+/// The machines that confirmed having the data, or the save state to report if it was not confirmed.
 type Witnesses = Result<BTreeSet<PeerId>, SaveState>;
 
 impl Fs {
@@ -23,7 +24,7 @@ impl Fs {
         let member_list = self.deps.catalogue.member_list();
         let has_left = member_list.departure(peer).is_some_and(Departure::ends_storing);
         let is_listed_member = member_list.lock().stores(peer);
-        // The roster hears of a new machine a moment after its greeting.
+        // A new machine enters the member list shortly after its handshake, so accept the handshake too.
         let has_greeted =
             || self.deps.locate.storing().iter().any(|(other, _, flags)| other == peer && !flags.draining);
         !has_left && !self.deps.catalogue.is_excluded(peer) && (is_listed_member || has_greeted())
@@ -35,7 +36,7 @@ impl Fs {
         connected.map(|(peer, ..)| peer).filter(|peer| self.can_witness(peer)).collect()
     }
 
-    /// Returns the state of this machine's last version of an entry, and records what it learns.
+    /// Determines the save state of this machine's last version of `entry`, and records the result.
     #[boxed]
     pub(super) async fn prove(&self, entry: EntryKey, check: SaveCheck) -> SaveState {
         let book = &self.shared.acknowledgements;
@@ -46,7 +47,7 @@ impl Fs {
             }
             return REPLICATED;
         };
-        // No peer is known right after a start.
+        // Wait for peer discovery, because no peer is known right after a start.
         self.deps.locate.discovered().await;
         let is_strict = matches!(check, SaveCheck::Leave | SaveCheck::Forecast);
         let needs_second = !self.wants_no_second_copy(&version) && !self.is_only_storing_machine();
@@ -87,7 +88,7 @@ impl Fs {
         };
         let _writing = book.writing.lock().await;
         let newest = self.deps.catalogue.current(&self.local(), &entry).map(|newest| newest.version);
-        // A commit that has come since knows more if its own receipt was a proof.
+        // Do not overwrite the record of a newer commit whose own receipt was a proof.
         if self.acknowledgement(&entry).is_none_or(|now| Some(now.version) != newest || newest == Some(version.version))
         {
             let is_pending = newest != Some(record.version) && !self.wants_no_second_copy(&version);
@@ -97,14 +98,15 @@ impl Fs {
         asked.err().unwrap_or(REPLICATED)
     }
 
-    /// Release 0.4 kept no acknowledgements, and took a storing machine that was seen after a version to have it.
+    /// Returns whether a storing machine was seen after `version` was made. Release 0.4 kept no acknowledgements, and
+    /// assumed that such a machine had the version.
     fn was_seen_since(&self, version: &Publication) -> bool {
         let member_list = self.deps.catalogue.member_list().current();
         let last_seen = member_list.dialled().filter_map(|peer| Some(member_list.get(&peer)?.last_seen)).max();
         last_seen.is_none_or(|seen| seen >= version.time_milliseconds / 1000)
     }
 
-    /// Returns the machines that have the record of `version`, and the chunks that it has beyond `base`.
+    /// Returns the machines that have the publication of `version`, and its chunks that are not in `base`.
     async fn ask_others(&self, version: &Publication, base: Option<&Publication>, check: SaveCheck) -> Witnesses {
         if self.connected_witnesses().is_empty() {
             let reason = format!("no other machine that stores copies is reachable{}", self.describe_failures(&[]));
@@ -112,7 +114,7 @@ impl Fs {
         }
         let mut witnesses = BTreeSet::new();
         let mut finder = HolderFinder::new(self.deps.transfer.clone(), self.deps.locate.clone());
-        // A light machine with an empty outbox need not fetch the list of chunks.
+        // A light machine with an empty outbox holds no chunks, so it need not fetch the manifest.
         if version.is_content() && self.deps.store.usage().chunks > 0 {
             let job = self.listing_job(version);
             let mut listed =
@@ -130,7 +132,7 @@ impl Fs {
         let mut candidates = self.deps.locate.ranked(&version.key().address(), 1 + EXTRA_CANDIDATES).await;
         candidates.retain(|peer| *peer != self.local());
         let mut confirmed = self.deps.catalogue_sync.confirm(version, candidates.clone(), 1).await;
-        // A superseded version is not sent. Its successor tells the other machines of it.
+        // A superseded version is not sent, so confirm its successor, which covers it.
         if confirmed.witnesses.is_empty()
             && let Some(newest) = self.deps.catalogue.current(&self.local(), &version.key())
             && newest.version != version.version
@@ -147,7 +149,7 @@ impl Fs {
     }
 
     /// Returns whether no other machine has the root of a synced folder's version, as after a disk was wiped. A light
-    /// machine holds no chunk of it, but the files are on its disk.
+    /// machine holds no chunks of such a version, but still has the files on its disk.
     async fn is_only_in_folder(&self, version: &Publication, finder: &mut HolderFinder) -> bool {
         let is_synced = self.synced_sources().iter().any(|folder| self.own_entry(&folder.name) == version.key());
         if !is_synced || !version.is_content() || !self.absent_members().is_empty() {
@@ -157,8 +159,8 @@ impl Fs {
         finder.unresponsive().is_empty() && !holders.iter().any(|holder| self.connected_witnesses().contains(holder))
     }
 
-    /// Returns the machines that have those of the `chunks` which this one holds. The loss of this machine cannot cost
-    /// any other chunk.
+    /// Returns the other machines that hold the locally stored `chunks`. Chunks that are not stored here are skipped,
+    /// because losing this machine cannot affect them.
     async fn ask_for_chunks(
         &self,
         version: &Publication,
@@ -189,7 +191,7 @@ impl Fs {
         Err(SaveState::unacknowledged(version, reason))
     }
 
-    /// Removes the chunks that another storing machine has, and adds those machines to `witnesses`.
+    /// Removes from `chunks` those that another storing machine has, and adds those machines to `witnesses`.
     async fn drop_witnessed(
         &self,
         chunks: &mut Vec<ChunkRef>,

@@ -1,4 +1,6 @@
-//! The folded names of directory nodes, by CID. A file takes its name and one byte; all else is read for a match.
+//! An in-memory search index of the case-folded entry names of directory nodes, keyed by CID.
+//!
+//! A file costs its name plus one byte. Its other details are read only when it matches.
 
 use std::{
     collections::HashMap,
@@ -20,20 +22,21 @@ use super::fold;
 const NODE_BYTES: u64 = 8 << 10;
 /// Concurrent reads of one directory's children.
 const CONCURRENT_CHILDREN: usize = 16;
-/// Files that are remembered, in a table of 34 MiB. Forgetting one costs a read when its directory changes.
+/// Maximum number of files whose size is cached, in a table of 34 MiB. An evicted file costs one read when its
+/// directory changes.
 const MAX_FILES: usize = 1_800_000;
-/// Memory of a node beside its texts, and of a link beside its name.
+/// Estimated memory per node in addition to its names, and per link in addition to its name.
 const NODE_OVERHEAD: usize = 192;
 const LINK_OVERHEAD: usize = 64;
 
-/// A directory or one of its shards. A file has no names.
+/// The index entry for a directory or one of its shards. For a file, `names` is empty.
 #[derive(Debug)]
 pub struct IndexedNode {
     /// The folded names in the order of [`entries_of`], each followed by a slash.
     pub(super) names: Box<str>,
     /// The children that are not known to be files. A shard has an empty name.
     pub(super) children: Box<[(Box<str>, Cid)]>,
-    /// Content bytes outside `children`.
+    /// The content bytes below this node, excluding those of `children`.
     pub(super) size: u64,
 }
 
@@ -53,13 +56,13 @@ pub struct NameIndex {
 
 #[derive(Default, Debug)]
 struct NameIndexState {
-    /// By CID and whether it was decrypted, with the number of the last search that used it.
+    /// The nodes, keyed by CID and whether they were decrypted, each with the number of the last search that used it.
     nodes: HashMap<(Cid, bool), (Arc<IndexedNode>, u64)>,
     bytes: usize,
     /// The sizes of files whose links look like those of directories, by a keyed hash of their CID.
     files: HashMap<u64, u64>,
     search: u64,
-    /// The last search that made room.
+    /// The number of the last search that evicted nodes.
     swept: u64,
 }
 
@@ -82,7 +85,7 @@ impl NameIndex {
         state.search
     }
 
-    /// Drops the nodes that neither this search nor a later one has used.
+    /// Evicts the nodes that have not been used by `search` or a later search.
     pub fn drop_unused_since(&self, search: u64) {
         self.state().drop_unused_since(search);
     }
@@ -94,7 +97,7 @@ impl NameIndex {
         Some(node.clone())
     }
 
-    /// Reads a node, and those of its children of which it is not known whether they are files.
+    /// Reads and indexes a node. Also reads each child that is not yet known to be a file or a directory.
     pub(super) async fn load<S: ChunkSource>(&self, source: &S, cid: Cid) -> Result<Arc<IndexedNode>, ReadError> {
         let node = read_node(source, cid).await?;
         let (size, entries) = (node.file_size().unwrap_or(0), entries_of(node));
@@ -103,8 +106,8 @@ impl NameIndex {
         Ok(self.insert(source, cid, size, entries))
     }
 
-    /// Records that a child is a file, or indexes it if that takes no further read. An unreadable child counts as a
-    /// directory, so that each search tries it again and reports it.
+    /// Records that a child is a file, or indexes it as a directory if that needs no further read. An unreadable child
+    /// is treated as a directory, so that each search retries it and reports it.
     async fn classify<S: ChunkSource>(&self, source: &S, cid: Cid) {
         let Ok(node) = read_node(source, cid).await else { return };
         if node.is_directory() {
@@ -149,7 +152,8 @@ impl NameIndex {
         }
         let node = Arc::new(IndexedNode { names: names.as_str().into(), children: children.into(), size });
         let (state, memory) = (&mut *self.state(), node.memory());
-        // What the last search used stays. Evicting the oldest would make every read of a larger tree a miss.
+        // Keep the nodes that the previous search used. With LRU eviction, every read of a tree larger than the index
+        // would miss.
         if state.bytes + memory > self.max_bytes && state.swept < state.search {
             state.swept = state.search;
             state.drop_unused_since(state.search - 1);

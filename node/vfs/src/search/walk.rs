@@ -19,12 +19,13 @@ use super::{
 
 /// Concurrent reads of directories, which hide the latency of a slow link.
 const CONCURRENT_READS: usize = 16;
-/// Nodes that a walk visits. A few chunks that link to each other many times would otherwise take for ever.
+/// Maximum number of nodes that a walk visits. A few chunks that link to each other many times would otherwise make it
+/// take practically for ever.
 const MAX_VISITS: usize = 1 << 23;
-/// Depth in nodes. A path has at most 4096 bytes, and so half as many components.
+/// Maximum depth in nodes. A path has at most 4096 bytes, and therefore at most half as many components.
 const MAX_DEPTH: usize = 2048;
 const MAX_PATH_BYTES: usize = 4096;
-/// Gaps that are named in one tree. A further one stands for the whole tree.
+/// Maximum number of unsearchable paths listed per tree. Any further ones are reported as a single gap at the root.
 const MAX_GAPS: usize = 100;
 
 impl TreeMatches {
@@ -127,7 +128,7 @@ async fn walk<S: ChunkSource>(
     mut visit: impl FnMut(&NodePlace, &IndexedNode) -> bool,
 ) -> TreeMatches {
     let (mut result, mut unread, mut visits) = (TreeMatches::default(), Vec::new(), 0);
-    // Each open node has the position of its next child.
+    // The stack of open nodes, each with the index of its next child.
     let mut open: Vec<(NodePlace, Arc<IndexedNode>, usize)> = Vec::new();
     let mut next = (root.codec != Codec::Raw).then(|| NodePlace { cid: root, path: String::new(), depth: 0 });
     loop {

@@ -1,4 +1,4 @@
-//! Begins transactions: finds what they continue, and the key and copies that the name has.
+//! Begins transactions by determining their parent version, encryption key and number of copies.
 
 use futures::{FutureExt as _, future::BoxFuture};
 use p2p_node_content::attributes::AttributePlace;
@@ -18,42 +18,42 @@ use crate::{
     tree::{EditableTree, LocatedEntry, TreeEdit, TreeRoots, last_key},
 };
 
-/// What a whole tree continues.
+/// Selects the parent version of a whole tree.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub enum TreeParent {
-    /// The version that its folder was last added or written as, or else this machine's last one.
+    /// The version that the source folder was last added as or written from, or else this machine's last version.
     #[default]
     Recalled,
     /// All versions of the name, on any machine and with any writer.
     Everything,
-    /// Nothing. The name must be unused.
+    /// No parent. The name must be unused.
     Nothing,
-    /// What a synced folder has found, which has asked the peers itself.
+    /// The parent chosen by a synced folder, which has already asked the peers for newer versions.
     Given(VersionParent),
 }
 
-/// The encryption that a user asks for. A name that is encrypted stays so.
+/// The encryption that a user asks for. An encrypted name always stays encrypted.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub enum KeyChoice {
-    /// That of the name.
+    /// Use the name's existing encryption, if any.
     #[default]
     Inherited,
-    /// The name's key, or a new one.
+    /// Encrypt with the name's key, or with a new random key.
     Random,
-    /// A key that follows from the content.
+    /// Encrypt with a key derived from the content.
     Convergent,
 }
 
-/// What a user asks of a whole tree. What is not asked for is inherited from the name.
+/// The user's options for a whole tree. Unset options are inherited from the name.
 #[derive(Clone, Default, Debug)]
 pub struct TreeRequest {
-    /// The name, or none for content that is known by its CID.
+    /// The name, or `None` for content that is identified only by its CID.
     pub name: Option<String>,
-    /// What the tree continues.
+    /// The tree's parent version.
     pub parent: TreeParent,
     /// The local folder or file that the tree comes from.
     pub folder: Option<FolderId>,
-    /// The count of versions (0: all).
+    /// The number of versions to keep (0 means all).
     pub keep: Option<u64>,
     /// The number of copies.
     pub replicas: Option<u8>,
@@ -61,19 +61,19 @@ pub struct TreeRequest {
     pub key: KeyChoice,
     /// Whether modes and times are stored.
     pub preserve: Option<bool>,
-    /// Whether a tree without content may follow one with content.
+    /// Whether an empty tree may replace a non-empty one.
     pub allow_empty: bool,
-    /// Whether it is a synced folder that has been saved before.
+    /// Whether the tree comes from a synced folder that has been saved before.
     pub is_resumed: bool,
     /// The copies to wait for.
     pub wait: CopyWait,
 }
 
 impl Fs {
-    /// Begins a command's edits of `tree`, or of the head that continues it by the commit.
+    /// Begins a command's edits of `tree`. They apply to whichever head continues `tree` at the time of the commit.
     ///
     /// # Errors
-    /// Fails if the name has a writer, or a key that an excluded machine may know.
+    /// Fails if a writer has claimed the name, or if its key may be known to a locked-out machine.
     pub fn begin(&self, tree: EditableTree) -> Result<Transaction> {
         self.check_claim(&tree.head, None)?;
         self.check_key(&tree)?;
@@ -84,7 +84,8 @@ impl Fs {
     /// Begins a command that only removes, and checks that it may remove `paths`.
     ///
     /// # Errors
-    /// Fails if the name has a writer. A folder that is synced here allows the removal of what it leaves out.
+    /// Fails if a writer has claimed the name. A folder that is synced on this machine still allows excluded paths to
+    /// be removed.
     #[boxed]
     pub async fn begin_removal(&self, tree: EditableTree, paths: &[Vec<String>]) -> Result<Transaction> {
         for path in paths {
@@ -136,11 +137,11 @@ impl Fs {
     /// Begins a new name with the content, key, copies and policy of `source`, or of the folder at `path` in it.
     ///
     /// # Errors
-    /// Fails if the name is invalid or in use, or if `path` is no folder.
+    /// Fails if the name is invalid or in use, or if `path` is not a folder.
     #[boxed]
     pub async fn begin_copy(&self, name: &str, source: &EditableTree, path: &[String]) -> Result<Transaction> {
         let mut transaction = self.begin_new(name).await?;
-        // A copy of a two-way name is an ordinary one.
+        // A copy of a two-way name is an ordinary name, without the two-way state.
         let root = if path.is_empty() && !source.head.lineage.has_state {
             NewRoot::Copy(Box::new(source.head.clone()))
         } else {
@@ -167,7 +168,7 @@ impl Fs {
         Ok(transaction)
     }
 
-    /// Publishes a new name whose content is sealed with `key` already.
+    /// Publishes a new name whose content is already encrypted with `key`.
     pub(crate) fn create_with_key(
         &self,
         name: String,
@@ -187,10 +188,10 @@ impl Fs {
         .boxed()
     }
 
-    /// Begins a whole tree.
+    /// Begins a transaction that sets a whole tree.
     ///
     /// # Errors
-    /// Fails if the name is invalid or has another writer, or if the catalogue has no room for a version.
+    /// Fails if the name is invalid or has another writer, or if the catalogue quota allows no further version.
     #[boxed]
     pub async fn begin_tree(&self, mut request: TreeRequest, author: Author) -> Result<Transaction> {
         let catalogue = &self.deps.catalogue;
@@ -203,7 +204,7 @@ impl Fs {
             if !request.wait.local && !matches!(request.parent, TreeParent::Given(_)) {
                 self.deps.locate.discovered().await;
                 catalogue.wait_for_first_catalogue_sync().await;
-                // A name that is new here may be encrypted elsewhere.
+                // Ask the peers, because a name that is unknown here may already exist, encrypted, elsewhere.
                 if request.parent == TreeParent::Everything || catalogue.by_name(name).is_empty() {
                     is_fresh = Some(self.deps.catalogue_sync.refresh(name).await);
                 }
@@ -237,7 +238,8 @@ impl Fs {
         let inherited = heads.iter().map(|head| head.replicas).max();
         let line = self.continued(&shared, &parent);
         let is_set = line.is_some_and(|line| catalogue.copy_setting(line).is_some());
-        // A synced folder keeps fewer copies too. An add has always been a way to ask for the default.
+        // A synced folder inherits a number of copies below the default. An add raises it to the default, unless the
+        // number was set explicitly.
         let least = if author == Author::Command && !is_set || inherited.is_none() { self.deps.replicas } else { 0 };
         let whole = WholeTree {
             key: self.key_for(wrapped, request.key != KeyChoice::Inherited),
@@ -258,8 +260,8 @@ impl Fs {
         Ok(Transaction::new(self, author, TransactionBase::Whole(Box::new(whole))).waiting_for(wait))
     }
 
-    /// Returns the key for a new version if it is `requested` or the name has one. A name keeps its key until the
-    /// network's key is rotated, so that versions share chunks.
+    /// Returns the key for a new version, if encryption is `requested` or the name is already encrypted. A name keeps
+    /// its key until the network key is rotated, so that its versions share chunks.
     fn key_for(&self, wrapped: Option<WrappedKey>, requested: bool) -> Option<ContentKey> {
         let known = wrapped.and_then(|wrapped| self.unwrap_key(&wrapped));
         let current = known.filter(|key| self.wrap_key(key) == wrapped).map(|root| root.key);
@@ -269,7 +271,7 @@ impl Fs {
     /// Returns `name` in the Unicode form in which it will be published.
     ///
     /// # Errors
-    /// [`FsError::BadName`] if it cannot be a name.
+    /// [`FsError::BadName`] if it is not a valid name.
     pub fn valid_name(&self, name: &str) -> Result<String> {
         let name = self.published_form(name);
         match check_name(&name) {

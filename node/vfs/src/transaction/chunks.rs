@@ -1,4 +1,4 @@
-//! Stores a whole tree whose author makes its chunks.
+//! Stages a whole tree whose chunks are built by the caller.
 
 use p2p_node_cluster::copies::{fetch::FetchJob, replicate::ReplicationJob};
 use p2p_node_util::boxed;
@@ -15,7 +15,7 @@ use crate::{
     tree::{DraftNodes, TreeRoots},
 };
 
-/// Takes the chunks of a tree, and keeps them from being freed until it is finished or dropped.
+/// Stores the chunks of a tree, and protects them from garbage collection until it is finished or dropped.
 pub struct ChunkStaging {
     fs: Fs,
     nodes: DraftNodes<FetchJob>,
@@ -29,14 +29,14 @@ impl std::fmt::Debug for ChunkStaging {
 }
 
 impl Transaction {
-    /// Begins to store chunks with the key and the copies of the name. Fails if the store takes no writes.
+    /// Begins to store chunks with the name's key and number of copies. Fails if the store is not writable.
     #[boxed]
     pub async fn stage_chunks(&self) -> Result<ChunkStaging> {
         let nodes = self.fs.new_nodes(self.name(), self.replicas(), self.key());
         ChunkStaging::begin(&self.fs, nodes, self.wait, self.replicas()).await
     }
 
-    /// Makes a staged file, link or folder with the file name `label` the whole tree.
+    /// Sets the whole tree to a staged file, link or folder with the file name `label`.
     pub fn set_staged(&mut self, content: Cid, attributes: Option<Cid>, kind: ContentKind, label: String) {
         let root = TreeRoots { content, attributes };
         self.change_whole(|whole| whole.root = NewRoot::Upload { root, kind, label });
@@ -54,14 +54,15 @@ impl ChunkStaging {
         self.nodes.profile()
     }
 
-    /// Stores chunks. It waits while many copies are under way.
+    /// Stores chunks, and waits if too many copies are already in flight.
     #[boxed]
     pub async fn submit(&self, chunks: Vec<Chunk>) -> Result<()> {
         self.job.submit_all(chunks).await?;
         Ok(())
     }
 
-    /// Returns whether all below a link is still stored from an earlier attempt, and keeps it if so.
+    /// Returns whether every chunk below `link` is still stored from an earlier attempt, and if so protects those
+    /// chunks.
     #[boxed]
     pub async fn adopt(&self, link: DagLink) -> bool {
         self.fs.confirm_in(&self.nodes, ChildLink { cid: link.cid, tsize: link.tsize }, &self.job).await.is_ok()

@@ -1,6 +1,7 @@
-//! Stores a changed file. Only the leaves that its writes touch are read and stored again.
+//! Stores a modified file. Only the leaves that its writes touch are read and stored again.
 //!
-//! Leaves keep their bounds. What is new at the end is cut as in a synced folder, together with the last leaf.
+//! Existing leaves keep their boundaries. Appended data is chunked together with the last leaf, in the same way as in a
+//! synced folder.
 
 use std::ops::Range;
 
@@ -23,15 +24,15 @@ use crate::{
     tree::submit_all,
 };
 
-/// Leaves that are read and hashed at once.
+/// Maximum number of leaves read and hashed concurrently.
 const CONCURRENT_LEAVES: usize = 8;
-/// Links of the base that are examined, which bounds the plan to 130 MiB. The standard layout needs 1,024 for each GiB
-/// that is written to.
+/// Maximum number of the base file's links that are examined, which bounds the plan to 130 MiB. The standard layout
+/// needs 1,024 for each GiB that is written to.
 const MAX_LINKS: usize = 1 << 21;
-/// A leaf up to this size is hashed in less time than it takes to wake a thread.
+/// Leaves up to this size are hashed inline, which is faster than waking a thread.
 const SMALL_LEAF_BYTES: usize = 32 << 10;
 
-/// A stretch of the new file.
+/// A contiguous range of the new file.
 #[derive(Clone, Debug)]
 enum PatchPart {
     OldLeaf(DagLink),
@@ -46,10 +47,10 @@ enum PatchPart {
 struct PatchPlan<'a> {
     patch: &'a FilePatch,
     parts: Vec<PatchPart>,
-    /// The bytes and the leaves that they cover.
+    /// The number of bytes and of leaves that `parts` cover.
     offset: u64,
     leaves: usize,
-    /// That of the first part.
+    /// The file's chunking style, inferred from the first part.
     style: Option<CutStyle>,
 }
 
@@ -66,12 +67,12 @@ impl PatchPlan<'_> {
         self.parts.push(part);
     }
 
-    /// Returns whether a full node of leaves begins here, and is not the last.
+    /// Returns whether a full inner node of leaves starts at the current offset, and is not the file's last node.
     fn takes_node(&self) -> bool {
         self.leaves.is_multiple_of(DagProfile::STANDARD.width()) && self.offset + node_bytes() < self.patch.size()
     }
 
-    /// Takes the leaves of `base` up to the one that is cut off or grows.
+    /// Adds the leaves of `base` to the plan, up to the first leaf that is truncated or extended.
     async fn follow(&mut self, base: &StoredFile, name: &str) -> Result<()> {
         let mut unread = vec![base.link];
         for examined in 0..MAX_LINKS {
@@ -79,7 +80,8 @@ impl PatchPlan<'_> {
             let end = self.offset + link.size;
             let is_untouched = end <= self.patch.kept() && !self.patch.has_writes_in(self.offset..end);
             let is_part = is_untouched && examined > 0;
-            // Other programs' leaves may look like inner nodes, and reading them would fetch the whole file.
+            // Leaves made by other programs may look like inner nodes, and reading them to find out would fetch the
+            // whole file.
             let is_leaf = link.cid.codec == Codec::Raw || is_part && link.cid.hash.code != HashCode::Blake3;
             if is_part && link.size == node_bytes() && self.takes_node() {
                 self.push(PatchPart::OldNode(link), link.size);
@@ -104,10 +106,10 @@ impl PatchPlan<'_> {
         Err(FsError::TooLarge(name.to_owned()))
     }
 
-    /// Adds the leaves that have small cuts, if the file's style has any.
+    /// Adds the smaller leaves near the start of the file, if its chunking style uses them.
     async fn cut_small(&mut self, base: Option<&StoredFile>) -> Result<()> {
         let rest = self.offset..self.patch.size();
-        // A hole takes no memory, and its standard leaves no space.
+        // Skip sparse files: a hole uses no memory here, and no storage when it is cut into standard leaves.
         let has_hole = rest.end - rest.start > self.patch.memory_bytes() + LEAF_BYTES;
         if has_hole || rest.end <= HEAD_BYTES as u64 || rest.start >= SMALL_CUTS_END {
             return Ok(());
@@ -208,8 +210,8 @@ impl PatchWriter<'_> {
 }
 
 impl Transaction {
-    /// Stores `base` with a patch. A base with another key than the name's is read and sealed anew. If the file
-    /// `is_final`, the chunks that earlier calls have staged for it are renewed, and count in its report.
+    /// Stores `base` with `patch` applied. A base with a different key from the name's is read and encrypted again. If
+    /// `is_final` is set, the chunks that earlier calls staged for the file are renewed and included in its report.
     pub(crate) async fn patch(
         &self,
         base: Option<&StoredFile>,

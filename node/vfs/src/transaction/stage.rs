@@ -1,4 +1,4 @@
-//! Stores the content of a transaction, with its name's key and copies, before the commit links it.
+//! Stages a transaction's content: stores it with the name's key and number of copies before the commit links it.
 
 use std::{path::Path, sync::Arc};
 
@@ -39,20 +39,20 @@ pub enum AddSource<'a> {
     Path(&'a Path),
     /// The bytes of one file.
     Stream(Box<dyn AsyncRead + Send + Unpin>),
-    /// The chunks that another process has made of its files, and the key with which it has sealed them.
+    /// A stream of chunks that another process built from its files, and the key that it encrypted them with.
     Forwarded(Box<dyn AsyncRead + Send + Unpin>, Option<ContentKey>),
-    /// One root of an archive.
+    /// One root of a CAR archive.
     Archive(&'a VerifiedCar, CompleteDag),
 }
 
-/// A file that is stored, and in no directory yet.
+/// A file that is stored but not yet linked into a directory.
 #[derive(Debug)]
 pub struct StagedFile {
     /// Its root.
     pub link: DagLink,
     pub(super) report: ReplicationReport,
     pub(super) space: SpaceClaim,
-    /// Lasts until the file is put, so that its placeholder is not published just before.
+    /// Held until the file is put, so that its empty placeholder is not published just before.
     _upload: Option<UploadNote>,
 }
 
@@ -62,7 +62,7 @@ impl StagedFile {
     }
 }
 
-/// Lists a path among the uploads until it is dropped.
+/// A guard that keeps a path in the volume's list of running uploads until it is dropped.
 #[derive(Debug)]
 struct UploadNote(Volume, TreePath);
 
@@ -75,10 +75,10 @@ impl Drop for UploadNote {
 
 impl Transaction {
     /// Stores the content of an add. It becomes the root of a whole tree, or can be [linked](Self::link_to) into a
-    /// head. `label` is its file name, if it has one, and `shown` its path as the user typed it.
+    /// head. `label` is its file name, if it has one, and `shown` is its path as the user typed it.
     ///
     /// # Errors
-    /// Fails if it cannot be read or stored, or is not sealed as the name is.
+    /// Fails if the content cannot be read or stored, or if its encryption does not match the name's.
     #[boxed]
     pub async fn add<'a>(
         &mut self,
@@ -124,10 +124,10 @@ impl Transaction {
         Ok(content)
     }
 
-    /// Accepts content that is sealed with `key`, or not at all.
+    /// Declares that the content is encrypted with `key`, or is unencrypted for `None`.
     ///
     /// # Errors
-    /// Fails if a head has another key, or if an encrypted name would get plain content.
+    /// Fails if the edited head has a different key, or if an encrypted name would get unencrypted content.
     pub fn take_key(&mut self, key: Option<ContentKey>) -> Result<()> {
         match &mut self.base {
             TransactionBase::Head(tree) if tree.content_key() != key => Err(FsError::Changed(tree.name.clone())),
@@ -140,8 +140,8 @@ impl Transaction {
         }
     }
 
-    /// Returns the version from which a whole tree takes the files that are unreadable now. An edit merges folders, so
-    /// such files stay as they are without it.
+    /// Returns the version from which a whole tree takes files that are currently unreadable. An edit does not need
+    /// one: it merges folders, so such files stay unchanged.
     pub fn previous_version(&self) -> Arc<dyn PreviousVersion> {
         let previous = self.whole().and_then(|whole| whole.previous.as_ref());
         let earlier = previous.and_then(|previous| self.fs.unwrap_key(&previous.wrapped_key?));
@@ -165,10 +165,10 @@ impl Transaction {
         nodes.link_to(root, Some(size)).await
     }
 
-    /// Stores the bytes of `reader` as a file for `path`, which gets the `annotation` if there is one.
+    /// Stores the bytes of `reader` as a file for `path`, with the `annotation` if there is one.
     ///
     /// # Errors
-    /// Fails if the reader does, or the store.
+    /// Fails if the reader or the store fails.
     #[boxed]
     pub async fn stage(
         &self,
@@ -189,10 +189,10 @@ impl Transaction {
         Ok(StagedFile { link, report, space, _upload: Some(upload) })
     }
 
-    /// Stores a new root that gives a file another annotation.
+    /// Stores a new root node for `file` with a different annotation.
     ///
     /// # Errors
-    /// Fails if the attributes are too long, or if the store does.
+    /// Fails if the attributes are too long, or if the store fails.
     #[boxed]
     pub async fn annotate(&self, file: &FsEntry, annotation: &FileAnnotation) -> Result<StagedFile> {
         let (root, link) =
@@ -209,7 +209,8 @@ impl Transaction {
         self.stage_root(root, link).await
     }
 
-    /// Puts the root of a new name into the outbox, which is all the room that a machine without capacity has.
+    /// Stages the empty root directory of a new name. This puts it in the outbox, the only storage that a machine
+    /// without capacity has.
     pub(crate) async fn stage_empty_directory(&self, metadata: FileMetadata) -> Result<()> {
         let mut chunks = Vec::new();
         let made = DirectoryBuilder::with_profile(metadata, self.profile()).finish(&mut |chunk| chunks.push(chunk));
@@ -227,7 +228,8 @@ impl Transaction {
         Ok(StagedFile::new(link, job.finish().await?))
     }
 
-    /// A drive answers as fast as a local disk, and its copies are made with the version.
+    /// Returns the replication options for staging. A drive stages locally so that it responds as fast as a local disk,
+    /// and its copies are made when the version is published.
     pub(super) fn staging(&self) -> ReplicationOptions {
         ReplicationOptions {
             local: self.wait.local || self.author.kind() == Some(WriterKind::Drive),

@@ -1,6 +1,6 @@
-//! Applies edits to a version's attribute tree: attributes move with their entry, and go with it.
+//! Applies edits to a version's attribute tree, so that attributes are moved and deleted with their entry.
 //!
-//! A file that is replaced keeps its owner and access control list, as one on a disk does that is overwritten.
+//! A replaced file keeps its owner and access control list, like a file that is overwritten on a disk.
 
 use p2p_node_cluster::copies::fetch::FetchJob;
 use p2p_protocol::{
@@ -12,7 +12,8 @@ use super::{DraftNodes, Placed, TreeDraft, TreeEdit, WhenTaken};
 use crate::{Fs, FsError, Result};
 
 impl Fs {
-    /// Applies the `groups` that were `placed` to the attribute tree at `root`. Returns the nodes and the new root.
+    /// Applies the `groups` that succeeded according to `placed` to the attribute tree at `root`. Returns the nodes and
+    /// the new root.
     pub(crate) async fn edit_attributes(
         &self,
         mut nodes: DraftNodes<FetchJob>,
@@ -33,14 +34,15 @@ impl Fs {
         let edit = async {
             for (group, placed) in done {
                 for (at, edit) in group.iter().enumerate() {
-                    // The put before the last edit may have chosen another name.
+                    // For the last edit, use the final path, because the preceding put may have chosen a different
+                    // name.
                     follow(&mut draft, edit, (at + 1 == group.len()).then_some(&placed.path[..])).await?;
                 }
             }
             draft.finish().await
         };
         match edit.await {
-            // Attributes that are lost already block no change.
+            // An attribute tree that is already lost is dropped, so that it blocks no change.
             Err(why) if self.is_lost(&why) => Ok((nodes, None)),
             edited => edited.map(|(nodes, root)| (nodes, Some(root))),
         }
@@ -61,7 +63,7 @@ async fn follow(draft: &mut TreeDraft<FetchJob>, edit: &TreeEdit, placed: Option
         TreeEdit::Attributes { path, link } => {
             let path = attribute_path(placed.unwrap_or(path));
             let put = TreeEdit::Put { path: path.clone(), link: *link, taken: WhenTaken::Merge };
-            // What a merged folder had stays.
+            // Try a merge first, so that a merged folder keeps its existing attributes.
             if draft.link(&path).await?.is_some() && draft.apply_all(std::slice::from_ref(&put)).await.is_ok() {
                 return Ok(());
             }
@@ -77,7 +79,7 @@ async fn follow(draft: &mut TreeDraft<FetchJob>, edit: &TreeEdit, placed: Option
         edits.extend([TreeEdit::MakeDirectory { path: path[..path.len() - 1].to_vec(), parents: true }, last]);
     }
     match draft.apply_all(&edits).await {
-        // A path that only the longer names of this tree push over a limit does without attributes.
+        // Names are longer in the attribute tree. If that pushes a path over a limit, the entry gets no attributes.
         Err(FsError::NotFolder(_) | FsError::BadPath { .. }) => Ok(()),
         applied => applied.map(drop),
     }

@@ -1,4 +1,4 @@
-//! Fetches what a comparison of two trees needs, and tells moves from other changes.
+//! Compares two trees, fetching their nodes as needed, and distinguishes moves from other changes.
 
 use std::collections::HashMap;
 
@@ -12,13 +12,13 @@ use p2p_protocol::{
 use super::{DraftNodes, TreePath};
 use crate::{FsError, Result};
 
-/// Nodes after which a comparison gives up, as the walk for use counts does.
+/// Maximum number of DAG nodes that a comparison reads, the same limit as for counting chunk uses.
 const MAX_READS: usize = 1 << 25;
 
 /// Compares an old and a new tree, which may have different keys. All methods are cancel-safe.
 pub(crate) struct TreeComparer<'a, S> {
     sides: [&'a DraftNodes<S>; 2],
-    /// The nodes that it may still read. Beyond them it fails with [`FsError::TooLarge`].
+    /// The number of nodes that may still be read. Exceeding it fails with [`FsError::TooLarge`].
     pub(crate) budget: usize,
 }
 
@@ -61,22 +61,22 @@ impl<'a, S: ChunkSource> TreeComparer<'a, S> {
     }
 }
 
-/// Returns the start of a comparison of two whole trees.
+/// Returns the `starts` argument for comparing two whole trees.
 pub(crate) fn roots(old: Cid, new: Cid) -> Vec<PathChange> {
     let [old, new] = [old, new].map(|cid| Some(ChildLink { cid, tsize: 0 }));
     vec![PathChange { path: Vec::new(), old, new }]
 }
 
-/// Returns the changes from the directory `old` to `new`. No path is below another. Removals come first, because
-/// a name that only gets another Unicode form would remove itself otherwise. Cancel-safe.
+/// Returns the changes from the directory `old` to `new`. No returned path is below another. Removals come first;
+/// otherwise, replaying a change of only a name's Unicode form would remove the new entry. Cancel-safe.
 pub async fn diff<S: ChunkSource>(nodes: &DraftNodes<S>, old: Cid, new: Cid) -> Result<Vec<PathChange>> {
     let mut changes = TreeComparer::new(nodes, nodes).list(roots(old, new), DiffDepth::Topmost).await?;
     changes.sort_by_key(|change| change.new.is_some());
     Ok(changes)
 }
 
-/// Takes out the entries that are gone from one path and new at another, and returns these paths. Among equal entries,
-/// one that keeps its name is preferred.
+/// Removes from `changes` the entries that were deleted at one path and added at another, and returns those pairs of
+/// paths. Among identical entries, a move that keeps the file name is preferred.
 pub(crate) fn take_moves(changes: &mut Vec<PathChange>) -> Vec<(TreePath, TreePath)> {
     let mut moves = Vec::new();
     for keeps_name in [true, false] {

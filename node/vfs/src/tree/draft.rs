@@ -22,7 +22,7 @@ use crate::{FsError, Result};
 
 /// Size hint for a node: a directory of a few hundred entries.
 const NODE_BYTES: u64 = 16 << 10;
-/// Directory entries that a draft may hold, at about 200 bytes each with their new chunks.
+/// Maximum number of directory entries that a draft may hold, at about 200 bytes each including their new chunks.
 const MAX_OPEN_ENTRIES: usize = 1 << 19;
 
 /// Fetches the plaintext of a stored node of the tree `name`.
@@ -30,11 +30,11 @@ pub(crate) async fn fetch_node(source: &impl ChunkSource, name: &str, cid: Cid) 
     Ok(source.chunk(cid, NODE_BYTES).await.map_err(|why| fetch_error(name, &why))?.0)
 }
 
-/// Stands in for the source while a read must not wait.
+/// Prefetched nodes that replace the chunk source during a read that must not wait.
 #[derive(Default)]
 struct NodeSupply {
     fetched: HashMap<Cid, Chunk>,
-    /// The other nodes that were asked for. Their reads never end.
+    /// The requested nodes that were not prefetched. Their reads stay pending for ever.
     wanted: Vec<Cid>,
 }
 
@@ -44,7 +44,7 @@ pub struct DraftNodes<S> {
     pub(crate) source: S,
     /// The tree's name, for errors.
     pub(crate) name: String,
-    /// The new nodes, as they are stored. Some may not be in the final tree.
+    /// The new nodes in their stored, possibly encrypted, form. Some may not be in the final tree.
     pub made: HashMap<Multihash, Chunk>,
     supply: Option<Arc<Mutex<NodeSupply>>>,
     profile: DagProfile,
@@ -65,7 +65,7 @@ impl<S: ChunkSource> DraftNodes<S> {
         self.profile.clone()
     }
 
-    /// Adds a new node, as it is stored.
+    /// Adds a new node in its stored, possibly encrypted, form.
     pub(crate) fn keep(&mut self, chunk: Chunk) {
         self.made.insert(chunk.cid().hash, chunk);
     }
@@ -128,7 +128,7 @@ impl<S: ChunkSource> DraftNodes<S> {
         self.valid(link)
     }
 
-    /// Returns all entries of a directory, or `None` if `cid` is none.
+    /// Returns all entries of a directory, or `None` if `cid` is not a directory.
     pub(crate) async fn entries(&self, cid: Cid) -> Result<Option<BTreeMap<String, ChildLink>>> {
         let mut directory = match self.open(cid, &[]).await {
             Err(FsError::NotFolder(_)) => return Ok(None),
@@ -173,18 +173,19 @@ struct DraftDirectory {
 pub(crate) struct TreeDraft<S> {
     nodes: DraftNodes<S>,
     root: Cid,
-    /// The directories above an open one are open too. The link to an open directory is stale until the end.
+    /// The loaded directories, which always include their ancestors. A parent's link to an open directory is stale
+    /// until the draft is closed.
     open: BTreeMap<TreePath, DraftDirectory>,
     open_entries: usize,
     /// Whether the current group has changed anything.
     is_touched: bool,
-    /// The files that it has replaced.
+    /// The number of files that the current group has replaced.
     replaced: u64,
-    /// The names that files have got because theirs were taken.
+    /// The numbered names that files were given because their paths were taken, by original path.
     numbered: HashMap<TreePath, String>,
 }
 
-/// Applies each group wholly or not at all, unless its entry in `results` is an error already. Returns the nodes, the
+/// Applies each group atomically, skipping those whose entry in `results` is already an error. Returns the nodes, the
 /// new root, and the outcome of each group.
 pub async fn apply_groups<S: ChunkSource>(
     nodes: &DraftNodes<S>,
@@ -199,7 +200,7 @@ pub async fn apply_groups<S: ChunkSource>(
             if result.is_ok() {
                 *result = draft.apply_all(group).await;
             }
-            // Failing halfway is rare, so starting over is cheaper than a copy for each group.
+            // A group rarely fails halfway, so starting over is cheaper than copying the draft before each group.
             if result.is_err() && draft.is_touched {
                 continue 'draft;
             }
@@ -222,7 +223,7 @@ impl<S: ChunkSource> TreeDraft<S> {
         }
     }
 
-    /// Returns the nodes, among them the new directories, and the root.
+    /// Writes the changed directories, and returns the nodes and the new root.
     pub(crate) async fn finish(mut self) -> Result<(DraftNodes<S>, Cid)> {
         self.close().await?;
         Ok((self.nodes, self.root))
@@ -236,7 +237,8 @@ impl<S: ChunkSource> TreeDraft<S> {
         Ok(LocatedEntry { path, link, is_directory: self.nodes.is_directory(link.cid).await? })
     }
 
-    /// Runs `read`, which must not wait, with the nodes that were `fetched`. Also returns those that it lacked.
+    /// Runs `read`, which must not wait, using only the `fetched` nodes. Also returns the CIDs that it needed but that
+    /// were not fetched.
     pub(crate) fn with_nodes<T>(
         &mut self,
         fetched: &mut HashMap<Cid, Chunk>,
@@ -251,7 +253,7 @@ impl<S: ChunkSource> TreeDraft<S> {
         (result, supply.wanted)
     }
 
-    /// Returns the link at `path`, if there is one. That of a changed directory is stale.
+    /// Returns the link at `path`, if there is one. The link to a changed directory is stale.
     pub(crate) async fn link(&mut self, path: &[String]) -> Result<Option<ChildLink>> {
         if path.is_empty() {
             return self.nodes.link_to(self.root, None).await.map(Some);
@@ -259,7 +261,8 @@ impl<S: ChunkSource> TreeDraft<S> {
         Ok(self.find(path).await?.map(|(_, link)| link))
     }
 
-    /// Returns the root at `path` if there is one, or nothing for a directory that has changed.
+    /// Returns `Some(Some(root))` for the entry at `path`, or `Some(None)` if there is none. Returns `None` for a
+    /// changed directory, whose root is not known yet.
     pub(crate) async fn unedited_cid(&mut self, path: &[String]) -> Result<Option<Option<Cid>>> {
         Ok(match self.find(path).await? {
             Some((path, _)) if self.is_edited(&path) => None,
@@ -267,7 +270,8 @@ impl<S: ChunkSource> TreeDraft<S> {
         })
     }
 
-    /// Returns the mode and time of the directory at `path` if a stored root does not have them, or its entries.
+    /// Returns the mode and time of the directory at `path` if this draft created or changed it, so that no stored root
+    /// is up to date.
     pub(crate) async fn edited_metadata(&mut self, path: &[String]) -> Result<Option<FileMetadata>> {
         let found = match path {
             [] => Some((Vec::new(), self.root)),
@@ -299,7 +303,7 @@ impl<S: ChunkSource> TreeDraft<S> {
         Ok(self.link(path).await?.map(|link| link.cid))
     }
 
-    /// Returns the entries of a directory, with links as for [`link`](Self::link).
+    /// Returns the entries of a directory. Links to changed directories are stale, as with [`link`](Self::link).
     pub(crate) async fn list(&mut self, path: &[String]) -> Result<Vec<(String, ChildLink)>> {
         let path = self.open_directory(path, false).await?;
         let editor = &mut self.open.entry(path).or_default().editor;
@@ -316,12 +320,12 @@ impl<S: ChunkSource> TreeDraft<S> {
         cid.codec != Codec::Raw && self.nodes.made.contains_key(&cid.hash)
     }
 
-    /// Returns whether so much is open that the next listing may not fit.
+    /// Returns whether so many entries are loaded that the next listing may exceed the limit.
     pub(crate) fn is_crowded(&self) -> bool {
         self.open_entries + self.open.len() > MAX_OPEN_ENTRIES / 4
     }
 
-    /// Applies a group of edits. After an error it may be half made.
+    /// Applies a group of edits. After an error, the group may be partly applied.
     pub(crate) async fn apply_all(&mut self, edits: &[TreeEdit]) -> Result<Placed> {
         let mut path = TreePath::new();
         self.replaced = 0;
@@ -368,14 +372,14 @@ impl<S: ChunkSource> TreeDraft<S> {
         }
     }
 
-    /// Sets an entry that was looked up before, and forgets the directories in its place.
+    /// Sets an entry that was looked up before, and discards any open directories at or below its path.
     fn replace(&mut self, path: &[String], link: Option<ChildLink>) -> Result<()> {
         self.set(path, link)?;
         self.open.retain(|open, _| !open.starts_with(path));
         Ok(())
     }
 
-    /// Sets an entry, and makes the directories above it.
+    /// Sets an entry, and creates missing parent directories.
     async fn overwrite(&mut self, path: &[String], link: Option<ChildLink>) -> Result<()> {
         self.open_directory(&path[..path.len().saturating_sub(1)], true).await?;
         let (path, _) = self.locate(path).await?;
@@ -389,12 +393,12 @@ impl<S: ChunkSource> TreeDraft<S> {
             if here == new.map(|new| new.cid) {
                 continue;
             }
-            // A file that was changed on one side and removed on the other stays.
+            // A file that was changed on one side and removed on the other is kept.
             if here.is_none() || here == old.map(|old| old.cid) {
                 self.overwrite(&path, new).await?;
                 continue;
             }
-            // Both sides may have made a directory of this name.
+            // If both sides created a directory with this name, merge the two.
             let added = match here.zip(new).filter(|_| old.is_none()) {
                 Some((here, new)) if self.nodes.is_directory(here).await? => self.nodes.entries(new.cid).await?,
                 _ => None,
@@ -412,7 +416,7 @@ impl<S: ChunkSource> TreeDraft<S> {
         if target.starts_with(&from) && target != from {
             return Err(FsError::IntoItself(self.shown(&from)));
         }
-        // The entry goes first, so that it can take another Unicode form of its own name.
+        // Remove the entry first, so that it can be renamed to another Unicode form of its own name.
         self.set(&from, None)?;
         let inside: Vec<_> = self.open.extract_if(.., |open, _| open.starts_with(&from)).collect();
         let to = self.put(to, link, if replace { WhenTaken::Replace } else { WhenTaken::Refuse }).await?;
@@ -434,7 +438,7 @@ impl<S: ChunkSource> TreeDraft<S> {
             }
             let mut used = HashSet::new();
             for (name, link) in incoming.entries() {
-                // Names that differ only in their Unicode form must not replace each other if both come in.
+                // Incoming names that differ only in their Unicode form must not replace each other.
                 let mut forms = unicode_forms(name);
                 forms.retain(|form| form == name || !incoming.entries().contains_key(form) && !used.contains(form));
                 let (child, old) = self.child(&path, forms).await?;
@@ -445,7 +449,8 @@ impl<S: ChunkSource> TreeDraft<S> {
         Ok(placed)
     }
 
-    /// Puts `link` where `old` is. Two directories are left to the caller in `merges`.
+    /// Puts `link` at the path `wanted`, where `old` is. If both are directories to be merged, they are added to
+    /// `merges` for the caller.
     async fn place(
         &mut self,
         wanted: TreePath,
@@ -455,7 +460,7 @@ impl<S: ChunkSource> TreeDraft<S> {
         merges: &mut Vec<(TreePath, Cid)>,
     ) -> Result<TreePath> {
         let mut path = wanted.clone();
-        // Under its own name, the log of a database that has got a number would lie beside another one.
+        // If a database got a numbered name, its log must follow, or it would end up beside a different database.
         if let Some(database) = crate::database_of(&wanted).filter(|_| taken == WhenTaken::KeepBoth)
             && let Some(numbered) = self.numbered.get(&database)
         {
@@ -520,14 +525,14 @@ impl<S: ChunkSource> TreeDraft<S> {
         }
     }
 
-    /// Opens the directory above `path`. Returns the path as the tree spells it, and what is there.
+    /// Opens the parent directory of `path`. Returns the path in the tree's own Unicode form, and the link there.
     async fn locate(&mut self, path: &[String]) -> Result<(TreePath, Option<ChildLink>)> {
         let (name, above) = path.split_last().ok_or_else(|| FsError::Exists(self.shown(path)))?;
         let above = self.open_directory(above, false).await?;
         self.child_in_any_form(&above, name).await
     }
 
-    /// Opens the directories along `path`, and returns it as the tree spells it.
+    /// Opens the directories along `path`, and returns the path in the tree's own Unicode form.
     pub(crate) async fn open_directory(&mut self, path: &[String], make: bool) -> Result<TreePath> {
         let (mut at, mut cid, mut rest) = (Vec::new(), self.root, path.iter());
         loop {
@@ -549,14 +554,14 @@ impl<S: ChunkSource> TreeDraft<S> {
         }
     }
 
-    /// As [`child`](Self::child), for all Unicode forms of `name`. One that mixes forms is found among the entries that
-    /// were read, which in a directory of usual size are all.
+    /// Like [`child`](Self::child), but matches any Unicode form of `name`. A name that mixes forms is found only among
+    /// the entries already read, which is all of them in a directory of typical size.
     async fn child_in_any_form(&mut self, above: &[String], name: &str) -> Result<(TreePath, Option<ChildLink>)> {
         let found = self.child(above, unicode_forms(name)).await?;
         let Some(open) = self.open.get(above).filter(|_| found.1.is_none() && !name.is_ascii()) else {
             return Ok(found);
         };
-        // The letters before the first that has an accent are the same in every form.
+        // The leading ASCII characters are the same in every form, so they narrow the search.
         let wanted = p2p_node_util::plain_text::composed(name);
         let start: String = wanted.chars().take_while(char::is_ascii).collect();
         let mut alike = open.editor.entries().range(start.clone()..).take_while(|(other, _)| other.starts_with(&start));
@@ -564,7 +569,8 @@ impl<S: ChunkSource> TreeDraft<S> {
         Ok(mixed.map_or(found, |(other, link)| ([above, std::slice::from_ref(other)].concat(), Some(*link))))
     }
 
-    /// Returns the first of `names` that an open directory has, or else the path of the first name.
+    /// Returns the path and link of the first of `names` that exists in the open directory `above`. If none exists,
+    /// returns the path for the first name.
     async fn child(&mut self, above: &[String], names: Vec<String>) -> Result<(TreePath, Option<ChildLink>)> {
         if self.open_entries > MAX_OPEN_ENTRIES {
             return Err(FsError::TooLarge(self.nodes.name.clone()));
@@ -599,13 +605,13 @@ impl<S: ChunkSource> TreeDraft<S> {
         &mut open.editor
     }
 
-    /// Writes the changed directories. A path sorts after those above it, so the root comes last.
+    /// Writes the changed directories in reverse path order, so that children come before parents and the root is last.
     async fn close(&mut self) -> Result<()> {
         (self.is_touched, self.open_entries) = (true, 0);
         while let Some((path, DraftDirectory { editor, is_changed })) = self.open.pop_last() {
             if is_changed {
                 let link = self.nodes.write(editor).await?;
-                // The path may have become too long by a move above it, which was acknowledged.
+                // Skip the path length check: an acknowledged move of a parent may have made this path too long.
                 match path.split_last() {
                     None => self.root = link.cid,
                     Some((name, above)) => {

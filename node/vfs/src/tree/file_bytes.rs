@@ -1,4 +1,4 @@
-//! Reads and compares the bytes of stored files, whatever their cuts are.
+//! Reads and compares the bytes of stored files, regardless of how they were chunked.
 
 use bytes::{Bytes, BytesMut};
 use futures::{
@@ -15,7 +15,7 @@ use p2p_protocol::{
 use super::DraftNodes;
 use crate::Result;
 
-/// A stretch of a stored file.
+/// A contiguous range of a stored file.
 enum StoredPiece {
     Leaf { cid: Cid, length: u64 },
     Inline(Bytes),
@@ -62,15 +62,15 @@ impl DraftNodes<FetchJob> {
         Ok(start)
     }
 
-    /// Returns whether the file at `root` is known to consist of `bytes`. They are cut as that is, so none of its leaves
-    /// is fetched, and the first difference ends the comparison.
+    /// Returns whether the file at `root` is known to consist of `bytes`. The bytes are split at the stored file's
+    /// chunk boundaries and hashed, so no leaf is fetched. The comparison stops at the first difference.
     pub(crate) async fn has_bytes(&self, root: Cid, mut bytes: BoxStream<'_, Result<Bytes, ()>>) -> bool {
         let Ok(mut walker) = self.walk_file(root).await else { return false };
         let mut buffer = BytesMut::new();
         while let Ok(piece) = self.next_piece(&mut walker).await {
             let Some(piece) = piece else { return buffer.is_empty() && bytes.next().await.is_none() };
             let length = match &piece {
-                // A parent can claim any length.
+                // Cap the length, because a parent node can declare any value.
                 StoredPiece::Leaf { length, .. } => (*length).min(MAX_CHUNK_BYTES as u64) as usize,
                 StoredPiece::Inline(stored) => stored.len(),
             };
@@ -88,7 +88,7 @@ impl DraftNodes<FetchJob> {
         false
     }
 
-    /// Like [`has_bytes`](Self::has_bytes), for those of the file `other_root` in `other`.
+    /// Like [`has_bytes`](Self::has_bytes), but compares with the file `other_root` in `other`.
     #[boxed]
     pub(crate) async fn has_same_bytes(&self, root: Cid, other: &Self, other_root: Cid) -> bool {
         let Ok(walker) = other.walk_file(other_root).await else { return false };

@@ -1,8 +1,9 @@
-//! Keeps the [use counts](super::uses) of the trees edited last, those of large ones also across a restart. Without
-//! its counts, a save reads the root of every file in the tree.
+//! Caches the chunk [use counts](super::uses) of recently edited trees, and persists those of large trees across
+//! restarts.
 //!
-//! Counts depend on nothing but a tree's roots, so old ones are never wrong, not even those from a backup. They are of
-//! use while their version can be compared with the next.
+//! Without the counts, a save has to read the root of every file in the tree. The counts depend only on a tree's roots,
+//! so old counts are never wrong, even if they come from a backup. They are useful as long as their version can still
+//! be compared with the next.
 
 use std::{
     fs, io,
@@ -23,32 +24,32 @@ use p2p_protocol::{Cid, Codec};
 use super::{DraftNodes, EditableTree, TreeRoots, uses::add_difference};
 use crate::{Fs, FsError, Result};
 
-/// Beside the scratch directory. It has a file for each name.
+/// The directory, next to the scratch directory, that holds one file of counts per name.
 const DIRECTORY: &str = "uses";
-/// Trees whose counts stay open. Each takes at most 1.2 MiB of memory, and 78 bytes of scratch space per chunk.
-/// A machine syncs at most as many folders.
+/// Maximum number of trees whose counts are cached. Each uses at most 1.2 MiB of memory, and 78 bytes of scratch space
+/// per chunk. A machine syncs at most this many folders.
 const CACHED_TREES: usize = 64;
-/// Chunks below which a tree is walked in a few round trips, and so does not displace a large one.
+/// Trees with fewer chunks are not cached: they can be walked in a few round trips, and should not evict a large tree.
 const MIN_CACHED_CHUNKS: u64 = 64;
-/// Chunks below which a walk after each start costs less than a write at each save.
+/// Trees with fewer chunks are not persisted: one walk after each start costs less than a write at each save.
 const MIN_SAVED_CHUNKS: u64 = 1024;
-/// Records for each chunk, above which a file is written anew.
+/// A counts file is rewritten once it has more than this many records per chunk.
 const MAX_RECORDS_PER_CHUNK: u64 = 2;
 
 /// How often a tree uses each chunk.
 #[derive(Debug)]
 pub(super) struct TreeUses {
-    /// `None` before the first tree.
+    /// The roots of the counted tree. `None` if no tree has been counted yet.
     roots: Option<TreeRoots>,
     pub(super) chunks: DistinctChunks,
-    /// Whether a lost node has counted as a leaf. It may come back, so such counts must not outlast this run.
+    /// Whether a lost node was counted as a leaf. The node may reappear, so such counts must not be persisted.
     has_gaps: bool,
-    /// The file that has the same counts.
+    /// The file on disk that holds the same counts, if any.
     saved: Option<SavedChunks>,
 }
 
 impl TreeUses {
-    /// Makes them the counts of `roots`, which differ by `difference`. Blocks.
+    /// Updates the counts to those of `roots` by adding `difference`. Blocks.
     pub(super) fn advance(
         &mut self,
         roots: TreeRoots,
@@ -62,7 +63,7 @@ impl TreeUses {
         self.chunks.append(difference)
     }
 
-    /// Writes the file of a tree with so many `chunks` if that is due, and frees most of the memory. Blocks.
+    /// Writes the counts file if one is due for a tree of `chunks` chunks, and frees most of the memory. Blocks.
     fn park(&mut self, path: &Path, chunks: u64, store: &Store) {
         self.saved.take_if(|saved| saved.records() > MAX_RECORDS_PER_CHUNK * chunks);
         let is_due = self.saved.is_none() && !self.has_gaps && chunks >= MIN_SAVED_CHUNKS;
@@ -76,12 +77,12 @@ impl TreeUses {
     }
 }
 
-/// Without its file, a tree is only walked again.
+/// Logs and ignores an error with a counts file. Without the file, the tree merely has to be walked again.
 fn or_log<T>(result: io::Result<T>) -> Option<T> {
     result.inspect_err(|error| tracing::debug!(%error, "cannot use the file with the use counts of a tree")).ok()
 }
 
-/// Each half has the length of a root, and its bytes.
+/// Encodes the two roots as a file label. Each half holds a length byte followed by a root's bytes.
 fn label_of(roots: TreeRoots) -> SetLabel {
     let mut label = [0; _];
     for (half, root) in label.chunks_mut(size_of::<SetLabel>() / 2).zip([Some(roots.content), roots.attributes]) {
@@ -123,13 +124,13 @@ impl UseCache {
 }
 
 impl Fs {
-    /// Has the use counts of `tree` ready for its next version.
+    /// Computes and caches the use counts of `tree`, ready for its next version.
     pub(crate) async fn count_uses(&self, tree: &EditableTree) -> Result<()> {
         let uses = self.uses_of(&self.nodes(tree), Some(tree.roots())).await?;
         self.keep_uses(&tree.name, uses, tree.head.chunks).await
     }
 
-    /// Keeps the counts of a tree that has so many `chunks`.
+    /// Caches the counts of the tree `name`, which has `chunks` chunks.
     pub(super) async fn keep_uses(&self, name: &str, mut uses: TreeUses, chunks: u64) -> Result<()> {
         if chunks < MIN_CACHED_CHUNKS {
             return Ok(());
@@ -141,14 +142,15 @@ impl Fs {
             uses
         };
         let uses = self.deps.blocking.run(park).await?;
-        // Loaded from their file, they have few runs again.
+        // Do not cache fragmented counts. Reloading them from their file compacts them into few runs.
         if !uses.chunks.is_fragmented(chunks) {
             self.shared.uses.insert(name, uses);
         }
         Ok(())
     }
 
-    /// Returns the use counts of `roots`: from those of another version if that can still be read, or else by a walk.
+    /// Returns the use counts of `roots`. They are derived from the counts of another version if that version is still
+    /// readable, and otherwise computed by a full walk.
     pub(super) async fn uses_of(&self, nodes: &DraftNodes<FetchJob>, roots: Option<TreeRoots>) -> Result<TreeUses> {
         let chunks = DistinctChunks::new(&self.deps.scratch);
         let empty = TreeUses { roots: None, chunks, has_gaps: false, saved: None };
@@ -174,7 +176,7 @@ impl Fs {
             return Ok(uses);
         }
         let has_gaps = AtomicBool::new(false);
-        // A file that is lost already blocks no other change.
+        // A file that is already lost must not block other changes.
         let is_lost = |why: &FsError, _| {
             let is_gap = self.is_lost(why);
             has_gaps.fetch_or(is_gap, Ordering::Relaxed);
@@ -208,7 +210,7 @@ impl Fs {
         self.deps.blocking.run(load).await.ok()?
     }
 
-    /// Returns whether a file claims to have the counts of a version whose chunks are still kept. Blocks.
+    /// Returns whether the label of the counts file at `path` refers to a version that is still retained. Blocks.
     fn is_of_retained_version(&self, path: &Path) -> bool {
         let Some(roots) = SavedChunks::peek_label(path).ok().as_ref().and_then(roots_in) else { return false };
         let sealed = Cid { codec: Codec::Raw, ..roots.content };
@@ -217,7 +219,8 @@ impl Fs {
         versions.any(|version| !version.removed && version.lineage.attributes == roots.attributes)
     }
 
-    /// Deletes the files whose versions are gone. One that is still in use is written anew at the next save.
+    /// Deletes the counts files of versions that are no longer retained. Counts that are still in use are written again
+    /// at the next save.
     pub(crate) async fn prune_uses(&self) {
         let fs = self.clone();
         let prune = move || {

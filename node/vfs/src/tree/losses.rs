@@ -1,4 +1,4 @@
-//! Finds the files that a new tree lacks of an old one, wherever the others may have moved.
+//! Finds the files of an old tree that are missing from a new tree, not counting moved files.
 
 use std::collections::HashSet;
 
@@ -12,21 +12,22 @@ use p2p_protocol::{
 use super::{DraftNodes, EditableTree, TreeComparer, TreePath, diff, roots};
 use crate::{Fs, Result};
 
-/// An empty file with a mode and a time, even encrypted, is smaller. Any other with these is larger.
+/// Size threshold for an empty file. An empty file with a mode and a time is smaller, even when encrypted, and any
+/// non-empty file with a mode and a time is larger.
 const MAX_EMPTY_BYTES: u64 = 72;
 
 /// How an entry was lost.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LossKind {
-    /// Its path is free.
+    /// Nothing is at its path any more.
     Vanished,
-    /// A file or link has the path of a directory, or the reverse.
+    /// A directory was replaced by a file or link, or the reverse.
     Replaced,
     /// The file is empty now.
     Emptied,
 }
 
-/// An entry of the old tree that the new one lacks. None is below another.
+/// An entry of the old tree that the new one lacks. No lost entry is below another.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LostEntry {
     /// Its path.
@@ -35,9 +36,9 @@ pub struct LostEntry {
     pub link: ChildLink,
     /// What became of it.
     pub kind: LossKind,
-    /// Number of files in it whose content is not among the new files either.
+    /// The number of files in it whose content does not appear among the new files.
     pub files: u64,
-    /// The nearest git work tree around it whose repository has a new commit or checkout in the new tree.
+    /// The nearest enclosing git work tree whose repository has a new commit or checkout in the new tree.
     pub checkout: Option<TreePath>,
 }
 
@@ -71,7 +72,7 @@ impl Fs {
         if lost.is_empty() {
             return Ok(lost);
         }
-        // A million new files take 16 MiB by the start of their hashes.
+        // Only a prefix of each hash is kept, so a million new files take 16 MiB.
         let short = |link: Option<ChildLink>| link.and_then(|link| link.cid.hash.digest.first_chunk::<8>().copied());
         let (mut comparer, mut arrived) = (TreeComparer::new(&nodes, &nodes), HashSet::new());
         let starts = changes.into_iter().map(|change| PathChange { old: None, ..change }).collect();
@@ -87,7 +88,7 @@ impl Fs {
         Ok(lost)
     }
 
-    /// Returns the files and links in which two versions with one key differ, removals first. Cancel-safe.
+    /// Returns the files and links that differ between two versions with the same key, removals first. Cancel-safe.
     #[boxed]
     pub async fn changed_files(&self, old: &EditableTree, new: &EditableTree) -> Result<Vec<PathChange>> {
         let nodes = self.nodes(new);
@@ -97,7 +98,7 @@ impl Fs {
         Ok(changes)
     }
 
-    /// Returns how `old` is lost, unless `new` is only another content of the same file.
+    /// Returns how `old` was lost, or `None` if `new` is just new content for the same file.
     async fn loss(
         &self,
         nodes: &DraftNodes<FetchJob>,
@@ -105,7 +106,7 @@ impl Fs {
         new: Option<ChildLink>,
     ) -> Result<Option<LossKind>> {
         let Some(new) = new else { return Ok(Some(LossKind::Vanished)) };
-        // An old root that is gone from the store has nothing left to save.
+        // If the old root is already lost from the store, there is nothing left to protect.
         let was_directory = match nodes.is_directory(old.cid).await {
             Err(why) if self.is_lost(&why) => return Ok(None),
             was_directory => was_directory?,

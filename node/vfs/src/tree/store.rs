@@ -1,4 +1,4 @@
-//! Stores what a tree has beyond a version that can be trusted: its new nodes and its changed manifest.
+//! Stores the difference between a new tree and a trusted version: the new nodes and the updated manifest.
 
 use std::{
     io,
@@ -17,14 +17,15 @@ use p2p_protocol::{
 use super::{DraftNodes, EditableTree, kept_uses::TreeUses, uses::add_difference};
 use crate::{CopyWait, Fs, FsDeps, FsError, Result};
 
-/// Changed chunks up to which a manifest is edited in memory, in about 30 MiB. Beyond that it is written anew.
+/// Maximum number of changed chunks for which a manifest is edited in memory, using about 30 MiB. With more, it is
+/// rewritten from scratch.
 const MAX_MANIFEST_CHANGES: usize = 4096;
-/// Chunks confirmed per step, which fit one request.
+/// Number of chunks confirmed per step, chosen to fit in one request.
 const CONFIRM_BATCH: usize = 1024;
 /// Concurrent reads of manifest nodes, of about 2 KB each.
 const CONCURRENT_READS: usize = 64;
 
-/// The roots of all chunks that a version lists, as CIDs of their plaintext.
+/// The content root and attribute root of a version, as CIDs of their plaintext.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TreeRoots {
     pub(crate) content: Cid,
@@ -44,19 +45,19 @@ pub(crate) struct StoredTree {
     pub(crate) size: u64,
 }
 
-/// What one tree has beyond another.
+/// The difference between a new tree and an old one.
 pub(crate) struct TreeGain {
-    /// The difference of their use counts.
+    /// The difference between the two trees' chunk use counts.
     difference: DistinctChunks,
-    /// In content bytes.
+    /// The change in content size, in bytes.
     growth: i128,
     /// Whether a replaced node is lost, so that the chunks below it are not subtracted.
     has_gaps: bool,
 }
 
 impl Fs {
-    /// Stores what the tree at `root` has beyond `old`, and its manifest. With `is_sent`, the chunks that are stored
-    /// already have their copies.
+    /// Stores the chunks of the tree at `root` that are not in `old`, and its manifest. `is_sent` means that the chunks
+    /// which are already stored have their copies, and need no confirmation.
     pub(crate) async fn store_tree(
         &self,
         nodes: &DraftNodes<FetchJob>,
@@ -72,7 +73,8 @@ impl Fs {
         let roots = (old.map(EditableTree::roots), root);
         let TreeGain { mut difference, mut growth, mut has_gaps } =
             self.confirm_gained(nodes, roots, (job, is_sent)).await?;
-        // Counted from nothing, a tree that is whole lists no chunk of the lost files that it has replaced.
+        // A replaced node is lost, so recount from scratch. If the new tree is complete, its manifest then lists no
+        // chunk of the lost files that it replaced.
         if has_gaps && let Ok(whole) = Box::pin(self.confirm_gained(nodes, (None, root), (job, true))).await {
             difference = whole.difference;
             growth = whole.growth;
@@ -104,7 +106,8 @@ impl Fs {
         Ok(StoredTree { listing, chunks, size })
     }
 
-    /// Writes the whole manifest of a published version. No leaf is read, so a lost one keeps no other from being listed.
+    /// Writes the whole manifest of a published version. No leaf is read, so a lost leaf does not prevent listing the
+    /// others.
     pub(crate) async fn store_manifest(
         &self,
         tree: &EditableTree,
@@ -119,7 +122,7 @@ impl Fs {
         sorted.list_in_steps(form, blocking, |_, made| submit_all(made, job), scratch_error, too_large).await.map(drop)
     }
 
-    /// Stores or confirms the chunks that the second of `roots` has beyond the first.
+    /// Stores or confirms the chunks that are in the second of `roots` but not in the first.
     pub(crate) async fn confirm_gained(
         &self,
         nodes: &DraftNodes<FetchJob>,
@@ -151,7 +154,7 @@ impl Fs {
         }
     }
 
-    /// Checks that stored content is whole, and renews it.
+    /// Checks that stored content is complete, and renews its chunks.
     pub(crate) async fn confirm_subtree(
         &self,
         nodes: &DraftNodes<FetchJob>,
@@ -163,7 +166,7 @@ impl Fs {
         Ok(job.finish().await.map(drop)?)
     }
 
-    /// Does that as a part of `job`.
+    /// Like `confirm_subtree`, but as part of an existing `job`.
     pub(crate) async fn confirm_in(
         &self,
         nodes: &DraftNodes<FetchJob>,
@@ -188,7 +191,7 @@ impl Fs {
     }
 }
 
-/// Returns the changed manifest and its new nodes, or `None` if the listing must be written anew.
+/// Returns the edited manifest and its new nodes, or `None` if the chunk listing must be rewritten from scratch.
 async fn edit_manifest(
     source: &FetchJob,
     old: ManifestRef,
@@ -214,13 +217,13 @@ pub(crate) async fn submit_all(chunks: Vec<Chunk>, job: &ReplicationJob) -> Resu
     Ok(())
 }
 
-/// Has the holders confirm stored chunks, and makes the copies that are missing.
+/// Asks the holders to confirm stored chunks, and creates any missing copies.
 async fn confirm(chunks: Vec<ChunkRef>, name: &str, job: &ReplicationJob) -> Result<()> {
     let can_exist = chunks.iter().all(|chunk| chunk.length as usize <= MAX_CHUNK_BYTES);
     if can_exist && job.confirm_unsent(chunks).await? { Ok(()) } else { Err(FsError::Unavailable(name.to_owned())) }
 }
 
-/// Confirms the root of an unchanged tree, whose copies then stand for the tree's.
+/// Confirms the root chunk of an unchanged tree. The root's number of copies is then reported for the whole tree.
 pub(crate) async fn confirm_root(nodes: &DraftNodes<FetchJob>, root: Cid, job: &ReplicationJob) -> Result<()> {
     let (cid, length) = nodes.stored(root, nodes.read(root).await?.len() as u64);
     confirm(vec![ChunkRef { cid, length }], &nodes.name, job).await

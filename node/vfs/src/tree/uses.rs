@@ -1,7 +1,8 @@
 //! Counts how often a tree uses each chunk, because a manifest does not say whether a removed chunk is used elsewhere.
 //!
-//! A chunk has one use for each path that leads to it. Such counts add up: those of a new version are those of any
-//! other plus their difference, in which equal subtrees cancel out unread.
+//! A chunk has one use for each path that leads to it. The counts are additive: a new version's counts are those of any
+//! other version plus the difference between the two. Identical subtrees cancel out of the difference without being
+//! read.
 
 use std::{collections::BTreeMap, path::Path};
 
@@ -19,14 +20,15 @@ use crate::{FsError, Result};
 
 /// Nodes read per round trip, which hides the latency of a slow link.
 const MAX_ROUND: usize = 64;
-/// Unread nodes (7 MiB) from which the smallest are read first, which adds the fewest new ones.
+/// Number of queued nodes (7 MiB) above which the smallest are read first, because they add the fewest new nodes to the
+/// queue.
 const CROWDED: usize = 1 << 16;
-/// Unread nodes, and nodes read, at which a walk gives up. Trees of 30 million files stay below both.
+/// Limits on queued nodes and on nodes read, beyond which a walk fails. Trees of 30 million files stay below both.
 const MAX_UNREAD: usize = 1 << 20;
 const MAX_READ: usize = 1 << 25;
 
 /// Adds the uses of the tree `new` to `uses`, and subtracts those of `old`. Also returns the growth in content bytes.
-/// A node that cannot be read counts as a leaf if `is_lost` says so of its error and its change in uses.
+/// An unreadable node is counted as a leaf if `is_lost` returns `true` for its error and its change in uses.
 pub async fn add_difference<S: ChunkSource>(
     nodes: &DraftNodes<S>,
     (old, new): (Option<TreeRoots>, TreeRoots),

@@ -1,4 +1,4 @@
-//! Turns the difference between a tree and the one that its author saw into changes of the state.
+//! Converts a new directory tree into changes of the two-way state, by comparing it with the tree that its author saw.
 
 use std::{
     collections::{BTreeMap, HashSet},
@@ -26,15 +26,15 @@ use crate::{
     tree::{DraftNodes, TreePath, check_new_path},
 };
 
-/// Roots that are read at once.
+/// Maximum number of root chunks read concurrently.
 const CONCURRENT_READS: usize = 64;
 
-/// The moves of a list of edits, in order and in composed form.
+/// The moves in a list of edits, in order, with paths in composed Unicode form.
 #[derive(Default, Debug)]
 pub(super) struct PathMoves(pub(super) Vec<(TreePath, TreePath)>);
 
 impl PathMoves {
-    /// Returns where the entry at `path` was before the first `count` moves, or `None` if it has come since.
+    /// Returns where the entry at `path` was before the first `count` moves, or `None` if it was created since.
     pub(super) fn origin(&self, path: &[String], count: usize) -> Option<TreePath> {
         self.0[..count].iter().rev().try_fold(path.to_vec(), |path, (from, to)| match path.strip_prefix(&to[..]) {
             Some(rest) => Some([from, rest].concat()),
@@ -43,20 +43,22 @@ impl PathMoves {
     }
 }
 
-/// How a tree came about.
+/// How a new tree was produced.
 #[derive(Debug)]
 pub(super) enum TreeAuthor {
-    /// By edits of the merged tree. They did not see what is at the `spared` paths, which therefore stays.
+    /// By editing the merged tree. The author did not see the current content at the `spared` paths, so that content is
+    /// kept.
     Edits { moves: PathMoves, spared: HashSet<TreePath> },
-    /// As a whole, so that a new time alone is no change, and a file that equals the stored one takes over its dots.
+    /// As a whole tree. A changed mtime alone is not treated as a change, and a file that equals the stored one reuses
+    /// its dots.
     Whole,
 }
 
 pub(super) struct TreeAbsorber<'a> {
     pub(super) nodes: &'a DraftNodes<FetchJob>,
-    /// What the author saw.
+    /// The tree that the author saw.
     pub(super) seen: &'a DrawnTree,
-    /// The state that is changed.
+    /// The current state, which the changes apply to.
     pub(super) now: &'a StateLayout,
     pub(super) author: &'a TreeAuthor,
 }
@@ -65,11 +67,11 @@ pub(super) struct TreeAbsorber<'a> {
 struct AbsorbedDirectory {
     path: TreePath,
     cid: Cid,
-    /// The directories of the state that it stands for. There is at least one.
+    /// The directories of the state that it corresponds to. There is at least one.
     heads: Vec<DirectoryHead>,
-    /// Its number in what the author saw.
+    /// Its index in the layout that the author saw, if it was there.
     origin: Option<usize>,
-    /// The entries that its files stand for, with the names and contents that it has.
+    /// The state entries that its files correspond to, with the names and contents that they have in the new tree.
     files: Vec<Arc<StateFile>>,
 }
 
@@ -99,13 +101,14 @@ impl AbsorbedDirectory {
 enum DirectoryFate {
     Gone,
     Compared,
-    /// With all that is below it.
+    /// The directory and everything below it are unchanged.
     Unchanged,
 }
 
 impl TreeAbsorber<'_> {
-    /// Writes the changes that lead to the directory `root`. Equal arguments give equal dots. Returns what the author
-    /// has now in the directories that were compared, unsorted and without a vector.
+    /// Records in `write` the changes that turn the seen tree into the directory `root`. The same arguments always give
+    /// the same dots. Returns the author's entries in the directories that were compared, unsorted and without a
+    /// version vector.
     pub(super) async fn run(&self, root: Cid, write: &mut StateWrite) -> Result<TwoWayState> {
         let mut has = TwoWayState::default();
         let seen = &self.seen.layout;
@@ -141,14 +144,15 @@ impl TreeAbsorber<'_> {
         Ok(has)
     }
 
-    /// Returns the directories from below which something has moved away. An equal one may have taken its place.
+    /// Returns the ancestors of every moved entry's original path. They must be compared even if their CID is
+    /// unchanged, because an identical entry may have taken the moved one's place.
     fn above_moves(&self) -> HashSet<usize> {
         let TreeAuthor::Edits { moves, .. } = self.author else { return HashSet::new() };
         let origins = moves.0.iter().enumerate().filter_map(|(count, (from, _))| moves.origin(from, count));
         origins.flat_map(|path| (0..path.len()).filter_map(move |end| self.seen.layout.find(&path[..end]))).collect()
     }
 
-    /// Writes the changes of a directory's own entries, and returns the directories in it.
+    /// Records the changes to a directory's direct entries, and returns its subdirectories.
     async fn compare(
         &self,
         directory: &mut AbsorbedDirectory,
@@ -167,7 +171,7 @@ impl TreeAbsorber<'_> {
             }
             !is_same
         });
-        // A bare repository stays one entry when it is edited or renamed.
+        // A bare git repository remains a single state entry when it is edited or renamed.
         let repositories = || old.iter().filter(|(_, file)| file.content().kind == StateKind::Repository);
         let names: HashSet<_> = repositories().map(|(name, _)| name.clone()).collect();
         let roots: HashSet<_> = repositories().map(|(_, file)| file.content().node).collect();
@@ -203,8 +207,9 @@ impl TreeAbsorber<'_> {
         Ok(inside)
     }
 
-    /// Returns the names of the files and logs that become one entry, because one of the two is new or has changed. As
-    /// an entry of its own, the log would be joined by each folder, in conflict with the next write.
+    /// Returns the names of the databases and logs that must be combined into one entry, because one of the pair is new
+    /// or has changed. If the log were a separate entry, each synced folder would combine the two itself, in conflict
+    /// with the next write.
     async fn joining_names(
         &self,
         old: &BTreeMap<String, ShownFile>,
@@ -220,7 +225,7 @@ impl TreeAbsorber<'_> {
             if is_joined || is_old(name, *link) && is_old(log_name, *log_link) {
                 continue;
             }
-            // A mere reader leaves an empty log.
+            // Ignore an empty log, which merely reading the database leaves behind.
             if let DescribedLink::Entry(content) = describe(self.nodes, *log_link, false).await?
                 && content.size > 0
                 && let DescribedLink::Entry(database) = describe(self.nodes, *link, false).await?
@@ -247,8 +252,8 @@ impl TreeAbsorber<'_> {
         Ok((name, link, described))
     }
 
-    /// Writes a file, and returns the entries that stand for it. It leaves the `old` files, which will be removed, if
-    /// it is unchanged.
+    /// Records a file, and returns the state entries that represent it. An unchanged file is taken out of `old`, whose
+    /// remaining files will be removed.
     async fn put(
         &self,
         directory: &AbsorbedDirectory,
@@ -268,14 +273,14 @@ impl TreeAbsorber<'_> {
         )
     }
 
-    /// Returns `file` if a whole tree brings the same `content`.
+    /// Returns `file` if the new tree is a whole tree and `file` already has this `content`.
     async fn if_same<'f>(&self, file: Option<&'f ShownFile>, content: &EntryContent) -> Option<&'f ShownFile> {
         let file = file.filter(|_| matches!(self.author, TreeAuthor::Whole))?;
         is_same_content((self.nodes, file.content()), (self.nodes, content)).await.then_some(file)
     }
 
-    /// Returns whether the author has left the mode of `seen` alone. A file that was stored without one, as by a drive,
-    /// has got its mode from the author's umask, which makes nothing executable.
+    /// Returns whether `mode` means that the author left the mode of `seen` unchanged. A file stored without a mode, as
+    /// by a drive, got its local mode from the author's umask, which never makes a file executable.
     async fn keeps_mode(&self, seen: &EntryContent, mode: Option<u32>) -> bool {
         if seen.mode == mode {
             return true;
@@ -287,8 +292,8 @@ impl TreeAbsorber<'_> {
         matches!(stored, Ok(DescribedLink::Entry(EntryContent { mode: None, .. }) | DescribedLink::Directory(None)))
     }
 
-    /// Returns the files of `directory` whose dots an equal file may take over. Those that the author saw are not among
-    /// them: they are about to be removed if they have another name now.
+    /// Returns the files of `directory` in the current state whose dots an identical file may reuse. Files that the
+    /// author saw are excluded, because they are about to be removed if they were renamed.
     fn unseen_files(&self, directory: &AbsorbedDirectory) -> BTreeMap<String, ShownFile> {
         let (TreeAuthor::Whole, Some(number)) = (self.author, self.now.number_of(directory.id())) else {
             return BTreeMap::new();
@@ -302,7 +307,7 @@ impl TreeAbsorber<'_> {
         files
     }
 
-    /// Finds, moves or makes the directory of the state that an entry of `above` stands for.
+    /// Finds, moves or creates the state directory that corresponds to the subdirectory `name` of `above`.
     fn place(
         &self,
         above: &AbsorbedDirectory,

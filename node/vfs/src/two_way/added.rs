@@ -1,7 +1,7 @@
-//! Remembers the dots of the files that a folder had when it was added to a two-way name.
+//! Records the dots (write ids) of the files that a folder had when it was added to a two-way name.
 //!
-//! The version of that add also has changes of others, which the folder's next add must not take back. Without this
-//! record, that add is a first contact.
+//! The version made by that add also contains other writers' changes, which the folder's next add must not revert.
+//! Without this record, the next add has no base, as if the folder were added for the first time.
 
 use std::{fs, io, path::PathBuf, sync::Arc};
 
@@ -19,8 +19,8 @@ use crate::{
     tree::EditableTree,
 };
 
-/// Beside the scratch directory. A file there has the blocks of the vector and of each directory, in postcard's format.
-/// They are sealed as the content is, since they have its names.
+/// The record files, in a directory next to the scratch directory. Each holds the blocks of the version vector and of
+/// each directory, in postcard format. The blocks are encrypted like the content, because they contain its file names.
 const ADDED: LocalStateFile<Vec<SealedBlocks>> = LocalStateFile::new(
     "added",
     RecordPurpose { what: "the files of an added folder", loss: "may cause conflicts at the next add of that folder" },
@@ -63,7 +63,7 @@ impl Fs {
         self.deps.scratch.with_file_name(ADDED.name).join(&hash.to_hex()[..32])
     }
 
-    /// Returns what the folder with this `base` had, if an add with this `key` has left it so.
+    /// Returns the entries that an add recorded for the folder with this `base`, if they can be decrypted with `key`.
     pub(super) async fn recall_added(
         &self,
         name: &str,
@@ -75,7 +75,7 @@ impl Fs {
         self.deps.blocking.run(move || decode(ADDED.load_readable(&path, &unreadable)?, key.as_ref())).await.ok()?
     }
 
-    /// Notes that `folder` had the `entries` and the `root` when it went into `version`.
+    /// Records that `folder` had these `entries` and this `root` when it was added as `version`.
     pub(super) async fn remember_added(
         &self,
         folder: &FolderId,
@@ -86,7 +86,7 @@ impl Fs {
         let (catalogue, name) = (&self.deps.catalogue, &version.name);
         let old = folder_base::recall(catalogue, name, folder).map(|old| self.added_path(name, &old));
         let mut base = BaseVersion::of(&version.head);
-        // A later `get` of the same version then gives the folder another base.
+        // Use the folder's own root, so that a later `get` of the same version gives the folder a different base.
         base.root = root;
         let path = self.added_path(name, &base);
         let unreadable = self.deps.store.unreadable().clone();

@@ -1,4 +1,4 @@
-//! Finds the device that has written a version. Its publication names only the machine that served it.
+//! Finds the device that wrote a two-way version. The publication itself names only the machine that served the device.
 
 use std::{collections::HashSet, time::Duration};
 
@@ -10,12 +10,13 @@ use tokio::time::{Instant, timeout_at};
 use super::merge::FOUNDING_LABEL;
 use crate::Fs;
 
-/// A list of versions must not wait for a machine that is away.
+/// Time limit for the lookup, because a list of versions must not wait for an offline machine.
 const READING_TIME: Duration = Duration::from_secs(1);
 const CONCURRENT_READS: usize = 16;
 
 impl Fs {
-    /// Returns the label of the device behind each of these versions of a name, given newest first, where it is known.
+    /// Returns the label of the device that wrote each of `versions`, where it is known. The versions belong to one
+    /// name and are given newest first.
     #[boxed]
     pub async fn authoring_devices(&self, versions: &[Publication]) -> Vec<Option<String>> {
         let deadline = Instant::now() + READING_TIME;

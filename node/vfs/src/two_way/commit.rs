@@ -1,4 +1,5 @@
-//! Publishes a change of the merged state, with its tree, as a version that continues all that were merged.
+//! Commits a change to the merged two-way state. The new version holds the state and its tree, and succeeds all merged
+//! versions.
 
 use std::{collections::HashSet, ops::DerefMut, sync::Arc};
 
@@ -24,16 +25,16 @@ use crate::{
     volume::{Publisher, Volume},
 };
 
-/// What a user asks of a two-way name. What is not asked for stays.
+/// The user's options for a two-way name. Unset options keep their current value.
 #[derive(Clone, Default, Debug)]
 pub struct TwoWayWishes {
-    /// Whether a name that is not two-way becomes so.
+    /// Whether to convert the name to two-way if it is not two-way yet.
     pub founds: bool,
     /// Whether the name is encrypted from now on.
     pub encrypts: bool,
     /// The number of copies.
     pub replicas: Option<u8>,
-    /// The count of versions (0: all).
+    /// The number of versions to keep (0 means all).
     pub keep: Option<u64>,
     /// Whether the heads that cannot be merged are replaced.
     pub replaces_heads: bool,
@@ -41,7 +42,7 @@ pub struct TwoWayWishes {
     pub wait: CopyWait,
 }
 
-/// The next version of a two-way name. Dropping it changes nothing.
+/// A commit in progress on a two-way name. Dropping it changes nothing.
 pub struct TwoWayCommit<'a> {
     pub(super) volume: &'a Volume,
     pub(super) publisher: Box<dyn DerefMut<Target = Publisher> + Send + Sync + 'a>,
@@ -50,12 +51,12 @@ pub struct TwoWayCommit<'a> {
     pub(super) versions: Option<TwoWayVersions>,
     /// The versions that it continues, heads first.
     pub(super) parents: Vec<Publication>,
-    /// The last write of this machine's journal that it contains.
+    /// The sequence number of the last write from this machine's journal that the version contains.
     pub(super) sequence: u64,
     pub(super) wishes: TwoWayWishes,
     pub(super) replicas: u8,
     writer: Option<WriterRun>,
-    /// The label of its writes, if that is not this machine's.
+    /// The label of the device that made the writes, or `None` for this machine.
     pub(super) device: Option<String>,
     /// Set by a writer that has just sent every chunk of the entries that it adds.
     pub sent: Option<SentCopies>,
@@ -66,12 +67,13 @@ pub struct PreparedCommit<'a> {
     commit: TwoWayCommit<'a>,
     /// The state that it publishes.
     pub layout: Arc<StateLayout>,
-    /// Whether it makes a version.
+    /// Whether committing will publish a new version.
     pub is_news: bool,
 }
 
 impl<'a> TwoWayCommit<'a> {
-    /// Takes the name's lock, and begins after this machine's acknowledged writes.
+    /// Takes the name's lock and begins a commit. If `wishes` converts the name, encrypts it or replaces heads, this
+    /// machine's acknowledged writes are published first.
     pub(super) fn lock(volume: &'a Volume, wishes: &TwoWayWishes) -> BoxFuture<'a, Result<Self>> {
         let wishes = wishes.clone();
         async move {
@@ -97,7 +99,7 @@ impl<'a> TwoWayCommit<'a> {
         let state = &mut publisher.two_way;
         match &versions {
             Some(versions) => match volume.merge(state, versions).await {
-                // Every state is lost, and the user has agreed to begin with an empty one.
+                // Every version's state is lost, and the user has agreed to start from an empty state.
                 Err(why) if wishes.replaces_heads && fs.is_lost(&why) => state.is_unpublished = true,
                 merged => merged?,
             },
@@ -123,7 +125,8 @@ impl<'a> TwoWayCommit<'a> {
             let mut sealed = TwoWayState::clone(&state.layout.state);
             let keys = [state.key.clone(), fs.name_key(&name)];
             if let Err(why) = volume.reseal(&mut sealed, &TwoWayState::default(), keys, replicas).await {
-                // Without its content this state can never be published. The next merge shows what is left.
+                // This state can never be published, because its content is lost. Discard it, and let the next merge
+                // find what remains.
                 if fs.is_lost(&why) {
                     *state = MergedState::default();
                 }
@@ -134,7 +137,7 @@ impl<'a> TwoWayCommit<'a> {
         }
 
         parents.extend(heads.into_iter().filter(|head| wishes.replaces_heads && !state.has_merged(head)));
-        // A folder that was synced one way beside the name brings its history along.
+        // If this machine also synced a folder one way under this name, adopt that history.
         let synced = shared.active().map(|line| line.current()).filter(|head| fs.is_synced_one_way_here(head));
         parents.extend(synced.filter(|_| wishes.founds).cloned());
         let sequence = shared.versions().filter_map(|own| fs.own_claim(own)).map(|own| own.sequence).max().unwrap_or(0);
@@ -176,13 +179,13 @@ impl<'a> TwoWayCommit<'a> {
         }
     }
 
-    /// Returns the empty set of this commit's changes.
+    /// Returns an empty change set for this commit.
     pub fn write(&mut self) -> StateWrite {
         let run = *self.writer.insert(self.publisher.two_way.take_writer(&self.device));
         StateWrite::new(self.state().layout.state.clone(), self.volume.fs.state_writer(run.id, self.device.clone()))
     }
 
-    /// Takes the changes.
+    /// Applies the change set `write`, which finalises the state.
     pub fn prepare(self, write: StateWrite) -> PreparedCommit<'a> {
         let changed = write.finish().map(|state| Arc::new(StateLayout::of(state.into())));
         let is_asked = self.parents.iter().any(|parent| !self.state().has_merged(parent))
@@ -196,8 +199,9 @@ impl<'a> TwoWayCommit<'a> {
         &self.publisher.two_way
     }
 
-    /// Returns the live versions whose chunks need no renewal, the best first: the heads, or else one other version.
-    /// What the tree has beyond its base is copied before it is published, so a far larger head leads.
+    /// Returns the candidate base versions, best first: the trusted heads, or else one other trusted version. Their
+    /// chunks need no renewal. Content that is not in the base is replicated before publishing, so a much larger head
+    /// is preferred.
     pub(super) fn bases(&self) -> Vec<EditableTree> {
         let fs = &self.volume.fs;
         let is_usable = |old: &&Publication| {
@@ -215,21 +219,21 @@ impl<'a> TwoWayCommit<'a> {
         bases
     }
 
-    /// Returns the copies of all content that the version has beyond `base`, if this commit's writer has sent that.
+    /// Returns the writer's `sent` record, if it covers all content of the new version that is not in `base`.
     async fn sent_beyond(&self, base: Option<&EditableTree>) -> Option<SentCopies> {
         let fs = &self.volume.fs;
         let sent = self.sent?;
         let state = &self.state().layout.state;
         let Some(base) = base else { return self.parents.is_empty().then_some(sent) };
-        // A directory that is not drawn again must be in `base`.
+        // Directories that are reused from the cached tree must be in `base`, so that tree must be the base's.
         self.state().drawn.link(0).filter(|top| top.cid == base.root())?;
         let is_sole_head = self.versions.as_ref()?.heads().eq([&base.head]);
         let has_all = fs.vector_of(&base.head).await.ok()? == state.seen && !self.state().is_unpublished;
         (is_sole_head && has_all).then_some(sent)
     }
 
-    /// Replaces the state with what the retained versions give. It stays if they cannot be read: it is then the last
-    /// copy, from which a folder mends them.
+    /// Replaces the state with a fresh merge of the retained versions. If they cannot be read, the current state is
+    /// kept, because it is then the last copy and a folder can repair the versions from it.
     async fn merge_anew(&mut self) {
         let mut fresh = MergedState::default();
         if let Some(versions) = self.volume.fs.two_way_versions(&self.nodes.name)
@@ -246,14 +250,14 @@ impl<'a> TwoWayCommit<'a> {
         let can_do_without = base.is_some() && self.volume.fs.deps.locate.reachable() > 0;
         let mut receipt = Box::pin(self.publish_on(base, layout.clone())).await;
         for base in bases {
-            // Another head may have files whose only holder has left.
+            // Try the next base, because another head may have files whose only holder has left.
             if matches!(receipt, Err(FsError::Unavailable(_) | FsError::Read(ReadError::Missing { .. }))) {
                 receipt = Box::pin(self.publish_on(Some(base), layout.clone())).await;
             }
         }
         match receipt {
-            // The difference needs the roots of the replaced files, which may be on no machine that will ever return.
-            // Without a base every chunk of the new tree is confirmed, so it does not matter whether they are lost.
+            // Computing the difference needs the roots of the replaced files, which may be permanently lost. Without a
+            // base, every chunk of the new tree is confirmed instead, and those roots are not needed.
             Err(FsError::Read(ReadError::Missing { .. })) if can_do_without => {
                 self.publisher.two_way.drawn = DrawnTree::default();
                 self.publisher.two_way.blocks = StateBlocks::default();
@@ -278,13 +282,13 @@ impl<'a> TwoWayCommit<'a> {
         if let Some(base) = &base {
             match commit.build_on(base).await? {
                 BaseTrust::Trusted => {}
-                // Whatever was freed, the other machines must be able to merge the state.
+                // The base may have been freed, so resend the whole state. The other machines must be able to merge it.
                 BaseTrust::Unconfirmed => {
                     let mut all = fs.new_nodes(&name, self.replicas, self.nodes.key());
                     StateBlocks::default().write(&mut all, &layout.state, Vec::new()).await?;
                     commit.resend(all.made.into_values());
                 }
-                // It was dropped since it was chosen.
+                // The base was dropped after it was chosen.
                 BaseTrust::Untrusted => return Err(PublishError::Outdated(name).into()),
             }
         }
@@ -303,9 +307,10 @@ impl<'a> TwoWayCommit<'a> {
         }
 
         let is_alone = wait.local || fs.deps.locate.reachable() == 0 && !fs.is_all_connected();
-        // A provisional head would never be current above one that cannot be merged.
+        // Do not mark the version provisional if a head cannot be merged, because it could never become current over
+        // that head.
         let has_rival = self.versions.iter().flat_map(TwoWayVersions::heads).any(|head| state.refuses(head));
-        // The mark of a synced folder makes older programs refuse to edit the version.
+        // Marking the version as written by a synced folder makes older releases refuse to edit it.
         let writer = SoleWriter { kind: WriterKind::Sync, sequence: self.sequence };
         let new = commit.finish(draft, Some(writer), !is_alone || has_rival)?;
         let TwoWayWishes { keep, replicas: copies, .. } = self.wishes;
@@ -325,7 +330,7 @@ impl<'a> TwoWayCommit<'a> {
 }
 
 impl<'a> PreparedCommit<'a> {
-    /// Publishes the version, if there is one, and has the peers confirm it.
+    /// Publishes the version, if anything changed, and asks the peers to confirm it.
     ///
     /// # Errors
     /// Fails if it cannot be stored or published. Its dots are then never used again.
@@ -358,7 +363,7 @@ impl<'a> PreparedCommit<'a> {
         heads.filter(|head| state.has_merged(head)).cloned().collect()
     }
 
-    /// Returns the new version, or without news the current one.
+    /// Publishes and returns the new version, or returns the current version if nothing changed.
     pub(super) fn publish(self) -> BoxFuture<'a, Result<Receipt>> {
         let Self { mut commit, layout, is_news } = self;
         async move {
@@ -379,7 +384,7 @@ impl<'a> PreparedCommit<'a> {
     }
 }
 
-/// Returns whether `new` has replaced and removed no file of `old`.
+/// Returns whether `new` still has every file of `old`, with none replaced or removed.
 fn has_all_files(new: &TwoWayState, old: &TwoWayState) -> bool {
     old.directories.iter().all(|(id, before)| match new.directories.get(id) {
         _ if before.file_count() == 0 => true,

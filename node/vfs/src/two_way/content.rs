@@ -1,4 +1,4 @@
-//! Describes stored content as the entry of a state, and reads the files of such an entry.
+//! Converts stored content into entries of the two-way state, and reads the files of such entries.
 
 use std::{fmt, sync::Arc};
 
@@ -29,7 +29,7 @@ pub(crate) enum DescribedLink {
     Entry(EntryContent),
 }
 
-/// Reads the root at `node`. With `is_repository`, a directory is one entry.
+/// Describes the content at `node`. With `is_repository`, a directory is described as a single repository entry.
 pub(super) async fn describe(
     nodes: &DraftNodes<FetchJob>,
     node: ChildLink,
@@ -52,7 +52,8 @@ pub(super) async fn describe(
     Ok(DescribedLink::Entry(EntryContent { kind: StateKind::Repository, id, size: 0, mode, node, logs: Vec::new() }))
 }
 
-/// The id of a file or link is the hash of the root that it would have without its time and mode.
+/// Describes the content at `node` from its root chunk. The id of a file or link is the hash of the root that it would
+/// have without its time and mode.
 pub(crate) async fn describe_root(nodes: &DraftNodes<FetchJob>, node: ChildLink) -> Result<DescribedLink> {
     let entry = |kind, plain: DagLink, mode| {
         let size = if kind == StateKind::File { plain.size } else { 0 };
@@ -85,8 +86,8 @@ pub(crate) async fn describe_root(nodes: &DraftNodes<FetchJob>, node: ChildLink)
     }
 }
 
-/// Returns whether two entries, each with the nodes that hold it, have the same content. Ids of stored files depend on
-/// their cuts.
+/// Returns whether two entries, each given with the nodes that hold it, have the same content. A file's id depends on
+/// how it was chunked, so the bytes are compared if the ids differ.
 pub(crate) async fn is_same_content(
     (old_nodes, old): (&DraftNodes<FetchJob>, &EntryContent),
     (new_nodes, new): (&DraftNodes<FetchJob>, &EntryContent),
@@ -94,26 +95,26 @@ pub(crate) async fn is_same_content(
     old.id == new.id || are_alike(old, new) && old_nodes.has_same_bytes(old.node.cid, new_nodes, new.node.cid).await
 }
 
-/// Returns whether both are single files of one size.
+/// Returns whether both are non-empty files of the same size, without database logs.
 fn are_alike(one: &EntryContent, other: &EntryContent) -> bool {
     let is_single = |of: &EntryContent| of.kind == StateKind::File && of.logs.is_empty();
     is_single(one) && is_single(other) && one.size == other.size && one.size > 0
 }
 
-/// Makes a database and its logs one entry.
+/// Combines an SQLite database and its logs into one entry.
 pub(super) fn with_logs(database: EntryContent, logs: &[(DatabaseLog, EntryContent)]) -> EntryContent {
     let id = group_id(logs.iter().map(|(log, content)| (log.ending(), content.id)).chain([("", database.id)]));
     EntryContent { id, logs: logs.iter().map(|(log, content)| (*log, content.node)).collect(), ..database }
 }
 
-/// A file, link or directory in a stored repository.
+/// A file, link or directory in a stored git repository.
 #[derive(Clone, Debug)]
 pub struct RepositoryMember {
-    /// Valid names, joined by `/`.
+    /// Its path in the repository: valid file names joined by `/`.
     pub path: String,
     /// Its root.
     pub link: ChildLink,
-    /// Whether it is a directory, which is listed before all that is in it.
+    /// Whether it is a directory. A directory is listed before its contents.
     pub is_directory: bool,
 }
 
@@ -124,7 +125,8 @@ async fn list_repository(nodes: &DraftNodes<FetchJob>, root: ChildLink) -> Resul
         if path.len() > MAX_PATH_BYTES || members.len() + unread.len() > MAX_ENTRIES {
             return Err(FsError::TooLarge(nodes.name.clone()));
         }
-        // A drive stores them, because its git is still running. In a folder they would stop every command.
+        // Skip git's lock and temporary files. A drive stores them because git is still running there, but in a synced
+        // folder they would block every git command.
         if is_temporary_in_repository(&Vec::from_iter(path.split('/'))) {
             continue;
         }
@@ -193,7 +195,8 @@ impl EntryReader {
         Ok(self.nodes.valid(decode(&self.nodes.read(link.cid).await?))?.metadata().mtime)
     }
 
-    /// Returns whether `stored` is the file that was read as `own`, and has these `bytes`, in other cuts.
+    /// Returns whether `stored` has the same content as the local file `own`, whose data is `bytes`, even if the two
+    /// are chunked differently.
     pub async fn is_cut_of(
         &self,
         stored: &EntryContent,
@@ -203,11 +206,11 @@ impl EntryReader {
         are_alike(stored, own) && self.nodes.has_bytes(stored.node.cid, bytes).await
     }
 
-    /// Returns the time, mode and bytes of a file of at most `max_bytes`. For a small one that is much cheaper than
+    /// Returns the time, mode and bytes of a file of at most `max_bytes`. For a small file this is much cheaper than
     /// [`open`](Self::open).
     ///
     /// # Errors
-    /// Fails if it is unavailable, longer, or no file.
+    /// Fails if the content is unavailable, is longer than `max_bytes`, or is not a file.
     #[boxed]
     pub async fn read_small(&self, link: ChildLink, max_bytes: u64) -> Result<(FileMetadata, Vec<Bytes>)> {
         let root = self.nodes.valid(decode(&self.nodes.read(link.cid).await?))?;
@@ -230,8 +233,8 @@ impl EntryReader {
         self.download(link, DiskSources::default(), false).await
     }
 
-    /// As [`open`](Self::open), without fetching the chunks that `sources` have. A download that `is_bulk` yields
-    /// to saves.
+    /// Like [`open`](Self::open), but does not fetch chunks that the local `sources` have. With `is_bulk`, the download
+    /// has a lower priority than saves.
     #[boxed]
     pub async fn download(&self, link: ChildLink, sources: DiskSources, is_bulk: bool) -> Result<StoredMember, String> {
         let DraftNodes { name, source, .. } = &*self.nodes;

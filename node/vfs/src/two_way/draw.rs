@@ -1,4 +1,4 @@
-//! Makes the directories of the tree that a state shows. No chunk is read.
+//! Builds ("draws") the UnixFS directory tree that a two-way state represents. No chunk is read.
 
 use std::sync::Arc;
 
@@ -11,28 +11,29 @@ use p2p_protocol::{
 
 use crate::{Result, tree::DraftNodes};
 
-/// A layout with the roots of its directories.
+/// A state's layout, with the root of the directory node built for each of its directories.
 #[derive(Default, Debug)]
 pub(super) struct DrawnTree {
     pub(super) layout: Arc<StateLayout>,
-    /// By the numbers of the layout, from the last to the top. Empty before the first drawing.
+    /// The built directories in reverse layout order, so the root is last. Empty if the tree has not been built.
     directories: Vec<DrawnDirectory>,
 }
 
 #[derive(Clone, Debug)]
 struct DrawnDirectory {
     link: ChildLink,
-    /// The content of entries that an equal one stands for. A later merge may leave only these.
+    /// The content of entries that an equivalent entry hides in the tree. It must be kept, because a later merge may
+    /// leave only these entries.
     hidden: Vec<ChildLink>,
 }
 
 impl DrawnTree {
-    /// Returns a tree none of whose directories is known to equal another.
+    /// Returns a tree whose directories are not built, so that none is known to equal another directory.
     pub(super) fn undrawn(layout: Arc<StateLayout>) -> Self {
         Self { layout, directories: Vec::new() }
     }
 
-    /// Draws `layout`. The directories that `self` has too are not made again.
+    /// Builds the tree for `layout`, reusing the directories that are unchanged from `self`.
     pub(super) async fn redraw(&self, layout: Arc<StateLayout>, nodes: &mut DraftNodes<FetchJob>) -> Result<Self> {
         let mut drawn = Self { layout: layout.clone(), directories: Vec::new() };
         for (number, shown) in layout.directories.iter().enumerate().rev() {

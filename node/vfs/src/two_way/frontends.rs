@@ -1,4 +1,6 @@
-//! Edits, drives, whole trees and restores of a two-way name. Each replaces the dots that its author saw.
+//! Applies edits, drive writes, whole trees and restores to a two-way name.
+//!
+//! Each replaces only the writes (dots) that its author saw.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -74,8 +76,9 @@ impl Volume {
         Ok(Receipt { placed, ..commit.absorb(&seen, root, &author, write).await?.0 })
     }
 
-    /// Takes the changes of a stored folder with this `key`: all of them with [`TreeParent::Everything`], and else
-    /// those since the version that it came from. Without such a version it deletes nothing, and loses every conflict.
+    /// Applies the changes in the stored folder `root`, which is encrypted with `key`. With [`TreeParent::Everything`],
+    /// the folder replaces the whole tree. Otherwise only its changes since its base version are applied. A folder
+    /// without a base deletes nothing, and loses every conflict.
     #[boxed]
     pub(crate) async fn add_to_two_way(
         &self,
@@ -120,7 +123,8 @@ impl Volume {
         Ok(receipt)
     }
 
-    /// Makes the files of `version` current. Its state would add nothing to a merge, so they are written anew.
+    /// Makes the files of `version` current. They are written as new changes, because merging the old state would add
+    /// nothing.
     pub(crate) async fn restore_two_way(&self, version: Publication) -> Result<Receipt> {
         let tree = self.fs.open_version(version)?;
         let request = TreeRequest { parent: TreeParent::Everything, ..TreeRequest::default() };
@@ -128,7 +132,7 @@ impl Volume {
     }
 }
 
-/// Returns a write of the journal in the form that fits whatever other machines have done since.
+/// Rewrites journalled edits so that they still apply after concurrent changes from other machines.
 pub(crate) fn acknowledged(group: &[TreeEdit]) -> Vec<TreeEdit> {
     let fitted = |edit: &TreeEdit| match edit {
         TreeEdit::Expect { path, cid } => Vec::from_iter(reset_for(path, *cid)),
@@ -147,10 +151,10 @@ impl TwoWayCommit<'_> {
         state.drawn.redraw(state.layout.clone(), &mut self.nodes).await
     }
 
-    /// Finds the moves among `edits`, and the paths at which `merged` has something else than they expect.
+    /// Finds the moves among `edits`, and the paths at which `merged` differs from what the edits expect.
     async fn author_of(&self, edits: Vec<TreeEdit>, merged: &DrawnTree) -> Result<TreeAuthor> {
         let mut moves = PathMoves::default();
-        // Only the first edit of a path tells what its author saw of other machines.
+        // Only the first edit of a path shows what its author saw of other machines' writes.
         let mut expected = BTreeMap::new();
         for edit in edits {
             let (path, cid) = match edit {
@@ -179,7 +183,7 @@ impl TwoWayCommit<'_> {
         Ok(TreeAuthor::Edits { moves, spared })
     }
 
-    /// Publishes the changes from `seen` to `root`. Also returns what the author has now.
+    /// Publishes the changes from the tree `seen` to `root`. Also returns the entries that the author now has.
     async fn absorb(
         self,
         seen: &DrawnTree,

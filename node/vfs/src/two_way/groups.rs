@@ -1,8 +1,9 @@
-//! A drive's writes to files that are one entry: a git repository, or a database and its logs.
+//! Handles a drive's writes to groups of files that form one state entry: a git repository, or a database and its logs.
 //!
-//! git changes a repository in many steps. If another machine's version arrives between two, the rest must not go into
-//! that. So the first unpublished write *expects* the repository's root, and all are applied to that root. The other
-//! machine's repository is then not what the author saw, and stays as a conflict copy.
+//! git changes a repository in many steps. If another machine's version arrives between two steps, the remaining steps
+//! must not be applied to it. The first unpublished write therefore *expects* the repository's root, and all the writes
+//! are applied to that root. The other machine's repository is then not what the author saw, and is kept as a conflict
+//! copy.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,12 +30,12 @@ pub(crate) fn repositories_in(edits: &[TreeEdit]) -> BTreeSet<TreePath> {
     paths.filter_map(|path| repository_of(path)).map(Vec::from).collect()
 }
 
-/// Returns the edit that gives a repository the root that a write expects.
+/// If `path` is a git repository, returns the edit that resets it to the root `cid` that a write expects.
 pub(super) fn reset_for(path: &[String], cid: Option<Cid>) -> Option<TreeEdit> {
     (repository_of(path) == Some(path)).then(|| TreeEdit::Reset { path: path.to_vec(), cid })
 }
 
-/// Has the writes that a version has `left` in the journal go on from the roots that the published ones have led to.
+/// Makes the writes still `left` in the journal expect the repository `roots` that the just-published writes produced.
 pub(crate) fn continue_repositories(left: &mut [JournalEntry], roots: Vec<(TreePath, Option<Cid>)>) {
     for (path, root) in roots {
         let is_moved = |edit: &TreeEdit| edit.paths().any(|above| path.starts_with(above));
@@ -50,13 +51,13 @@ fn may_be_database(content: &EntryContent) -> bool {
     content.kind == StateKind::File && is_database_size(content.size)
 }
 
-/// Returns the names of those `files` of one directory that are a database's index, or an empty log of it.
+/// Returns the names of the WAL indexes and empty database logs among the `files` of one directory.
 ///
-/// They hold no data, but the programs that have the database open on a drive find each other through them. So they
-/// are stored, and a synced folder neither writes nor deletes them.
+/// They hold no data, but programs that have the database open on a drive coordinate through them. They are therefore
+/// stored, but a synced folder neither writes nor deletes them.
 pub fn database_scraps(files: &BTreeMap<String, ShownFile>) -> BTreeSet<String> {
     let is_scrap = |file: &ShownFile| {
-        // A conflict copy is shown under another name.
+        // Use the entry's own name, because a conflict copy is shown under a different one.
         let name = &file.entry().name;
         let database = scanner::database_of(name).and_then(|database| files.get(database));
         database.is_some_and(|database| may_be_database(database.content()))

@@ -1,7 +1,8 @@
-//! Keeps the merge of a name's versions in memory.
+//! Merges the states of a two-way name's versions, and keeps the result in memory.
 //!
-//! All versions count, not only the heads, because a restored machine's new versions hide its own lost ones. Nothing is
-//! on disk beside them: a machine's last version is always retained, and changes wait in their folder or journal.
+//! All retained versions are merged, not only the heads, because the new versions of a machine that was restored from a
+//! backup supersede versions that it has lost. The merged state is not persisted separately: a machine's last version
+//! is always retained, and unpublished changes wait in their folder or journal.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -29,61 +30,65 @@ use super::{
 };
 use crate::{CopyWait, Fs, FsError, Result, commit::BaseTrust, tree::EditableTree, volume::Volume};
 
-/// A state whose counts are further ahead is malformed, so that no machine can use the counts up.
+/// A state whose write counter is further ahead of ours than this is rejected as malformed, so that no machine can
+/// exhaust the counters.
 const MAX_COUNT_GAP: u64 = 1 << 32;
-/// How long a version that could not be read is left alone, unless a machine connects.
+/// Bounds of the delay before an unreadable version is retried. A machine connecting triggers a retry at once.
 const RETRY_PAUSE: Range<Duration> = Duration::from_secs(10)..Duration::from_secs(60);
-/// Within that range, the pause is this many times as long as the failed attempt, during which no save was sent.
+/// The retry delay as a multiple of the failed attempt's duration, clamped to `RETRY_PAUSE`. No save is sent during an
+/// attempt.
 const PAUSE_PER_ATTEMPT: u32 = 10;
-/// Vectors that are read at once. After a start, those of all retained versions are needed.
+/// Maximum number of version vectors read concurrently. After a start, those of all retained versions are needed.
 const CONCURRENT_VECTORS: usize = 32;
-/// The date's lead over the running time that shows a sleep, or a virtual machine that was set back.
+/// If the wall clock gains this much on the running time, the machine was suspended or a virtual machine was rolled
+/// back.
 const SLEEP: Duration = Duration::from_secs(5);
-/// The content that a save may have to wait for: two seconds of a line of 8 Mbit/s.
+/// The most content that a save may have to wait for: two seconds on an 8 Mbit/s link.
 const QUICK_COPY_BYTES: u64 = 2 << 20;
 
-/// The writer of the files that a name had before it became two-way.
+/// The writer label for files that a name had before it became two-way.
 pub(super) const FOUNDING_LABEL: &str = "stored";
 
-/// A writer id with its time of birth by both clocks.
+/// A writer id, with its creation time on both the running-time clock and the wall clock.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct WriterRun {
     pub(super) id: WriterId,
     began: (std::time::Instant, SystemTime),
 }
 
-/// What the holder of a name's lock knows of its state. Versions are known by their second roots.
+/// The merged state of a two-way name, guarded by the name's lock. Versions are identified by their state roots.
 #[derive(Default, Debug)]
 pub(crate) struct MergedState {
     pub(super) layout: Arc<StateLayout>,
-    /// That of the layout's content, of `blocks` and of `drawn`.
+    /// The encryption key of the layout's content, of `blocks` and of `drawn`.
     pub(super) key: Option<ContentKey>,
     pub(super) blocks: StateBlocks,
-    /// The tree of this run's last version.
+    /// The tree of the last version that was published since the node started.
     pub(super) drawn: DrawnTree,
     /// Whether the layout has dots or chunks that no version has.
     pub(super) is_unpublished: bool,
     /// The version of an ordinary name that the layout was made from, until the name is two-way.
     pub(super) founded_on: Option<Publication>,
-    /// A version of the timeline, which tells it from a name that was removed and added anew.
+    /// Any version of the timeline, used to detect that the name was removed and added again.
     pub(super) sample: Option<Publication>,
     pub(super) merged: HashSet<Cid>,
     pub(super) refused: HashMap<Cid, String>,
     pub(super) unavailable: HashMap<Cid, FsError>,
-    /// When these are tried again, and the count of changes among the peers at the last attempt.
+    /// When to retry the `unavailable` versions, and the peer-change counter at the last attempt.
     retry: Option<(Instant, u64)>,
-    /// By device. One is put back only after a commit has succeeded, so the dots of a failed one are never seen.
+    /// The writer id of each device. An id is taken out for a commit and put back only on success, so the dots of a
+    /// failed commit are never reused.
     pub(super) writers: HashMap<Option<String>, WriterRun>,
-    /// The versions of which a machine without the state in memory has read the vector, and their join.
+    /// The versions whose vectors were read without merging their states, and the join of those vectors.
     pub(super) surveyed: (HashSet<Cid>, VersionVector),
 }
 
-/// Returns the second root of a version, if it has a state.
+/// Returns the root of a version's two-way state, if it has one. It is stored in place of the attribute tree's root.
 pub(super) fn state_root(version: &Publication) -> Option<Cid> {
     version.lineage.attributes.filter(|_| version.lineage.has_state)
 }
 
-/// Returns whether a version has more beyond another than is quickly copied.
+/// Returns whether `version` is larger than `other` by more than can be copied quickly.
 pub(super) fn outweighs(version: &Publication, other: &Publication) -> bool {
     version.size.saturating_sub(other.size) > QUICK_COPY_BYTES
 }
@@ -114,7 +119,7 @@ impl MergedState {
         self.layout = StateLayout::of(state.into()).into();
     }
 
-    /// Forgets the versions that are gone, and all of an earlier name.
+    /// Forgets the versions that are no longer retained. Resets everything if the name was removed and added again.
     pub(super) fn follow(&mut self, versions: &TwoWayVersions) {
         if !self.sample.as_ref().is_some_and(|sample| versions.0.iter().any(|line| line.includes(sample))) {
             *self = Self { sample: Some(versions.current().clone()), ..Self::default() };
@@ -148,7 +153,8 @@ impl Fs {
         read_vector(&self.nodes(&self.open_version(version.clone())?), root).await
     }
 
-    /// Returns the state of a version. One without gets the state that every machine would make of it.
+    /// Returns the state of a version. For a version without one, derives a state deterministically, so that every
+    /// machine gets the same result.
     pub(super) async fn state_of(&self, tree: &EditableTree) -> Result<TwoWayState> {
         let (nodes, head) = (self.nodes(tree), &tree.head);
         if let Some(root) = state_root(head) {
@@ -169,7 +175,8 @@ impl Fs {
         let members = versions.all().filter(|version| !self.deps.catalogue.is_excluded(&version.publisher));
         let with_state = |version: &'a Publication| Some((state_root(version)?, version));
         let found = Vec::from_iter(members.filter_map(with_state));
-        // A name that only an excluded machine has written goes on from what every reader sees.
+        // If only locked-out machines have written the name, continue from the current version, which every reader
+        // sees.
         if found.is_empty() { with_state(versions.current()).into_iter().collect() } else { found }
     }
 
@@ -185,7 +192,7 @@ impl Fs {
 }
 
 impl Volume {
-    /// Makes the first state of a name that is not two-way yet, of its current version if it has one.
+    /// Creates the initial state for a name that is not two-way yet, from its current version if it has one.
     pub(super) async fn found(&self, state: &mut MergedState) -> Result<()> {
         if !self.fs.shares_names() {
             return Err(FsError::TwoWayInOpenNetwork);
@@ -213,7 +220,8 @@ impl Volume {
         Ok(())
     }
 
-    /// Merges the versions that are new. One that cannot be read now stays a head, and holds up no other.
+    /// Merges the versions that are not merged yet. A version that is currently unreadable stays a head, and does not
+    /// block the others.
     pub(super) async fn merge(&self, state: &mut MergedState, versions: &TwoWayVersions) -> Result<()> {
         let fs = &self.fs;
         state.follow(versions);
@@ -228,7 +236,8 @@ impl Volume {
             tracing::debug!(versions = state.unavailable.len(), ?pause, "cannot read all versions of a two-way name");
             state.retry = Some((Instant::now() + pause, peers));
         }
-        // Without this machine's last version, a folder could not tell whether its last commit has happened.
+        // Fail if this machine's own last version is unreadable: a folder could not tell whether its last commit
+        // succeeded.
         let own = versions.0.iter().filter_map(|line| line.newest_by(&fs.local())).filter_map(state_root);
         let own = own.filter_map(|root| state.unavailable.get(&root)).find(|why| !fs.is_lost(why));
         match own.or(state.unavailable.values().next().filter(|_| state.merged.is_empty())) {
@@ -272,7 +281,7 @@ impl Volume {
         if seen.highest() > ours.seen.highest().saturating_add(MAX_COUNT_GAP) {
             return Err(InvalidState::Count.into());
         }
-        // Heads that have seen the same can differ in their key, and in the place of a directory that was deleted.
+        // Heads with equal version vectors can still differ in their key, and in the location of a deleted directory.
         let is_rival = seen == ours.seen && all.heads().any(|head| head == version);
         if ours.seen.covers(&seen) && !is_rival && !state.merged.is_empty() {
             return Ok(());
@@ -293,9 +302,11 @@ impl Volume {
         Ok(())
     }
 
-    /// Copies what a machine published out of contact. It may leave again before repair has done so, and a state with
-    /// its files could then not be published. A film is left to repair: no save may wait for it, and the next commit
-    /// builds on the version that has it.
+    /// Replicates the content of a version that another machine published while offline. That machine may go offline
+    /// again before repair has copied the content, and a state with its files could then not be published.
+    ///
+    /// A large addition is left to repair instead, because no save may wait for it. The next commit then builds on the
+    /// version that contains it.
     async fn check_available(&self, state: &MergedState, all: &TwoWayVersions, tree: &EditableTree) -> Result<()> {
         let fs = &self.fs;
         let is_copied = |version: &Publication| !version.terms().is_provisional || version.publisher == fs.local();
@@ -339,7 +350,8 @@ impl Volume {
         Ok(())
     }
 
-    /// Takes the entries of `state` that `done` lacks from the first key to the second.
+    /// Re-encrypts the entries of `state` from the first of `keys` to the second. Entries that are in `done` are reused
+    /// from there.
     pub(super) async fn reseal(
         &self,
         state: &mut TwoWayState,

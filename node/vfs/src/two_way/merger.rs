@@ -1,4 +1,6 @@
-//! Publishes the merge of heads that no writer has joined, so that a NAS which is on alone has both laptops' work.
+//! Merges the heads of two-way names in the background when no writer does.
+//!
+//! This lets a NAS that is the only machine online show the work of both laptops.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -22,20 +24,22 @@ use tokio::{
 use super::{TwoWayCommit, TwoWayVersions, TwoWayWishes, merge::MergedState};
 use crate::{Fs, FsError, Result, volume::Volume};
 
-/// The random waits in milliseconds, so that usually one machine merges: one that writes the name, or else any.
+/// Ranges of the random delay before merging, in milliseconds, so that usually only one machine merges. Machines that
+/// write the name go first.
 const WRITER_WAIT: Range<u64> = 2_000..20_000;
 const HOLDER_WAIT: Range<u64> = 60_000..90_000;
 
-/// The names that have a [`NameMerger`], each with whether a version has come since its round began.
+/// The names that have a running [`NameMerger`], each with whether a new version has arrived since its round began.
 type MergingNames = Arc<Mutex<HashMap<String, bool>>>;
 
-/// Gives each two-way name that changes a merger of its own, so that one which cannot be read holds up no other.
+/// Starts a separate merger for each two-way name that changes, so that an unreadable name does not block the others.
 struct MergeDispatcher {
     fs: Fs,
     changes: Receiver<LiveChange>,
-    /// Only an older program's version needs a look at the whole name, and only if that is among these.
+    /// The names known to be two-way. A version without a state, made by an older release, is examined only if its name
+    /// is here.
     known: HashSet<String>,
-    /// When the whole catalogue is read, because changes were missed.
+    /// When to scan the whole catalogue, because changes were missed.
     lists_at: Option<Instant>,
     merging: MergingNames,
 }
@@ -108,7 +112,7 @@ impl Worker for NameMerger {
 }
 
 impl Fs {
-    /// Watches over the two-way names until the node stops.
+    /// Starts merging the heads of two-way names in the background, until the node stops.
     pub(crate) fn start_merger(&self) {
         let dispatcher = MergeDispatcher {
             fs: self.clone(),
@@ -121,27 +125,27 @@ impl Fs {
     }
 
     fn next_merge(&self, name: &str) -> NextRound {
-        // A round frees what is kept in memory for a name that is two-way no longer.
+        // If the name is no longer two-way, run a round at once to free its in-memory state.
         let Some(versions) = self.two_way_versions(name) else { return NextRound::After(Duration::ZERO) };
         let is_writer = versions.all().any(|version| version.publisher == self.local());
         let wait = Duration::from_millis(rand::random_range(if is_writer { WRITER_WAIT } else { HOLDER_WAIT }));
         if versions.heads().count() > 1 { NextRound::Pending(wait) } else { NextRound::After(wait) }
     }
 
-    /// Makes the version that a front is about to change the merge of all heads, under the newest key.
+    /// Merges all heads under the newest key, before a frontend changes `head`.
     #[boxed]
     pub(crate) async fn prepare_two_way(&self, head: &Publication) {
         if let Some(name) = head.name.as_ref().filter(|_| head.lineage.has_state)
             && (self.has_old_key(head) || self.others(head).iter().any(|other| other.lineage.has_state))
         {
             let volume = self.volume(name);
-            // The write's own commit merges too, and reports a failure.
+            // Errors are ignored here, because the write's own commit also merges and reports a failure.
             let _failed = self.deps.tasks.task(async move { volume.join_heads().await }).await;
         }
     }
 
-    /// Returns whether the `heads` show one tree, with all that was `seen`. Such heads are left alone, or versions
-    /// would never stop.
+    /// Returns whether all `heads` have the same tree, and one of them covers every write in `seen`. Such heads are not
+    /// merged, or the machines would publish new merges for ever.
     async fn are_joined(&self, heads: Vec<&Publication>, seen: &VersionVector) -> Result<bool> {
         let is_usual = |head: &&Publication| {
             head.root == heads[0].root && !head.origins().is_disjoint(&heads[0].origins()) && !self.has_old_key(head)
@@ -157,7 +161,7 @@ impl Fs {
         Ok(heads.is_empty())
     }
 
-    /// Returns whether the vectors alone show that there is nothing to merge.
+    /// Returns whether the version vectors alone show that there is nothing to merge.
     async fn survey(&self, state: &mut MergedState, versions: &TwoWayVersions) -> Result<bool> {
         state.follow(versions);
         for (root, version) in self.with_states(versions) {

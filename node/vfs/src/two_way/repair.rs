@@ -1,4 +1,6 @@
-//! Makes the current version whole again after a loss. Chunks follow from their content, so no new version is needed.
+//! Restores the lost directory and state chunks of a two-way name's current version.
+//!
+//! Chunks are content-addressed, so no new version is needed.
 
 use p2p_node_content::inspect::LostFiles;
 use p2p_node_util::boxed;
@@ -9,7 +11,7 @@ use super::{TwoWayName, TwoWayWishes, draw::DrawnTree, stored::StateBlocks};
 use crate::{CopyWait, Result, tree::submit_all};
 
 impl TwoWayName {
-    /// Returns whether the last merge could read no version, although all machines are connected.
+    /// Returns whether the last merge could not read any version, although all machines are connected.
     #[boxed]
     pub async fn has_lost_every_state(&self) -> bool {
         let publisher = self.0.publisher.lock().await;

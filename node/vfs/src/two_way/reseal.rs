@@ -1,4 +1,4 @@
-//! Encrypts stored content again under another key. No dot changes, so no folder sees a change.
+//! Re-encrypts stored content under another key. The dots are unchanged, so synced folders see no change.
 
 use std::sync::Arc;
 
@@ -18,12 +18,12 @@ use p2p_protocol::{
 use super::content::{DescribedLink, describe, with_logs};
 use crate::{FsError, Result, file::LEAF_BYTES, tree::DraftNodes};
 
-/// Files at once, each with one chunk in memory.
+/// Maximum number of files re-encrypted concurrently, each with one chunk in memory.
 const CONCURRENT_FILES: usize = 16;
-/// Levels of directories and of a file's nodes, which each take some of the stack.
+/// Maximum recursion depth through directories and file nodes, which bounds the stack use.
 const MAX_DEPTH: usize = 128;
 
-/// Copies content from one key to another.
+/// Re-encrypts content from the key of `from` to the key of `to`.
 pub(super) struct Resealer<'a> {
     pub(super) from: &'a DraftNodes<FetchJob>,
     pub(super) to: &'a DraftNodes<FetchJob>,
@@ -31,7 +31,7 @@ pub(super) struct Resealer<'a> {
 }
 
 impl Resealer<'_> {
-    /// Gives the new key to all entries of `state`. Those that `done` has are taken from there.
+    /// Re-encrypts all entries of `state`. Entries that `done` already has under the new key are reused.
     pub(super) async fn state(&self, state: &mut TwoWayState, done: &TwoWayState) -> Result<()> {
         for directory in state.directories.values_mut() {
             let files = stream::iter(directory.files()).map(|file| async move {
@@ -54,7 +54,7 @@ impl Resealer<'_> {
     }
 
     async fn content(&self, link: ChildLink, kind: StateKind) -> Result<EntryContent> {
-        // The new nodes may not have reached their holders yet.
+        // Keep the new nodes in memory for `describe`, because they may not have reached their holders yet.
         let mut nodes = self.to.clone();
         let DagLink { cid, tsize, .. } = self.dag(link.cid, 0, &mut nodes).await?;
         match describe(&nodes, ChildLink { cid, tsize }, kind == StateKind::Repository).await? {
@@ -94,7 +94,8 @@ impl Resealer<'_> {
         Ok(link)
     }
 
-    /// Stores a file's bytes in standard cuts, because cuts by content would tell of it.
+    /// Stores a file's bytes in standard fixed-size chunks, because content-defined boundaries would leak information
+    /// about it.
     async fn leaves(&self, root: &Chunk) -> Result<Vec<DagLink>> {
         let mut walker = self.from.valid(FileWalker::new(root, 0..u64::MAX))?;
         let mut buffer = BytesMut::new();

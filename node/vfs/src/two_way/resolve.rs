@@ -1,8 +1,8 @@
-//! Ends a conflict in one version: one side stays, or all do under names of their own.
+//! Resolves a file conflict in one version, by keeping one side or by keeping all sides under separate names.
 //!
-//! It is an ordinary edit that expects each side as it was found. So a side that changes meanwhile is not dropped, and
-//! those that go are in the trash. A copy that is kept is written anew, or two machines that choose differently at
-//! once would remove both sides.
+//! The resolution is an ordinary edit that expects each side to be unchanged. A side that changes meanwhile is
+//! therefore not dropped, and the removed sides go to the trash. A kept copy is recorded as a new write; otherwise two
+//! machines that chose differently at the same time would remove both sides.
 
 use std::collections::HashSet;
 
@@ -21,40 +21,40 @@ use crate::{
     tree::{EditableTree, TreePath, composed_path, join_path},
 };
 
-/// A longer ending is a part of the title rather than a file type.
+/// A longer suffix is treated as part of the name rather than as an extension.
 const MAX_EXTENSION_BYTES: usize = 16;
 const MAX_LABEL_BYTES: usize = 64;
 
-/// How a conflict ends.
+/// How to resolve a conflict.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ConflictChoice {
-    /// The side of the machine with this label or id has the path, and the others are removed.
+    /// Keep the side of the machine with this label or id at the file's path, and remove the others.
     Machine(String),
     /// Each copy becomes an ordinary file, named after its machine.
     All,
 }
 
-/// A conflict that has ended.
+/// A resolved conflict.
 #[derive(Clone, Debug)]
 pub struct ResolvedConflict {
-    /// The version that ends it.
+    /// The receipt of the version that resolved it.
     pub receipt: Receipt,
     /// The file's path in its name.
     pub path: TreePath,
-    /// The machine whose side has that path, if it is known.
+    /// The machine whose side was kept at the file's path, if it is known.
     pub label: Option<String>,
-    /// The names that the other sides have got, if they stay.
+    /// The new file names of the other sides, if they were kept.
     pub beside: Vec<String>,
 }
 
-/// One content of a conflict.
+/// One of the conflicting contents of a file.
 struct ConflictSide {
     /// The name that it is shown under.
     name: String,
     /// The machines that wrote it. There are several if they wrote the same bytes.
     labels: Vec<String>,
     is_file: bool,
-    /// Its root under the empty ending, and those of its logs.
+    /// The side's files by name suffix: its own root under the empty suffix, then the roots of its database logs.
     members: Vec<(&'static str, Cid)>,
 }
 
@@ -62,15 +62,16 @@ struct ConflictSide {
 struct OpenConflict {
     above: TreePath,
     name: String,
-    /// The one with the file's own name comes first, if there is one.
+    /// The sides. The side that has the file's original name, if any, comes first.
     sides: Vec<ConflictSide>,
     /// All names in the directory.
     taken: HashSet<String>,
 }
 
 impl Fs {
-    /// Ends the conflict of the file at `reference`, which may also be a copy, or a part of one. Where a machine has
-    /// several sides, the reference chooses among them. `seen` are the roots of the sides that the user has compared.
+    /// Resolves the conflict of the file at `reference`, which may also be a conflict copy or a path inside one. If a
+    /// machine has several sides, the reference selects one. `seen` holds the roots of the sides that the user has
+    /// compared.
     ///
     /// # Errors
     /// Fails if there is no such conflict or side, or a side has changed meanwhile. Nothing is changed then.
@@ -125,7 +126,7 @@ impl Fs {
         layout: &StateLayout,
         path: &[String],
     ) -> Result<Option<(OpenConflict, String)>> {
-        // A repository is no directory of the layout, so a path inside one ends at it.
+        // A git repository is a single entry in the layout, so a path inside one resolves to the repository.
         let deepest = (0..path.len()).rev().find_map(|depth| Some((depth, layout.find(&path[..depth])?)));
         let Some((depth, number)) = deepest else { return Ok(None) };
         let directory = &layout.directories[number];
@@ -166,7 +167,8 @@ impl Fs {
         Ok(Some((OpenConflict { above: path[..depth].to_vec(), name, sides, taken }, named)))
     }
 
-    /// Like [`find_conflict`](Self::find_conflict), in a name without a state. Only a client makes copies there.
+    /// Like [`find_conflict`](Self::find_conflict), for a name that is not two-way. There, conflict copies come only
+    /// from a client's uploads.
     async fn find_uploaded_conflict(
         &self,
         tree: &EditableTree,
@@ -187,7 +189,8 @@ impl Fs {
         Ok(has_copy.then(|| (OpenConflict { above: above.to_vec(), name, sides, taken }, named.clone())))
     }
 
-    /// Returns the side of `machine`, and its label there. Of several it takes the one that the user has `named`.
+    /// Returns the side written by `machine`, and the machine's label on that side. If there are several, returns the
+    /// one that the user `named`.
     fn choose_side<'a>(
         &self,
         conflict: &'a OpenConflict,
@@ -195,7 +198,7 @@ impl Fs {
         named: &str,
         path: String,
     ) -> Result<(&'a ConflictSide, String)> {
-        // A state has only labels, and the id of a machine without one.
+        // The state identifies machines by label, and by id only if they have no label, so translate an id.
         let of_id = machine.parse::<PeerId>().ok().and_then(|peer| self.label(&peer));
         let is_meant = |label: &&String| composed(label) == composed(machine) || Some(*label) == of_id.as_ref();
         let own = conflict.sides.iter().filter_map(|side| Some((side, side.labels.iter().find(is_meant)?.clone())));
@@ -219,7 +222,8 @@ impl Fs {
 }
 
 impl ConflictSide {
-    /// An encrypted root is shown with either codec.
+    /// Returns whether `root` is this side's root. Only hashes are compared, because an encrypted root may appear with
+    /// either codec.
     fn has_root(&self, root: &Cid) -> bool {
         self.members[0].1.hash == root.hash
     }
@@ -241,7 +245,7 @@ impl OpenConflict {
         }
     }
 
-    /// Returns the new names of the copies.
+    /// Renames every conflict copy to an ordinary name, and returns the new names.
     fn keep_all(&self, transaction: &mut Transaction) -> Vec<String> {
         let mut names = Vec::new();
         for side in self.sides.iter().filter(|side| side.name != self.name) {
@@ -263,7 +267,8 @@ impl OpenConflict {
     }
 }
 
-/// Returns `notes (desk).txt` for `notes.txt`, with `number` from 2 on. Every system can have this name, and its logs'.
+/// Returns the name for a kept side, such as `notes (desk).txt` for `notes.txt`. A `number` of 2 or more is included.
+/// The name, and the names of its database logs, are valid on every operating system.
 fn name_beside(name: &str, side: &ConflictSide, number: u64) -> String {
     let dot = name.rfind('.').filter(|at| side.is_file && *at > 0 && name.len() - at <= MAX_EXTENSION_BYTES);
     let (stem, extension) = name.split_at(dot.unwrap_or(name.len()));

@@ -1,7 +1,7 @@
-//! Moves the entries of a large state from memory to a scratch file, while nothing looks at them.
+//! Swaps the entries of a large two-way state out to a scratch file (the *shelf*) while they are unused.
 //!
-//! The file has no name, and ends with the process. It has the names of encrypted files, and so is encrypted with a key
-//! that only memory has. If it cannot be written, the entries stay in memory.
+//! The file is anonymous, and disappears when the process exits. It contains the names of encrypted files, so it is
+//! encrypted with a key that exists only in memory. If it cannot be written, the entries stay in memory.
 
 use std::{
     collections::HashSet,
@@ -25,11 +25,11 @@ use crate::{
     volume::{Publisher, Volume, VolumeShared},
 };
 
-/// Size from which a state is shelved: that of some 2,500 files.
+/// Minimum size of a state that is swapped out: about 2,500 files.
 const MIN_BYTES: u64 = 256 << 10;
-/// A directory leaves memory at the second pass after its last use.
+/// Interval between passes. A directory is swapped out at the second pass after its last use.
 const PASS_INTERVAL: Duration = Duration::from_secs(15);
-/// A file that is more than this many times as large as the state is replaced.
+/// The scratch file is replaced once it is more than this many times as large as the state.
 const MAX_GROWTH: u64 = 2;
 
 /// A file to which directories are appended.
@@ -53,7 +53,7 @@ impl ShelfFile {
         Ok(Self { file: tempfile::tempfile_in(scratch)?, key: rand::random(), end: AtomicU64::new(0), is_damaged })
     }
 
-    /// Encrypts or decrypts. Other bytes have another `hash`, and so another key stream.
+    /// Encrypts or decrypts `bytes`. The key stream is derived from `hash`, so different plaintexts never share one.
     fn crypt(&self, bytes: &[u8], hash: &blake3::Hash) -> Vec<u8> {
         let mut stream = vec![0; bytes.len()];
         blake3::Hasher::new_keyed(&self.key).update(hash.as_bytes()).finalize_xof().fill(&mut stream);
@@ -75,25 +75,26 @@ impl EntryShelf for ShelfFile {
             Ok(_) => "its contents have changed".to_owned(),
             Err(why) => why.to_string(),
         };
-        // As with memory that was swapped out, the reader cannot go on: without the entries, files would look deleted.
+        // As with failed swap memory, the reader cannot continue: without the entries, files would appear to be
+        // deleted.
         self.is_damaged.store(true, Ordering::Relaxed);
         tracing::error!("a temporary file in the data directory cannot be read ({why}); check that disk");
-        // It is no bug, so the panic's hook is left out.
+        // This is not a bug, so unwind without running the panic hook.
         std::panic::resume_unwind(Box::new(why))
     }
 }
 
-/// Where a state's entries lie, and who puts them there.
+/// The scratch file that holds a state's swapped-out entries, and whether the worker that writes it is running.
 #[derive(Default, Debug)]
 pub(crate) struct StateShelving {
     file: Option<Arc<ShelfFile>>,
-    /// Shared with all its files.
+    /// Set when a read fails. Shared with all scratch files of this state.
     is_damaged: Arc<AtomicBool>,
     has_worker: bool,
 }
 
 impl MergedState {
-    /// Returns the directories that it keeps alive.
+    /// Returns all distinct directories that this state holds in memory.
     fn directories(&self) -> Vec<Arc<StateDirectory>> {
         let states = [&self.layout.state, &self.drawn.layout.state];
         let all = states.into_iter().flat_map(|state| state.directories.values()).chain(self.blocks.directories());
@@ -107,7 +108,8 @@ fn packed_bytes<'a>(directories: impl IntoIterator<Item = &'a Arc<StateDirectory
 }
 
 impl Publisher {
-    /// Forgets a state whose file is damaged, so that it is merged from the versions as after a start.
+    /// Discards the state if its scratch file is damaged, so that it is merged again from the versions, as after a
+    /// start.
     pub(super) fn check_shelf(&mut self) {
         if self.shelving.is_damaged.load(Ordering::Relaxed) {
             self.shelving = StateShelving { has_worker: self.shelving.has_worker, ..StateShelving::default() };
@@ -115,7 +117,7 @@ impl Publisher {
         }
     }
 
-    /// Gives a state that has become large its worker.
+    /// Starts the worker that swaps the state out, once the state has become large.
     pub(super) fn shelve_if_large(&mut self, volume: &Volume) {
         if !self.shelving.has_worker && packed_bytes(self.two_way.layout.state.directories.values()) >= MIN_BYTES {
             self.shelving.has_worker = true;
@@ -126,7 +128,7 @@ impl Publisher {
     }
 }
 
-/// Ends with its volume, which it does not keep open.
+/// The worker that swaps out one name's state. It holds only a weak reference, and stops when the volume is dropped.
 struct StateShelver {
     fs: Fs,
     volume: Weak<VolumeShared>,
@@ -146,7 +148,7 @@ impl Worker for StateShelver {
 
 impl StateShelver {
     async fn shelve(&self, volume: &VolumeShared) -> io::Result<()> {
-        // A state that is being committed is in use.
+        // Skip this pass if a commit is using the state.
         let Ok(mut publisher) = volume.publisher.try_lock() else { return Ok(()) };
         publisher.check_shelf();
         let directories = publisher.two_way.directories();

@@ -1,5 +1,6 @@
-//! Reads and writes the blocks of a state, below the second root of a version. Equal blocks are neither read nor made
-//! again.
+//! Reads and writes a two-way state as blocks below a version's second root, which otherwise holds the attribute tree.
+//!
+//! Unchanged blocks are neither read nor built again.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -16,20 +17,20 @@ use p2p_protocol::{
 
 use crate::{FsError, Result, tree::DraftNodes};
 
-/// The entries of the second root. An attribute tree has no such names, because it doubles a leading `%`.
+/// The entry names in the state's root directory. They cannot occur in an attribute tree, which doubles a leading `%`.
 const SEEN: &str = "%seen";
 const BLOCKS: &str = "%state";
 const HIDDEN: &str = "%hidden";
-/// Size from which the list of blocks is sharded. A change then rewrites about 15 KB of it.
+/// Size in bytes at which the list of blocks is sharded. A change then rewrites about 15 KB of it.
 pub const STATE_SHARD_BYTES: usize = 16 << 10;
-/// Directories, and blocks of one, that are read at once.
+/// Maximum number of directories, and of blocks within one directory, that are read concurrently.
 const CONCURRENT_READS: usize = 32;
 
-/// The blocks of the state that was read or written last. Those of another key have other CIDs, so a read can use
-/// any; a write needs those of its own key.
+/// A cache of the blocks of the state that was last read or written. Blocks under a different key have different CIDs,
+/// so a read can use any cache. A write needs a cache made with its own key.
 #[derive(Default, Debug)]
 pub(super) struct StateBlocks {
-    /// By the text of the id.
+    /// Each directory and its blocks, keyed by the directory id as text.
     directories: HashMap<String, (Arc<StateDirectory>, Vec<ChildLink>)>,
     /// The plaintext nodes of the list of blocks.
     index: HashMap<Cid, Chunk>,
@@ -43,7 +44,7 @@ async fn top(nodes: &DraftNodes<FetchJob>, root: Cid) -> Result<BTreeMap<String,
     Ok(nodes.entries(root).await?.ok_or(InvalidState::Encoding)?)
 }
 
-/// Reads only the vector of a state, which tells whether it has news.
+/// Reads only the version vector of a state, which shows whether the state has unseen writes.
 pub(super) async fn read_vector(nodes: &DraftNodes<FetchJob>, root: Cid) -> Result<VersionVector> {
     let mut seen = VersionVector::default();
     for (name, link) in top(nodes, root).await? {
@@ -127,8 +128,8 @@ impl StateBlocks {
         Ok(StateDirectory::from_parts(parts.buffered(CONCURRENT_READS).try_collect().await?, seen)?.into())
     }
 
-    /// Makes the second root of a version. It also links the `hidden` content, which the state needs and the tree
-    /// lacks.
+    /// Builds the blocks of `state`, and returns their root. The root also links the `hidden` content, which the state
+    /// needs but the tree does not contain.
     pub(super) async fn write(
         &self,
         nodes: &mut DraftNodes<FetchJob>,

@@ -1,10 +1,10 @@
-//! Does ahead of time what a machine's first commit needs of the whole tree, so that no save waits for it.
+//! Precomputes the whole-tree data that a machine's first two-way commit needs, so that no save waits for it.
 
 use super::{TwoWayCommit, TwoWayName, TwoWayWishes};
 use crate::{Result, volume::Volume};
 
 impl TwoWayName {
-    /// Counts the uses of the current version's chunks and draws its tree, in the background.
+    /// Counts the uses of the current version's chunks and builds its directory tree, in the background.
     pub fn warm_up(&self) {
         let volume = self.0.clone();
         drop(self.0.fs.deps.tasks.task(async move {
@@ -20,7 +20,8 @@ impl Volume {
         let wishes = TwoWayWishes::default();
         let mut commit = TwoWayCommit::lock(self, &wishes).await?;
         if let Some(base) = commit.bases().into_iter().next().filter(|base| !self.fs.shared.uses.has(&base.name)) {
-            // A whole walk reads the root of every file. The folder goes on receiving meanwhile.
+            // Release the lock during the full walk, which reads the root of every file, so that the folder keeps
+            // receiving changes.
             drop(commit);
             self.fs.count_uses(&base).await?;
             commit = TwoWayCommit::lock(self, &wishes).await?;
@@ -28,7 +29,7 @@ impl Volume {
         let Some(base) = commit.bases().into_iter().next() else { return Ok(()) };
         self.fs.count_uses(&base).await?;
         let drawn = commit.draw().await?;
-        // Only then are its directories stored.
+        // Cache the tree only if it equals the base, because only then are its directories known to be stored.
         if drawn.root() == base.root() {
             commit.publisher.two_way.drawn = drawn;
         }

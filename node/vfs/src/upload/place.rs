@@ -1,4 +1,6 @@
-//! Gives uploads their names: the same content is not added twice, and other content is replaced only on request.
+//! Chooses the names of finished uploads and publishes them.
+//!
+//! Identical content is not added twice, and different content is replaced only on request.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -17,54 +19,55 @@ use crate::{
     two_way::{DescribedLink, describe_root, is_same_content},
 };
 
-/// What to do if an upload could be the next version of what has its name.
+/// What to do if an upload's name is taken by content that it could replace.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, serde::Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum UploadClash {
-    /// Nothing: the outcome is [`UploadOutcome::Taken`].
+    /// Change nothing, and report [`UploadOutcome::Taken`].
     Ask,
-    /// Give it a numbered name. Within a folder, folders are merged.
+    /// Give the upload a numbered name. Within a folder, folders are merged.
     KeepBoth,
-    /// Make it that version.
+    /// Replace the existing content with the upload.
     Replace,
 }
 
 /// What became of an upload.
 #[derive(Clone, Debug)]
 pub enum UploadOutcome {
-    /// It is in this version.
+    /// The upload was published in this version.
     Added(Arc<Receipt>),
-    /// The same content was there.
+    /// The same content was already there.
     Unchanged,
-    /// Other content has its name.
+    /// The upload's name is taken by different content.
     Taken,
 }
 
-/// Where an upload is.
+/// Where an upload was placed, and with what outcome.
 #[derive(Clone, Debug)]
 pub struct UploadPlace {
-    /// Its reference, if the target is the top or a folder.
+    /// The upload's reference, if the target is the top level or a folder.
     pub reference: Option<String>,
     /// Whether it was added.
     pub outcome: UploadOutcome,
 }
 
-/// What has a name, compared with an upload.
+/// How the existing content under a name relates to an upload.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum NameOccupant {
     Nothing,
     /// The same content, whatever its time and mode.
     Same,
-    /// Other content, of which the upload may be the next version.
+    /// Different content, which the upload could replace as its next version.
     Earlier,
-    /// Several namesakes, which a next version would join, or a folder where a file arrives and the reverse.
+    /// Content that the upload must not replace: several unrelated folders with this name, which a new version would
+    /// merge, or a folder where a file is uploaded, or the reverse.
     Unrelated,
 }
 
 /// Where [`Fs::first_free`] looks.
 enum NameScope<'a> {
     Top,
-    /// A directory, and the paths in composed form that earlier uploads of the batch take.
+    /// A directory in a view, and the paths (in composed Unicode form) that earlier uploads of the batch have taken.
     Folder(&'a View, &'a [String], &'a HashMap<TreePath, ChildLink>),
 }
 
@@ -73,8 +76,8 @@ pub(super) fn name_for(file_name: &str) -> String {
 }
 
 impl Fs {
-    /// Publishes uploads that were begun for `target`, and returns the outcome of each. Those for a folder make one
-    /// version, together with the `empty` directories.
+    /// Publishes uploads that were begun for `target`, and returns the outcome of each. Uploads into a folder are
+    /// published as one version, together with the `empty` directories.
     ///
     /// # Errors
     /// Fails if the folder cannot be changed.
@@ -103,8 +106,8 @@ impl Fs {
         Ok(places)
     }
 
-    /// Returns the current version of a folder's name, and its path. An upload may take long, and others publish
-    /// meanwhile, so the reference may be to any version.
+    /// Returns the current version of the name that contains `folder`, and the folder's path in it. The reference may
+    /// be to any version, because others can publish during a long upload.
     pub(super) async fn upload_folder(&self, folder: &str) -> Result<(EditableTree, TreePath)> {
         if self.find_version(folder).is_err() {
             self.refresh(&[folder.to_owned()]).await;
@@ -164,7 +167,7 @@ impl Fs {
         let top = self.short_reference(&tree.head);
         let view = View::of(self, tree);
         let mut batch = HashMap::new();
-        // `None` for an upload that has a group of edits.
+        // Each upload's result, or `None` if it has a group of edits and its result depends on the commit.
         let mut decided = Vec::new();
         for upload in uploads {
             transaction.take_key(upload.key.clone())?;
@@ -173,7 +176,7 @@ impl Fs {
             let scope = NameScope::Folder(&view, &above, &batch);
             let (name, occupant) = self.first_free(&scope, &wanted, upload, clash).await?;
             let path = [&above[..], &[name]].concat();
-            // A log that follows is for this upload, and not for other content of its name.
+            // A database log that arrives next belongs to this upload, not to other content under the same name.
             self.shared.arrivals.forget(&view.tree().name, &[&above[..], &[wanted]].concat());
             if occupant == NameOccupant::Same {
                 self.shared.arrivals.note(&view.tree().name, &path, None);
@@ -184,7 +187,7 @@ impl Fs {
                 _ => None,
             };
             if outcome.is_none() {
-                // The commit numbers the name again if another edit has taken it meanwhile.
+                // If another edit takes the name meanwhile, the commit picks the next free number.
                 let replaces = occupant == NameOccupant::Earlier && clash == UploadClash::Replace;
                 transaction.mkdir(&above, true);
                 transaction.put(&path, upload.link, if replaces { WhenTaken::Merge } else { WhenTaken::KeepBoth });
@@ -208,7 +211,8 @@ impl Fs {
         Ok(places)
     }
 
-    /// Returns the name for an upload, and what is there: `wanted` or the first numbered one that is free or the same.
+    /// Chooses the name for an upload, and returns it with what occupies it. It is `wanted`, or the first numbered
+    /// variant that is free or has the same content.
     async fn first_free(
         &self,
         scope: &NameScope<'_>,
@@ -245,7 +249,8 @@ impl Fs {
         if let Some(link) = view.link(&path).await? {
             return self.compare_upload(view.tree(), link, upload).await;
         }
-        // A log would change the database that is there, unless that has come with it.
+        // An uploaded log would modify the existing database, so treat it as a clash unless that database was uploaded
+        // with it.
         let is_other = |database: &TreePath| {
             !batch.contains_key(&composed_path(database))
                 && !self.shared.arrivals.awaits_log(&view.tree().name, database)
@@ -273,7 +278,7 @@ impl Fs {
         if occupants.contains(&NameOccupant::Same) || self.has_unnamed(&upload.link.cid, name) {
             return Ok(NameOccupant::Same);
         }
-        // A name in the trash stays encrypted.
+        // An encrypted name stays encrypted while it is in the trash, so an unencrypted upload cannot take it.
         let needs_key = || upload.key.is_none() && self.writable(name).versions().any(|old| old.wrapped_key.is_some());
         Ok(match occupants[..] {
             [] if !needs_key() => NameOccupant::Nothing,

@@ -1,7 +1,8 @@
-//! Dates for entries that have no stored time. Sync clients take a new date for a change, and an old one for none.
+//! Derives stable modification times for entries that have none stored.
 //!
-//! An entry's date is that of the oldest version that has it unchanged. Versions are thinned, so this machine records
-//! the date when it first shows it. The record ends with the entry.
+//! Sync clients treat a new date as a change, and an unchanged date as no change. An entry's date is that of the oldest
+//! version that has it unchanged. Because versions are pruned, this machine records the date when it first shows it.
+//! The record is deleted once the entry no longer exists.
 
 use std::{collections::HashMap, time::Duration};
 
@@ -18,11 +19,13 @@ const DATES: RecordTable<ShownDate> =
     RecordTable::new(RecordKind::Date, ShownDate::encode, |_, value| ShownDate::decode(value));
 pub(crate) const FORMATS: StoredFormats = &[&DATES];
 
-/// Bytes of a hash in a key or value. A collision within one directory gives an entry a wrong date.
+/// Length in bytes of the hashes in a record's key and value. A collision within one directory gives an entry a wrong
+/// date.
 const HASH_BYTES: usize = 8;
-/// The newest versions that are all examined. Older ones are sampled at doubling distances.
+/// Number of newest versions that are all examined. Older versions are sampled at doubling distances.
 const EXAMINED_VERSIONS: usize = 16;
-/// How long an older version is waited for. A pinned folder must open while the machines with its past are silent.
+/// Timeout for reading an older version. A pinned folder must open even if the machines that hold its history are
+/// unresponsive.
 const OLD_VERSION_TIMEOUT: Duration = Duration::from_secs(2);
 
 fn short_hash(text: &str) -> [u8; HASH_BYTES] {
@@ -55,14 +58,14 @@ impl ShownDate {
 }
 
 impl View {
-    /// Gives those of the `entries` of a directory that have no stored time the date of their last change. `is_all`
-    /// says that the directory has no others.
+    /// Sets the date of each of a directory's `entries` that has no stored time to that of its last change. `is_all`
+    /// means that `entries` is the complete directory.
     #[boxed]
     pub async fn date(&self, directory: &[String], entries: &mut [FsEntry], is_all: bool) {
         if self.tree.head.name.is_none() {
             return;
         }
-        // A disk that is full or failing must not end a listing. The dates are then found anew each time.
+        // A full or failing disk must not make a listing fail. The dates are then recomputed each time.
         if let Err(error) = self.record_dates(directory, entries, is_all).await {
             tracing::debug!(%error, "cannot record the dates of files");
         }
@@ -100,14 +103,15 @@ impl View {
         }
         let mut changes: Vec<_> = recorded.into_keys().map(|gone| (gone, None)).collect();
         for (entry, earlier) in changed {
-            // Other content has a later date, also within one second or after a `restore`.
+            // Changed content must get a later date, even within the same second or after a `restore`.
             entry.modified = entry.modified.max(earlier.map_or(i64::MIN, |earlier| earlier.saturating_add(1)));
             changes.push((key(entry), Some(ShownDate::new(entry.link.cid, entry.modified).encode())));
         }
         store.change_records(changes).await
     }
 
-    /// Dates each of the `unchanged` entries back as far as the `older` versions, newest first, have it too.
+    /// Moves the date of each entry in `unchanged` back through the `older` versions, newest first, for as long as they
+    /// have the same entry.
     async fn find_dates(&self, directory: &[String], mut unchanged: Vec<&mut FsEntry>, older: Vec<Publication>) {
         let last = older.len().saturating_sub(1);
         let is_examined = |at: usize| at < EXAMINED_VERSIONS || at.is_power_of_two() || at == last;

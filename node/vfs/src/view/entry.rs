@@ -20,7 +20,7 @@ use p2p_protocol::{
 use super::View;
 use crate::{Fs, Result, tree::TreePath};
 
-/// Roots that a listing reads at once.
+/// Maximum number of root chunks that a listing reads concurrently.
 const CONCURRENT_READS: usize = 64;
 /// Size hint for the root of a file.
 pub(super) const ROOT_BYTES: u64 = 1024;
@@ -32,19 +32,21 @@ pub struct FsEntry {
     pub name: String,
     /// What it is.
     pub kind: ContentKind,
-    /// Its root. That of a directory may lack unpublished writes.
+    /// The link to its root. A directory's link may not reflect unpublished writes.
     pub link: ChildLink,
-    /// A file's bytes without the annotation. Its CID is the same for the same content, whatever its attributes.
+    /// The link to a file's bytes without the annotation. The same content has the same CID here, regardless of its
+    /// attributes.
     pub content: DagLink,
     /// Its mode, time and attributes.
     pub annotation: FileAnnotation,
-    /// Its time in Unix seconds. Without a stored one it is that of the version, until [`View::date`] has set it.
+    /// Its modification time in Unix seconds. If none is stored, this is the version's time until [`View::date`] sets
+    /// it.
     pub modified: i64,
     /// The target of a symbolic link.
     pub target: Option<Bytes>,
     /// The size of the first part of a file whose root has several.
     pub first_part_bytes: Option<u64>,
-    /// The content of a database's log, unless that is empty. Only [`View::note_logs`] sets it.
+    /// The CID of an SQLite database's log, unless the log is empty. Only [`View::note_logs`] sets it.
     pub log: Option<p2p_protocol::Cid>,
     source: FetchJob,
 }
@@ -79,7 +81,7 @@ impl View {
     /// Returns all entries of a directory, sorted by name.
     ///
     /// # Errors
-    /// Fails if any of them cannot be read, because clients take a missing entry for a deleted one.
+    /// Fails if any of them cannot be read, because clients would treat an omitted entry as deleted.
     #[boxed]
     pub async fn list(&self, path: &[String]) -> Result<Vec<FsEntry>> {
         self.describe_all(path, self.links(path).await?).await
@@ -102,7 +104,7 @@ impl View {
         mut max_entries: usize,
         wanted: impl Fn(&[String], &FsEntry) -> bool,
     ) -> Result<Option<TreePath>> {
-        // The directories are opened in a copy, so that the view of all readers does not keep them.
+        // Open the directories in a copy of the view, so that the view shared by all readers does not cache them.
         let (mut view, mut unread) = (self.clone().with(&[]).await?.0, vec![top.to_vec()]);
         while let Some(directory) = unread.pop().filter(|_| max_entries > 0) {
             if view.is_crowded() {
@@ -172,15 +174,15 @@ impl FsEntry {
 }
 
 impl Fs {
-    /// Describes content that is not encrypted by its CID alone, wherever it is. Fails if it cannot be read.
+    /// Describes unencrypted content given only its CID. Fails if it cannot be read.
     #[boxed]
     pub async fn entry_of(&self, cid: Cid) -> Result<FsEntry> {
         let found = self.resolve(&cid.to_string(), false).await?;
         FsEntry::read(found.source, found.label, ChildLink { cid, tsize: found.chunk.len() as u64 }, false, 0).await
     }
 
-    /// Returns the first `length` bytes of a large file **unverified**, if this machine has them in the clear. That saves
-    /// reading a whole chunk for a hint, such as the date of a photo.
+    /// Returns the first `length` bytes of a large file **unverified**, if this machine stores them unencrypted. This
+    /// avoids reading a whole chunk for a hint, such as the date of a photo.
     #[boxed]
     pub async fn peek(&self, file: &FsEntry, length: usize) -> Option<Bytes> {
         let mut first = file.content.cid;

@@ -17,7 +17,7 @@ use p2p_protocol::{
 use super::{ViewedEntry, entry::ROOT_BYTES};
 use crate::Result;
 
-/// Content bytes whose hashes are listed at a time. It bounds the memory, and the time between two awaits.
+/// Content bytes covered by one page of hashes. This bounds the memory, and the time between two awaits.
 const PAGE_BYTES: u64 = 32 << 20;
 
 /// What a link of a directory leads to.
@@ -31,7 +31,7 @@ pub enum StoredNode {
     File(Box<StoredLeaves>),
 }
 
-/// The hashes of a file's parts, a page at a time.
+/// The hashes of a file's leaves, loaded one page at a time.
 #[derive(Debug)]
 pub struct StoredLeaves {
     /// The size of the file.
@@ -44,7 +44,8 @@ pub struct StoredLeaves {
 }
 
 impl ViewedEntry {
-    /// Reads the root of one of this directory's [`links`](Self::links), and of a file its first page.
+    /// Reads the root of one of this directory's [`links`](Self::links). For a file, also reads the first page of its
+    /// hashes.
     ///
     /// # Errors
     /// Fails if those nodes cannot be read.
@@ -103,7 +104,7 @@ impl StoredLeaves {
         Ok(())
     }
 
-    /// Returns whether a file that was just opened has the content of the current page. Blocks.
+    /// Returns whether a freshly opened local `file` matches the hashes of the current page. Blocks.
     ///
     /// # Errors
     /// Fails if the file cannot be read, or is too short.
@@ -112,7 +113,7 @@ impl StoredLeaves {
             file.seek(SeekFrom::Start(offset))?;
         }
         for step in &self.page {
-            // No chunk is longer, whatever a node declares.
+            // Cap the buffer at the maximum chunk size, because a node can declare any length.
             let mut read = vec![0; span(step).1.min(p2p_protocol::chunk::MAX_CHUNK_BYTES as u64) as usize];
             file.read_exact(&mut read)?;
             let matches = match step {

@@ -1,4 +1,5 @@
-//! An entry together with its version and path, from which a reader can go down and never up.
+//! Resolves references to entries with their version and path. A reader can navigate down from such an entry, but never
+//! up.
 
 use p2p_node_content::inspect::{ReadError, entries_in_parallel, file_name};
 use p2p_node_util::boxed;
@@ -52,7 +53,7 @@ impl Fs {
         self.deps.catalogue.by_root(root).into_iter().find(is_readable)
     }
 
-    /// Like [`open_version`](Self::open_version), also for content without a name.
+    /// Like [`open_version`](Self::open_version), but also accepts unnamed content.
     pub(crate) fn open_content(&self, version: Publication) -> Result<EditableTree> {
         match version.name {
             Some(_) => self.open_version(version),
@@ -84,7 +85,7 @@ impl View {
 }
 
 impl ViewedEntry {
-    /// Returns what is at a path below this. Fails if there is nothing, or it cannot be read.
+    /// Returns the entry at the relative path `inside`. Fails if it does not exist or cannot be read.
     #[boxed]
     pub async fn below(&self, inside: &[String]) -> Result<Self> {
         if inside.is_empty() {
@@ -93,7 +94,7 @@ impl ViewedEntry {
         self.view.clone().entry_at([&self.path, inside].concat()).await
     }
 
-    /// Returns the names and links in this directory, in no order. Fails if it cannot be read.
+    /// Returns the names and links in this directory, in no particular order. Fails if it cannot be read.
     #[boxed]
     pub async fn links(&self) -> Result<Vec<(String, ChildLink)>> {
         let directory = self.entry.resolve().await?;
@@ -108,7 +109,7 @@ impl ViewedEntry {
         Ok(Self { view: self.view.clone(), path, entry: self.view.describe(name, link).await? })
     }
 
-    /// Returns why a command could not change this, if so.
+    /// Returns the error with which a command would refuse to change this entry, or `None` if it can be changed.
     pub fn refusal(&self) -> Option<FsError> {
         let View { fs, tree, .. } = &self.view;
         match fs.follow(&tree.head) {
@@ -116,7 +117,7 @@ impl ViewedEntry {
             Ok(head) if head.root != tree.head.root => {
                 Some(FsError::OldVersion { reference: fs.numbered_reference(&tree.head), newest: tree.name.clone() })
             }
-            // A two-way name takes every command, and gets a new key by itself.
+            // A two-way name accepts every command, and replaces an outdated key automatically.
             Ok(head) if head.lineage.has_state => None,
             Ok(head) => fs.begin(EditableTree { head, ..(**tree).clone() }).err(),
         }

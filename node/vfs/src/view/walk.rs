@@ -1,4 +1,4 @@
-//! Walks a whole version together with its attribute tree, and keeps no directory that it has left.
+//! Walks a whole version together with its attribute tree, without caching the directories it has visited.
 
 use std::sync::Arc;
 
@@ -26,10 +26,10 @@ pub struct WalkedEntry {
 }
 
 impl Fs {
-    /// Returns the top of a version. Fails if that cannot be read, or if its key is missing.
+    /// Returns the root entry of a version. Fails if it cannot be read, or if its key is missing.
     #[boxed]
     pub async fn walk(&self, version: Publication) -> Result<WalkedEntry> {
-        // A two-way name has its state there.
+        // In a two-way name, `attributes` is the root of the state rather than of an attribute tree.
         let attributes = if version.lineage.has_state { None } else { version.lineage.attributes };
         let viewed = self.view_in(version, Vec::new()).await?;
         let place = match attributes {
@@ -57,7 +57,7 @@ impl WalkedEntry {
 
     fn group_with(&self, leaf: ChildLink) -> u64 {
         let hash = blake3::hash(&[self.entry().link.cid.hash.digest, leaf.cid.hash.digest].concat());
-        // Programs that keep the number as a signed one must not find it negative, or 0.
+        // Make the number positive and non-zero, even for programs that store it as a signed integer.
         hash.as_bytes().first_chunk().copied().map_or(0, u64::from_be_bytes) >> 1 | 1
     }
 
@@ -71,7 +71,8 @@ impl WalkedEntry {
         self.attributes.as_ref().map(|node| &node.own)
     }
 
-    /// Returns a number that stays while its attributes do, and those of all below it.
+    /// Returns a number that is unchanged as long as the attributes of this entry and of everything below it are
+    /// unchanged.
     pub fn attributes_key(&self) -> u64 {
         self.attributes_key
     }
@@ -87,12 +88,12 @@ impl WalkedEntry {
         Some(self.describe(vec![("its state".to_owned(), link)]).await.pop()?.1)
     }
 
-    /// Returns a number that the names of one file have in common, if it has several.
+    /// Returns an id shared by all hard links to the same file, if the file has several.
     pub fn link_group(&self) -> Option<u64> {
         self.link_group
     }
 
-    /// Returns why its attributes, and those of all below it, could not be read.
+    /// Returns why the attributes of this entry and of everything below it could not be read, if they could not.
     pub fn lost_attributes(&self) -> Option<&FsError> {
         self.lost_attributes.as_ref()
     }
@@ -105,7 +106,7 @@ impl WalkedEntry {
         Ok(links)
     }
 
-    /// Returns the entries that some of its [`links`](Self::links) lead to, in their order.
+    /// Returns the entries for some of this directory's [`links`](Self::links), in the same order.
     #[boxed]
     pub async fn describe(&self, links: Vec<(String, ChildLink)>) -> Vec<(String, Result<Self>)> {
         let describe = |(name, link): (String, ChildLink)| async move {
@@ -118,7 +119,7 @@ impl WalkedEntry {
         stream::iter(links).map(describe).buffered(CONCURRENT_READS).collect().await
     }
 
-    /// Returns what is at a path below this. Fails if there is nothing, or it cannot be read.
+    /// Returns the entry at the relative path `inside`. Fails if it does not exist or cannot be read.
     #[boxed]
     pub async fn below(&self, inside: &[String]) -> Result<FsEntry> {
         Ok(self.viewed.below(inside).await?.entry)

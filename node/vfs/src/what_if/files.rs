@@ -1,4 +1,5 @@
-//! Finds the files that need lost chunks. A file that lacks one chunk is lost, and so is all below a lost directory.
+//! Finds the files that depend on lost chunks. A file that lacks any chunk is lost, and so is everything below a lost
+//! directory.
 
 use std::collections::HashSet;
 
@@ -13,9 +14,9 @@ use p2p_protocol::{
 use super::LossForecast;
 use crate::{Fs, past::short_id};
 
-/// Paths in a forecast. The counts cover all.
+/// Maximum number of paths listed in a forecast. The counts still include all lost files.
 const MAX_PATHS: usize = 1000;
-/// Nodes that are read at once, which hides the latency of a slow link.
+/// Maximum number of nodes read concurrently, to hide the latency of a slow link.
 const CONCURRENT_NODES: usize = 16;
 /// Size hint for a node.
 const NODE_BYTES: u64 = 4096;
@@ -24,7 +25,7 @@ const NODE_BYTES: u64 = 4096;
 struct ForecastEntry {
     path: String,
     cid: Cid,
-    /// As its parent states it.
+    /// Its size as declared by its parent.
     bytes: u64,
     is_unreachable: bool,
 }
@@ -56,7 +57,7 @@ impl ForecastWalk<'_> {
             ForecastEntry { path, cid, bytes, is_unreachable: is_lost }
         };
         match self.read(entry.cid).await {
-            // It is out of reach already, so a directory counts as one file.
+            // The node is already unreachable, so even a directory is counted as one file.
             None => EntryFate::Lost { bytes: entry.bytes },
             Some(DagNode::Directory { entries, .. }) => {
                 EntryFate::Contains(entries.into_iter().map(|of| child(Some(of.name), of.cid, of.tsize)).collect())
@@ -106,7 +107,7 @@ impl LossForecast {
     /// Adds the files of `version` that need one of the `lost` chunks.
     pub(super) async fn add_files(&mut self, fs: &Fs, version: &Publication, lost: &HashSet<[u8; 8]>) {
         let path = if version.name.is_some() { fs.short_reference(version) } else { version.label.clone() };
-        // This fails if the root is out of reach, or if only its owner has the key.
+        // This fails if the root is unreachable, or if only the content's owner has the key.
         let Ok(root) = fs.deps.inspect.resolve(&fs.exact_reference(version)).await else {
             return self.add_file(path, version.size);
         };

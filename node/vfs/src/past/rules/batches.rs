@@ -1,4 +1,4 @@
-//! Which batches of deleted files enter and leave a trash tree.
+//! Decides which batches of deleted files are added to and removed from a trash tree.
 
 use std::{collections::HashSet, fmt};
 
@@ -6,7 +6,7 @@ use p2p_protocol::{dag::ChildLink, seal::WrappedKey};
 
 use crate::tree::{TreeEdit, TreePath, WhenTaken};
 
-/// What the name of a batch's directory says.
+/// The fields encoded in the directory name of a batch of deleted entries.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct BatchName {
     /// The last version that had the entries.
@@ -43,11 +43,12 @@ pub struct TrashEntry {
     pub path: TreePath,
     pub link: ChildLink,
     pub attributes: Option<ChildLink>,
-    /// That of the version that has it.
+    /// The encryption key of the version that contained the entry.
     pub wrapped_key: Option<WrappedKey>,
 }
 
-/// Returns the edits of a tree with these `batches`, and the start of its oldest period unless it is empty then.
+/// Returns the edits that add the `new` entries to a trash tree with these `batches`, and remove the batches that are
+/// `over`. Also returns the start of the oldest remaining trash period, or `None` if the tree becomes empty.
 pub fn plan_edits(
     batches: &[BatchName],
     new: Vec<&TrashEntry>,
@@ -61,14 +62,14 @@ pub fn plan_edits(
             edits.push(TreeEdit::Remove { path: name.locate(&[]) });
             continue;
         }
-        // The clock goes back if the index is rebuilt.
+        // The running-time clock goes back if the store's index is rebuilt.
         if name.since > now {
             let to = BatchName { since: now, ..*name }.locate(&[]);
             edits.push(TreeEdit::Move { from: name.locate(&[]), to, replace: false });
         }
         starts.push(name.since.min(now));
     }
-    // After a crash, versions are examined again.
+    // Skip batches that are already linked, because versions are examined again after a crash.
     let linked: HashSet<_> = batches.iter().map(|batch| BatchName { since: 0, ..*batch }).collect();
     for entry in new {
         if over(&entry.batch) || linked.contains(&BatchName { since: 0, ..entry.batch }) {

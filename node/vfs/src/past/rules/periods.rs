@@ -1,39 +1,39 @@
-//! How many versions of a name stay, and until when (laws 6 and 7).
+//! Decides how many versions of a name are kept, and for how long.
 
 use p2p_protocol::catalogue::{DEFAULT_KEEP, Publication, WriterKind};
 use serde::{Deserialize, Serialize};
 
 pub(crate) const HOUR: u64 = 3600;
-/// A day, from the end of the hour in which a version was replaced.
+/// How long every version is kept: one day, counted from the end of the hour in which it was replaced.
 const YOUNG_SECONDS: u64 = 25 * HOUR;
 
-/// What is known when a name is about to get a version.
+/// The inputs to the retention decision for a version that is about to be published.
 #[derive(Clone, Debug)]
 pub struct ComingVersion {
     /// [`Timed`](RetentionRule::Timed) or [`Counted`](RetentionRule::Counted).
     pub rule: RetentionRule,
-    /// The count of versions that its policy asks for.
+    /// The number of versions that the new version's policy keeps.
     pub count: u64,
-    /// That of this machine's last version, or 0.
+    /// The number of versions that the policy of this machine's last version kept, or 0.
     pub own_count: u64,
-    /// The highest number so far.
+    /// The highest version number so far.
     pub highest: u64,
     /// The numbers of all versions with content.
     pub contents: Vec<u64>,
-    /// Those of this machine that the timed rule protects, ascending.
+    /// The numbers of this machine's versions that fall under the timed rule, ascending.
     pub timed: Vec<u64>,
 }
 
 /// The rule by which a new version drops older ones.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RetentionRule {
-    /// Every version for a day, then snapshots.
+    /// Keep every version for a day, then only snapshots.
     Timed,
-    /// The name's count of versions, and those that the timed rule still protects.
+    /// Keep the name's configured number of versions, plus any that the timed rule still protects.
     Counted,
-    /// The user has just asked for this count (0: all), and for no snapshots.
+    /// Keep exactly this many versions (0 means all) and no snapshots, as the user has just requested.
     Exactly(u64),
-    /// One version. A repository has its own history, and older versions would keep what `prune` removes.
+    /// Keep one version. A restic repository has its own history, and older versions would retain what `prune` removes.
     Repository,
 }
 
@@ -52,24 +52,28 @@ pub(crate) fn is_timed(version: &Publication) -> bool {
     RetentionRule::of(version.writer_kind(), version.terms().is_edit) == RetentionRule::Timed
 }
 
-/// The periods that run for one name. Losing the record only makes them start again.
+/// The retention periods that are running for one name. Losing the record only restarts them.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RetentionRecord {
     pub(crate) name: String,
-    /// The start of each of the last 25 hours with a version, and the version that was current then.
+    /// For each of the last 25 hours in which a version was published: its start, and the version that was current
+    /// then.
     hours: Vec<(u64, u64)>,
-    /// Since when another machine has lowered the count of versions, and the higher count that holds meanwhile.
+    /// When another machine lowered the number of versions to keep, and the higher number that applies for the trash
+    /// period.
     lowered: Option<(u64, u64)>,
-    /// When snapshots were taken before deletions, and the last one's number in its series.
+    /// For pre-deletion snapshots: when each trash period began, and the number of the last snapshot that it covers.
     deletions: Vec<(u64, u64)>,
-    /// Since when other machines have asked to forget versions, each with the number of the first that stays.
+    /// Other machines' requests to forget versions: when each was first seen, and the number of the first version to
+    /// keep.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     requests: Vec<(u64, u64)>,
 }
 
 impl RetentionRecord {
-    /// Moves no period's start past `now`: the clock goes back if the index is rebuilt. Returns whether any was.
+    /// Clamps the start of every period to `now`, and returns whether any was changed. The running-time clock goes back
+    /// if the store's index is rebuilt.
     pub fn rewind(&mut self, now: u64) -> bool {
         let starts =
             self.hours.iter_mut().chain(&mut self.lowered).chain(&mut self.deletions).chain(&mut self.requests);
@@ -81,7 +85,8 @@ impl RetentionRecord {
         was_ahead
     }
 
-    /// Ends the periods that were over at `time`, and returns the last snapshot that is due.
+    /// Removes the periods that had ended by `time`, and returns the number of the newest expired pre-deletion
+    /// snapshot.
     pub fn expire(&mut self, time: u64, trash_seconds: u64) -> Option<u64> {
         let age = |start: &u64| time.saturating_sub(*start);
         self.hours.retain(|(start, _)| age(start) < YOUNG_SECONDS);
@@ -89,28 +94,28 @@ impl RetentionRecord {
         self.deletions.extract_if(.., |(start, _)| age(start) > trash_seconds).map(|(_, number)| number).max()
     }
 
-    /// Returns when the first period is over.
+    /// Returns the earliest time at which a period ends.
     pub fn first_end(&self, trash_seconds: u64) -> Option<u64> {
         let others = self.lowered.iter().chain(&self.deletions).chain(&self.requests);
         let ends = others.map(|(start, _)| start.saturating_add(trash_seconds).saturating_add(1));
         ends.chain(self.hours.iter().map(|(start, _)| start + YOUNG_SECONDS)).min()
     }
 
-    /// Ends the requests whose period is over, and returns the number of the first version that stays.
+    /// Removes the forget requests whose trash period is over, and returns the number of the first version to keep.
     pub fn expire_requests(&mut self, now: u64, trash_seconds: u64) -> Option<u64> {
         let due = self.requests.extract_if(.., |(start, _)| now.saturating_sub(*start) > trash_seconds);
         due.map(|(_, below)| below).max()
     }
 
-    /// Stands in for a record that is missing: all versions count as young.
+    /// Returns a substitute for a missing record, in which all versions count as less than a day old.
     pub fn of_unknown_ages(now: u64) -> Self {
         Self { hours: vec![(now, 0)], ..Self::default() }
     }
 
-    /// Returns the record after a new version, and how many versions stay with that one.
+    /// Returns the updated record for a new version, and how many versions to keep, including the new one.
     pub fn admit(saved: Option<&Self>, next: &ComingVersion, now: u64, trash_seconds: u64) -> (Self, u64) {
         let mut record = saved.cloned().unwrap_or_default();
-        // Snapshots are dropped by the background task alone.
+        // Keep the entries for pre-deletion snapshots, because only the background worker drops those snapshots.
         let deletions = record.deletions.clone();
         record.rewind(now);
         record.expire(now, trash_seconds);
@@ -133,7 +138,7 @@ impl RetentionRecord {
         (record, earlier.saturating_add(1))
     }
 
-    /// Returns how many of the versions with these numbers stay: those of the last day, and at least `count`.
+    /// Returns how many of the versions numbered `contents` to keep: all from the last day, and at least `count`.
     pub fn keeps(&self, contents: &[u64], count: u64) -> u64 {
         self.keeps_from(contents, self.current_a_day_ago(), count)
     }
@@ -147,26 +152,27 @@ impl RetentionRecord {
         self.hours.first().map_or(u64::MAX, |(_, current)| *current)
     }
 
-    /// Starts the periods of all versions anew, and that of the last snapshot from before a deletion.
+    /// Restarts the retention periods of all versions, and the trash period of the last pre-deletion `snapshot`.
     pub fn restart(&mut self, now: u64, snapshot: Option<u64>) {
         self.hours = vec![(now, 0)];
         self.deletions.extend(snapshot.map(|number| (now, number)));
     }
 
-    /// Starts the period of a snapshot from before a deletion, again if it has served before. Rounding the start up to
-    /// the `interval` of the checks bounds the list.
+    /// Starts the trash period of a pre-deletion snapshot, or restarts it if the snapshot is reused. The start is
+    /// rounded up to the check `interval`, which bounds the length of the list.
     pub fn note_deletion(&mut self, now: u64, interval: u64, snapshot: u64) {
         let start = now.next_multiple_of(interval);
         self.deletions.retain(|(earlier, number)| *number != snapshot && *earlier != start);
         self.deletions.push((start, snapshot));
     }
 
-    /// Returns whether a period runs that ends this snapshot from before a deletion.
+    /// Returns whether this pre-deletion snapshot is covered by a running trash period.
     pub fn covers_deletion(&self, snapshot: u64) -> bool {
         self.deletions.iter().any(|(_, number)| *number >= snapshot)
     }
 
-    /// Starts the period of a request to forget the versions `below` a number. Returns whether it asks for more.
+    /// Starts the trash period of a request to forget the versions numbered less than `below`. Returns whether the
+    /// request covers more versions than earlier requests.
     pub fn note_request(&mut self, now: u64, below: u64) -> bool {
         let is_new = self.requests.iter().all(|(_, known)| *known < below);
         if is_new {
@@ -175,7 +181,7 @@ impl RetentionRecord {
         is_new
     }
 
-    /// Has thinning tried again in a day. Without a period that ends, nothing would.
+    /// Schedules another pruning attempt in a day. Pruning runs only when a period ends, so one must be running.
     pub fn retry_later(&mut self, now: u64, newest: u64) {
         if self.hours.is_empty() {
             self.hours.push((now, newest));
