@@ -1,4 +1,4 @@
-//! Folders on disk that are kept in the file system.
+//! Synchronises folders on the local disk with the distributed file system.
 
 pub mod sync;
 

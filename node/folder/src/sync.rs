@@ -1,9 +1,10 @@
-//! Keeps local folders in the store: versioned, watched, and also after a restart.
+//! Watches local folders and saves their changes to the store as versions. Synced folders resume after a restart.
 //!
-//! Each folder has a [`worker`]. Its [`changes`] come from the system's watches, and a periodic scan finds what those
-//! miss. The [`schedule`] says when it gets a round, which is [`one_way`] or [`two_way`]. Both let [`busy`] files wait,
-//! and follow the [`plan`] for what has vanished (`docs/dev/folders.md`). An independent walk [verifies](verify) the
-//! result.
+//! Each folder has a [`worker`] task. Its [`changes`] are reported by the operating system's file watches, and a
+//! periodic scan finds the changes that the watches miss. The [`schedule`] decides when the worker runs a *round*: one
+//! pass of scanning and syncing, either [`one_way`] or [`two_way`]. Both kinds postpone [`busy`] files, and use the
+//! [`plan`] to decide which deletions need confirmation (`docs/dev/folders.md`). An independent walk [verifies](verify)
+//! the result.
 
 #[cfg(feature = "simulated")]
 mod blind_spots;
@@ -83,14 +84,14 @@ pub use self::{
 };
 pub use p2p_node_content::scanner::HoldCause;
 
-/// Synced folders per machine. Each has a watcher, and Linux allows a user 128 by default.
+/// Maximum number of synced folders per machine. Each has a watcher, and Linux allows 128 per user by default.
 const MAX_FOLDERS: usize = 64;
-/// Commands that may wait for one folder. Further ones wait for a place.
+/// Capacity of a folder's command queue. Further commands wait until there is space in it.
 const MAX_REQUESTS: usize = 8;
 
 type Result<T, E = FolderSyncError> = std::result::Result<T, E>;
 
-/// Why a folder is not kept, or was not saved.
+/// Why a folder cannot be synced, or why saving it failed.
 #[derive(Clone, Debug, thiserror::Error)]
 #[allow(missing_docs)] // The messages document the variants.
 pub enum FolderSyncError {
@@ -166,104 +167,109 @@ impl From<StoreError> for FolderSyncError {
     }
 }
 
-/// How a folder relates to the store.
+/// The sync state of a folder.
 #[derive(Clone, Debug)]
 pub enum FolderCondition {
-    /// It is being compared for the first time in this run, or has changes that are about to be saved.
+    /// The folder is being compared for the first time since the daemon started, or has changes that are about to be
+    /// saved.
     Saving,
-    /// The store has what it had at the last look.
+    /// The store has everything that the folder contained at the last scan.
     InStep,
-    /// These files have vanished, and stay in the store until the user confirms.
+    /// These files were deleted from the disk, and stay in the store until the user confirms the deletion.
     DeletionsWait(VanishedFiles),
-    /// Only patterns that it no longer has leave these entries out. They stay here until the user confirms.
+    /// These entries are excluded only by patterns that the folder no longer has. They are not sent until the user
+    /// confirms.
     Withholds(WithheldEntries),
-    /// It is saved, but its name gives this version, which did not come from it.
+    /// The folder is saved, but its name resolves to this version, which did not come from the folder.
     Apart(Box<Publication>),
-    /// Its two-way name has this head, which cannot be merged: it has this fault, or an older program has made it.
+    /// The two-way name has this head, which cannot be merged. The string describes the head's fault; if it is `None`,
+    /// an older release made the head.
     Unmerged(Box<Publication>, Option<String>),
-    /// It has changes that this machine's store lacks, as after a restore, and waits for the other machines.
+    /// The folder has synced changes that this machine's store lacks, for example after a restore. It waits for the
+    /// other machines to supply them.
     Ahead,
-    /// Its two-way name was removed or lost, and has been given to other files.
+    /// The folder's two-way name was removed or lost, and has since been reused for other files.
     BegunAnew,
-    /// The user has paused it.
+    /// The user has paused the folder.
     Paused,
-    /// Its name was removed, and nothing is saved.
+    /// The folder's name was removed from the store, so changes are not saved.
     Removed,
-    /// The last attempt to save it failed.
+    /// The last attempt to save the folder failed.
     Failed(FolderSyncError),
 }
 
-/// A synced folder at one moment.
+/// The status of a synced folder at one point in time.
 #[derive(Clone, Debug)]
 pub struct SyncedFolder {
-    /// The absolute path. Its last part may be a symbolic link, which each scan follows.
+    /// The absolute path. Its last component may be a symbolic link, which each scan follows.
     pub path: PathBuf,
     /// The name in the store.
     pub name: String,
-    /// How it relates to the store.
+    /// The sync state.
     pub condition: FolderCondition,
-    /// Since when, in Unix milliseconds.
+    /// When the folder entered its current condition, in Unix milliseconds.
     pub since_milliseconds: u64,
-    /// The version that has its content.
+    /// The version that holds the folder's saved content.
     pub version: Option<u64>,
-    /// When that was made, in Unix milliseconds.
+    /// When `version` was made, in Unix milliseconds.
     pub saved_milliseconds: u64,
-    /// When its oldest unsaved change was noticed in this run, in Unix milliseconds.
+    /// When the oldest unsaved change was noticed since the daemon started, in Unix milliseconds.
     pub unsaved_milliseconds: Option<u64>,
-    /// Whether it has changes that are in no version, or may have some that no scan has looked at.
+    /// Whether the folder has unsaved changes, or may have changes that no scan has seen yet.
     pub has_unsaved: bool,
-    /// The paths at which it differs from the store, although no change was seen.
+    /// The paths at which the folder differs from the store although no change was detected.
     pub differences: Vec<Difference>,
     /// The files that have waited longest to be saved or written.
     pub waiting: Vec<WaitingFile>,
-    /// Whether some are skipped because the store has no room for them.
+    /// Whether some files are skipped because the store lacks the free space for them.
     pub lacks_room: bool,
-    /// What could not be read.
+    /// The entries that could not be read.
     pub skipped: Arc<[SkippedEntry]>,
-    /// Why changes are found only by scanning, if they are.
+    /// Why the folder cannot be watched, so that only scans find its changes. `None` if it is watched.
     pub unwatched: Option<String>,
-    /// The lines of its pattern files that are probably slips.
+    /// Warnings about lines in the folder's pattern files that are probably mistakes.
     pub warnings: Vec<String>,
-    /// Whether it obeys a `.stignore`.
+    /// Whether the folder applies the patterns of a Syncthing `.stignore` file.
     pub obeys_syncthing: bool,
-    /// Whether changes of other machines are written into it.
+    /// Whether changes from other machines are written into the folder.
     pub is_two_way: bool,
-    /// The only paths that such a folder has here, unless there are none.
+    /// The paths to which a two-way folder is restricted on this machine. Empty means that all paths are synced.
     pub only: Vec<String>,
-    /// The conflict copies in it.
+    /// The number of conflict copies in the folder.
     pub conflicts: u64,
-    /// Its changes that wait to be sent or written.
+    /// The number of changes that are waiting to be sent or written to disk.
     pub pending: u64,
 }
 
-/// What the user decides with a command.
+/// A decision that the user makes with a sync command.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub enum SyncDecision {
-    /// Nothing.
+    /// No decision: the folder is only scanned.
     #[default]
     Scan,
-    /// The answer to the folder's open question is yes.
+    /// Approves the change that is waiting for confirmation.
     Confirm,
-    /// The folder replaces whatever has its name.
+    /// The folder's content replaces whatever is stored under its name.
     Replace,
-    /// The files that have vanished from a two-way folder are fetched again.
+    /// The files that were deleted from a two-way folder are fetched again.
     Undo,
 }
 
-/// What becomes of a folder's given patterns that a command with others does not repeat.
+/// What happens to a folder's earlier `--exclude` patterns if a command gives new patterns and does not repeat them.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum EarlierPatterns {
-    /// They end.
+    /// The earlier patterns are dropped.
     #[default]
     End,
-    /// They go on holding.
+    /// The earlier patterns stay in force.
     Keep,
-    /// The command is refused, so that its user can choose. What it leaves out stays out meanwhile.
+    /// The command is refused, so that the user can choose. Its new exclusions already apply in the meantime.
     Ask,
 }
 
-/// Returns a request for only the patterns and the pause of a command, which must not wait for its user's answer.
+/// Returns a request that contains only the exclude patterns and the pause of a command. These must take effect at
+/// once, even while the rest of the command waits for the user's answer.
 fn holding_back(asking: SyncCommand) -> RoundRequest {
     let options = SyncOptions { exclude: asking.options.exclude, ..SyncOptions::default() };
     let paused = asking.paused.filter(|is_paused| *is_paused);
@@ -271,26 +277,26 @@ fn holding_back(asking: SyncCommand) -> RoundRequest {
     RoundRequest { command, progress: watch::Sender::default(), reply: oneshot::channel().0, notes: Vec::new() }
 }
 
-/// What a command asks of a folder.
+/// The arguments of a sync command for one folder.
 #[derive(Clone, Default, Debug)]
 pub struct SyncCommand {
     /// The options that are set replace the earlier ones.
     pub options: SyncOptions,
-    /// Whether new patterns replace the earlier ones too.
+    /// What happens to earlier exclude patterns that `options` does not repeat.
     pub earlier_patterns: EarlierPatterns,
-    /// What the user decides.
+    /// The user's decision, such as a confirmation.
     pub decision: SyncDecision,
     /// Whether an empty folder may become the current version of a name with content.
     pub allow_empty: bool,
     /// Whether the folder is synced in both directions from now on.
     pub two_way: bool,
-    /// Whether it may join a name although both have files that differ.
+    /// Whether the folder may join an existing name even though both contain files and these differ.
     pub yes: bool,
-    /// Whether it is paused or resumed.
+    /// `Some(true)` pauses the folder, and `Some(false)` resumes it.
     pub paused: Option<bool>,
 }
 
-/// What the sync service is built on. It changes names only through `fs`.
+/// The services that folder sync depends on. Names are changed only through `fs`.
 #[derive(Clone, Debug)]
 #[allow(missing_docs)] // The types document the fields.
 pub struct SyncDeps {
@@ -300,7 +306,7 @@ pub struct SyncDeps {
     pub locate: LocateService,
     pub store: Store,
     pub batch_limit: BatchLimit,
-    /// Each file is compared with the store once in this period. Zero means never.
+    /// Each file is compared with the store once per period. Zero disables the verification.
     pub verify_period: Duration,
 }
 
@@ -309,7 +315,7 @@ impl SyncDeps {
         self.locate.reachable() == 0 && !self.fs.is_all_connected()
     }
 
-    /// Returns the stored folder that a synced one writes to.
+    /// Returns the timeline that a synced folder writes to.
     fn timeline_of(&self, record: &SyncRecord) -> Option<Timeline> {
         let stored = self.fs.named(&record.name);
         let two_way = stored.active().find(|line| record.is_two_way && line.current().lineage.has_state);
@@ -321,8 +327,9 @@ impl SyncDeps {
         Some(self.catalogue.copy_setting(&line).unwrap_or(line.current().replicas))
     }
 
-    /// Copies the encryption and the number of copies from the stored folder, where another machine or `copies` may
-    /// have changed them. They then outlast the removal of that folder.
+    /// Copies the encryption setting and the number of copies from the stored folder into `record`, because another
+    /// machine or the `copies` command may have changed them. The settings then survive the removal of the stored
+    /// folder.
     fn follow_stored_options(&self, record: &mut SyncRecord) {
         record.options.encrypt |= self.fs.named(&record.name).active().any(|line| line.current().wrapped_key.is_some());
         if let Some(asked) = record.options.replicas
@@ -342,7 +349,7 @@ impl SyncDeps {
         inside.filter_map(|path| Some(p2p_node_platform::status(&path).ok()?.id)).collect()
     }
 
-    /// Names the real cause of a failure that comes from being offline.
+    /// Replaces an error with `Offline` if this machine is offline and that explains the error.
     fn explain(&self, why: FolderSyncError) -> FolderSyncError {
         let lacks_peers = |why: &FsError| {
             matches!(why, FsError::Read(_) | FsError::Unavailable(_) | FsError::Add(_)) || why.is_out_of_space()
@@ -361,19 +368,19 @@ struct RunningFolder {
     view: watch::Receiver<WorkerView>,
     verifier: FolderVerifier,
     task: JoinHandle<Option<()>>,
-    /// The patterns of the last command that had any. The worker may not have come to it.
+    /// The exclude patterns of the last command that had any. That command may still be in the worker's queue.
     last_given: Vec<String>,
 }
 
 impl RunningFolder {
-    /// Returns its record, which also leaves out what a waiting command does.
+    /// Returns the folder's record, with the exclusions of a command that is still queued already added.
     fn record(&self) -> SyncRecord {
         let mut record = self.view.borrow().record.clone();
         record.options.exclude = record.options.patterns_narrowed_by(&self.last_given);
         record
     }
 
-    /// Ends the worker, which then cannot write its record again.
+    /// Aborts the worker and waits for it to end, so that it cannot write the folder's record again.
     async fn end(mut self) -> WorkerView {
         self.task.abort();
         let _aborted = (&mut self.task).await;
@@ -383,18 +390,18 @@ impl RunningFolder {
     }
 }
 
-/// Keeps folders in the store. Cheap to clone.
+/// The service that runs all synced folders of a node. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct SyncService {
     deps: SyncDeps,
     tasks: TaskGroup,
     folders: Arc<Mutex<BTreeMap<PathBuf, RunningFolder>>>,
-    /// Held while a folder is between the running and the stopped ones, so that a lookup cannot miss its options.
+    /// Held while a folder moves between the running and the stopped folders, so that a lookup cannot miss its options.
     changing: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl SyncService {
-    /// Resumes the folders of earlier runs.
+    /// Starts the service, and resumes the folders that were synced before the restart.
     ///
     /// # Errors
     /// Fails if the store cannot be read.
@@ -421,7 +428,7 @@ impl SyncService {
         Ok(service)
     }
 
-    /// Returns the limit of its two-way folders.
+    /// Returns the batch limit that applies to all two-way folders.
     pub fn batch_limit(&self) -> &BatchLimit {
         &self.deps.batch_limit
     }
@@ -442,7 +449,8 @@ impl SyncService {
         RunningFolder { requests, view, verifier, task, last_given: Vec::new() }
     }
 
-    /// Returns the path under which the folder at `path` is listed, or would be. Another path may lead to it.
+    /// Returns the path under which the folder at `path` is listed, or would be listed. The result can differ from
+    /// `path`, because symbolic links may lead to the same directory.
     async fn listed_path(&self, path: &Path) -> PathBuf {
         let given = match path.parent().zip(path.file_name()) {
             Some((above, name)) => canonical(above).await.join(name),
@@ -461,13 +469,14 @@ impl SyncService {
         given
     }
 
-    /// Returns the path of the folder that is synced under `name`, in any Unicode form.
+    /// Returns the path of the folder that is synced under `name`, ignoring Unicode normalisation.
     pub fn path_of(&self, name: &str) -> Option<PathBuf> {
         let has_name = |folder: &RunningFolder| composed(&folder.view.borrow().record.name) == composed(name);
         lock(&self.folders).iter().find(|(_, folder)| has_name(folder)).map(|(path, _)| path.clone())
     }
 
-    /// Returns `true` once for a folder that is saved without modes and times, as version 0.1 did by default.
+    /// Returns whether to tell the user that a folder is saved without modes and times, which was the default in
+    /// release 0.1. Returns `true` only once per folder.
     #[boxed]
     pub async fn tell_of_preserve(&self, path: &Path) -> bool {
         let Some(record) = lock(&self.folders).get(path).map(|folder| folder.view.borrow().record.clone()) else {
@@ -498,12 +507,12 @@ impl SyncService {
         mark.ok().flatten().is_some_and(|mark| mark != network_mark::mark_of(&self.deps))
     }
 
-    /// Keeps a folder under `name` from now on, and returns after a whole scan.
-    /// The work goes on if the caller is cancelled.
+    /// Starts syncing a folder under `name`, or updates it if it is already synced, and returns after a full scan. The
+    /// work continues if the caller is cancelled.
     ///
     /// # Errors
-    /// Fails if the path is no folder, the name is not this machine's to write, or the scan fails. A new folder that
-    /// was not saved is then not kept.
+    /// Fails if the path is not a directory, this machine may not write to the name, or the scan fails. A new folder
+    /// that has not been saved is then not synced.
     #[boxed]
     pub async fn keep(
         &self,
@@ -518,7 +527,7 @@ impl SyncService {
         let asking = self.tasks.task(async move {
             let given = command.options.clone();
             let outcome = service.run_command(&path, name, command, progress).await;
-            // A stop writes that record itself.
+            // `stop` remembers the folder's options itself.
             if outcome.as_ref().is_err_and(|why| !matches!(why, FolderSyncError::Stopped))
                 && let Err(error) = service.keep_refused(&path, given).await
             {
@@ -592,7 +601,8 @@ impl SyncService {
         Ok((verifier.folder(), comparison))
     }
 
-    /// Gives a command the patterns that its folder has from now on. Returns the earlier ones that it did not repeat.
+    /// Sets the command's exclude patterns to those that the folder will have from now on. Returns the earlier patterns
+    /// that the command did not repeat.
     fn give_patterns(&self, path: &Path, command: &mut SyncCommand) -> Result<Vec<String>> {
         let mut folders = lock(&self.folders);
         let folder = folders.get_mut(path).ok_or(FolderSyncError::Stopped)?;
@@ -610,7 +620,8 @@ impl SyncService {
         Ok(ended)
     }
 
-    /// Lets a folder go on that has not become two-way. It leaves out what was `given` with that command too.
+    /// Restarts a one-way folder whose conversion to two-way sync has failed. The patterns `given` with the failed
+    /// command are excluded too.
     async fn resume_one_way(&self, mut record: SyncRecord, given: &[String]) -> Result<(), StoreError> {
         record.options.exclude = record.options.patterns_narrowed_by(given);
         let saved = if record.is_saved() { record.save(&self.deps.store).await } else { Ok(()) };
@@ -618,7 +629,8 @@ impl SyncService {
         saved
     }
 
-    /// Remembers the patterns and the encryption of a first command that has failed. A second try may not repeat them.
+    /// Remembers the exclude patterns and the encryption option of a folder's first command after it has failed,
+    /// because the user might omit them on the next attempt.
     async fn keep_refused(&self, path: &Path, given: SyncOptions) -> Result<()> {
         let _changing = self.changing.lock().await;
         if given.exclude.iter().all(String::is_empty) && !given.encrypt || lock(&self.folders).contains_key(path) {
@@ -633,8 +645,8 @@ impl SyncService {
         lock(&self.folders).values().map(RunningFolder::record).collect()
     }
 
-    /// Returns the record of a folder that is not synced yet, with the options that it had before. `carried` are those
-    /// that a two-way folder has on its own disk.
+    /// Creates the record of a folder that is not synced yet, with the options that the folder had earlier. `carried`
+    /// are the options that a two-way folder has stored on its own disk.
     async fn begin_record(
         &self,
         path: &Path,
@@ -651,7 +663,8 @@ impl SyncService {
         Ok(record)
     }
 
-    /// Checks that a command fits the direction of its folder, and that no other folder would write into that.
+    /// Checks that a command is valid for the folder's sync direction, and that the folder is not nested with another
+    /// synced folder if either is two-way.
     async fn check_command(&self, path: &Path, name: &str, command: &SyncCommand) -> Result<()> {
         let (own, others): (Vec<_>, Vec<_>) = self.records().into_iter().partition(|record| record.path() == path);
         let is_two_way = command.two_way || own.iter().any(|own| own.is_two_way);
@@ -674,7 +687,8 @@ impl SyncService {
         {
             return Err(AddError::InsideDataDir(path.to_string_lossy().into_owned()).into());
         }
-        // A folder that runs has passed this check, and must go on while the disk between the two is not mounted.
+        // A running folder has already passed the nesting check. It must keep running even while a disk whose mount
+        // point separates the two folders is unmounted.
         if own.iter().any(|own| own.is_two_way == is_two_way) {
             return Ok(());
         }
@@ -687,8 +701,8 @@ impl SyncService {
         Ok(())
     }
 
-    /// Returns the worker of a folder, which is started if there is none. One that is to become two-way gets a new
-    /// worker, and its old record is returned too.
+    /// Returns the channels of a folder's worker, starting the worker if necessary. A one-way folder that is being
+    /// converted to two-way gets a new worker, and its old record is returned as well.
     async fn enlist(
         &self,
         path: &Path,
@@ -699,7 +713,7 @@ impl SyncService {
             let record = &folder.view.borrow().record;
             record.name == name && (record.is_two_way || !command.two_way)
         };
-        // A pause must not wait until another folder has begun.
+        // Return before taking the `changing` lock, so that a pause does not wait for another folder to start.
         if let Some(folder) = lock(&self.folders).get(path).filter(is_running) {
             return Ok((folder.requests.clone(), folder.view.clone(), None));
         }
@@ -732,10 +746,11 @@ impl SyncService {
         Ok((requests, view, one_way.map(|view| view.record)))
     }
 
-    /// Stops keeping a folder. Its versions stay, and every machine may edit the name again. Returns its last state.
+    /// Stops syncing a folder, and returns its last status. Its versions are kept, and any machine may edit the name
+    /// again.
     ///
     /// # Errors
-    /// Fails if the folder is not synced, or if the store does.
+    /// Fails if the folder is not synced, or if the store fails.
     pub async fn stop(&self, path: &Path) -> Result<SyncedFolder> {
         let path = self.listed_path(path).await;
         let changing = self.changing.lock().await;
@@ -760,7 +775,7 @@ impl SyncService {
         views.iter().map(|view| view.describe(&self.deps.fs)).collect()
     }
 
-    /// Returns a number that changes when a folder's worker shows something new. It is far cheaper than the list.
+    /// Returns a number that changes when the status of a folder changes. It is far cheaper to compute than `list`.
     pub fn revision(&self) -> u64 {
         let mut hasher = DefaultHasher::new();
         for folder in lock(&self.folders).values() {
@@ -774,7 +789,7 @@ impl SyncService {
     }
 }
 
-/// Returns the names of the synced folders that are at their paths. The node need not run.
+/// Returns the names of the synced folders whose directories exist on disk. The node does not need to be running.
 ///
 /// # Errors
 /// Fails if the store cannot be read.
@@ -795,7 +810,8 @@ async fn resolve_links(path: &Path) -> std::io::Result<PathBuf> {
     tokio::task::spawn_blocking(|| p2p_node_platform::canonicalize(path)).await?
 }
 
-/// Resolves symbolic links as far as the path exists, so that a folder can be named while its disk is away.
+/// Resolves symbolic links in the part of the path that exists, so that a folder can be identified even while its disk
+/// is not mounted.
 async fn canonical(path: &Path) -> PathBuf {
     for above in path.ancestors() {
         if let (Ok(found), Ok(rest)) = (resolve_links(above).await, path.strip_prefix(above)) {
@@ -805,7 +821,7 @@ async fn canonical(path: &Path) -> PathBuf {
     path.to_owned()
 }
 
-/// Returns whether the scans of the folder at `top` come to `path`. A two-way folder stops at mount points.
+/// Returns whether a scan of the folder at `top` reaches `path`. The scan of a two-way folder stops at mount points.
 async fn reaches(top: &Path, is_two_way: bool, path: &Path) -> bool {
     if !path.starts_with(top) {
         return false;

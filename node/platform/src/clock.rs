@@ -1,4 +1,5 @@
-//! Running time, which stands still while the machine sleeps. `Instant` does so on Linux and macOS, but not on Windows.
+//! Measures running time, which does not advance while the machine is suspended. `Instant` already behaves that way on
+//! Linux and macOS, but not on Windows.
 
 use std::{
     future::poll_fn,
@@ -6,13 +7,14 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Takes the machine's sleep out of a reading that was just made. Compare the result only with others of its kind.
+/// Subtracts the time that the machine was suspended from `now`, which must be a fresh reading. Compare the result only
+/// with other results of this function.
 pub fn running(now: Instant) -> Instant {
     now.checked_sub(counted_sleep()).unwrap_or(now)
 }
 
-/// Runs `work` that takes `Instant` for running time. It is dropped before its first step after a sleep that `Instant`
-/// has counted.
+/// Runs `work`, which assumes that `Instant` does not advance during suspend. If `Instant` does advance during a
+/// suspend, `work` is dropped before it is polled again.
 pub async fn until_counted_sleep(work: impl Future<Output = ()>) {
     let before = counted_sleep();
     let mut work = std::pin::pin!(work);
@@ -40,11 +42,13 @@ fn counted_sleep() -> Duration {
     static SECONDS: AtomicI64 = AtomicI64::new(0);
 
     let mut awake = 0;
-    // SAFETY: the calls only read clocks. In this order, a delay between them is not taken for sleep.
+    // SAFETY: the calls only read clocks. They are made in this order so that a delay between them is not mistaken for
+    // a suspend.
     #[allow(unsafe_code)]
     let (passed, _) = unsafe { (GetTickCount64(), QueryUnbiasedInterruptTime(&mut awake)) };
     let slept = passed.cast_signed() - (awake / TICKS_PER_MILLISECOND).cast_signed();
-    // The clocks advance in steps of 16 ms. Their greatest difference in whole seconds does not jitter.
+    // The clocks advance in steps of 16 ms. Taking the maximum of their difference, in whole seconds, removes that
+    // jitter.
     let seconds = (slept - BEFORE_START.get_or_init(|| slept)) / 1000;
     Duration::from_secs(SECONDS.fetch_max(seconds, Ordering::Relaxed).max(seconds).cast_unsigned())
 }

@@ -1,4 +1,5 @@
-//! What macOS lets a program do only with its user's consent. Its errors do not say that this is what is missing.
+//! Messages about the permissions that macOS requires the user to grant. Its own errors do not say that a permission is
+//! missing.
 
 #[cfg(unix)]
 use std::io;
@@ -6,15 +7,16 @@ use std::io;
 #[cfg(unix)]
 use rustix::io::Errno;
 
-/// What can keep two running machines apart, to be followed by "blocks it". Without consent, macOS 15 answers "No route
-/// to host", just as for a machine that is off.
+/// A message fragment that names what can prevent two running machines from connecting. It is followed by "blocks it".
+/// Without the Local Network permission, macOS 15 reports "No route to host", just as for a machine that is off.
 pub const NO_NETWORK_BLOCK: &str = if cfg!(target_os = "macos") {
     "neither a firewall nor macOS (System Settings > Privacy & Security > Local Network)"
 } else {
     "no firewall"
 };
 
-/// What to tell a user who installs the service. It does not have the consents that were given to the terminal.
+/// A note for a user who installs the service, because the service does not inherit the permissions that were granted
+/// to the terminal.
 pub const SERVICE_NOTE: Option<&str> = if cfg!(target_os = "macos") {
     Some(
         "when macOS asks, let p2p-node use the local network and the folders that you sync; both are in System \
@@ -33,7 +35,7 @@ pub(crate) fn directory_error(errno: Errno) -> io::Error {
 #[cfg(unix)]
 fn macos_directory_error(errno: Errno) -> io::Error {
     match errno {
-        // A mode that forbids it gives EACCES instead.
+        // EPERM indicates a missing privacy permission. A file mode that denies access gives EACCES instead.
         Errno::PERM => io::Error::new(
             io::ErrorKind::PermissionDenied,
             "macOS does not let p2p-node open it; allow that in System Settings > Privacy & Security, under Files & \

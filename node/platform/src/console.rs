@@ -1,4 +1,4 @@
-//! The standard streams, the terminal, and paths that name devices.
+//! Platform-specific access to the standard streams, the terminal, and paths that name devices.
 
 #[cfg(unix)]
 mod unix;

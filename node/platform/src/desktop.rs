@@ -1,4 +1,4 @@
-//! The user's browser and notifications.
+//! Opens the user's browser, and shows desktop notifications.
 
 #[cfg(unix)]
 mod unix;

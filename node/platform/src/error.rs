@@ -1,4 +1,4 @@
-//! Failures whose explanation and remedy depend on the system.
+//! The error type for failures whose explanation and remedy depend on the operating system.
 
 /// The class of a [`PlatformError`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -7,14 +7,14 @@ pub enum PlatformErrorKind {
     Failed,
     /// An option cannot be used.
     Usage,
-    /// It is not permitted, or not safe.
+    /// The operation is not permitted, or not safe.
     Refused,
 }
 
-/// A failure, worded for the user.
+/// An error with a message for the user.
 #[derive(Debug)]
 pub struct PlatformError {
-    /// Decides the exit code.
+    /// The class of the error, which determines the exit code.
     pub kind: PlatformErrorKind,
     /// What failed, on what and why.
     pub message: String,

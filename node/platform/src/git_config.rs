@@ -1,31 +1,35 @@
-//! The settings of a git repository that describe its disk: `core.filemode`, `core.symlinks` and `core.ignorecase`.
+//! Adapts the settings of a received git repository to the local file system: `core.filemode`, `core.symlinks` and
+//! `core.ignorecase`.
 //!
-//! git probes them only when it makes a repository (git-config(1)). With those of Linux, a PC shows every script as
-//! changed; with those of a PC, Linux checks links out as text files.
+//! git probes the file system only when it creates a repository (git-config(1)). With the settings from Linux, git on
+//! Windows shows every script as modified; with those from Windows, git on Linux checks out symbolic links as text
+//! files.
 
 use std::io::{self, ErrorKind, Write as _};
 
 use crate::{Dir, FileKind, sync_file};
 
 const CONFIG: &str = "config";
-/// Another machine has made the repository, so the work on it needs bounds.
+/// Limits on the size of a configuration and the nesting of submodules. They are needed because the repository comes
+/// from another machine.
 const MAX_CONFIG_BYTES: u64 = 1 << 20;
 const MAX_DEPTH: usize = 32;
 
-/// What `git init` would find out about a disk.
+/// The file system properties that `git init` would detect.
 #[derive(Clone, Copy, Debug)]
 pub struct GitDisk {
-    /// Whether it stores the executable bit.
+    /// Whether the file system stores the executable bit.
     pub keeps_modes: bool,
-    /// Whether it has no symbolic links.
+    /// Whether the file system lacks symbolic links.
     pub lacks_links: bool,
     /// Whether `a` and `A` are the same name.
     pub folds_case: bool,
 }
 
 impl GitDisk {
-    /// Gives a repository that has `arrived`, and its submodules, the settings of the one that it replaces, or else
-    /// those of this disk. It writes in place, so git must not see the repository yet. Blocks.
+    /// Gives the `arrived` repository and its submodules the settings of the repository that it replaces, or else the
+    /// settings for this file system. The files are modified in place, so git must not have access to the repository
+    /// yet. Blocks.
     pub fn adapt_repository(self, arrived: &Dir, replaced: Option<&Dir>) -> io::Result<()> {
         self.adapt_directory(arrived, replaced, 0)
     }
@@ -56,7 +60,7 @@ impl GitDisk {
             return Ok(());
         }
         let mut file = match arrived.open_writable(CONFIG) {
-            // A file that its user has made read-only must not hold back the commits.
+            // A configuration that the user has made read-only must not prevent the repository's commits from syncing.
             Err(why) if why.kind() == ErrorKind::PermissionDenied => return Ok(()),
             file => file?,
         };
@@ -65,11 +69,12 @@ impl GitDisk {
         sync_file(&file)
     }
 
-    /// Leaves all other bytes alone, so that disks of one kind have equal files.
+    /// Returns the `arrived` configuration with the three settings adapted. All other bytes are preserved, so that file
+    /// systems of the same kind get identical files.
     fn adapt(self, arrived: &str, replaced: Option<&str>) -> String {
         let mut config = ConfigLines::of(arrived);
         let replaced = replaced.map(ConfigLines::of);
-        // Of the three defaults, `git init` spells out only this one.
+        // Of the three settings, `filemode` is the only one that `git init` writes even when it has its default value.
         let filemode = match self.keeps_modes {
             true => config.get("filemode").and(Some("\tfilemode = true\n")),
             false => Some("\tfilemode = false\n"),
@@ -96,7 +101,7 @@ fn read_config(repository: &Dir) -> Option<String> {
     io::read_to_string(repository.open_file(CONFIG).ok()?).ok()
 }
 
-/// The lines of a configuration, with their ends. Those that a backslash joins count as one.
+/// The lines of a git configuration, including their line endings. Lines joined by a backslash count as one.
 struct ConfigLines<'a>(Vec<&'a str>);
 
 impl<'a> ConfigLines<'a> {
@@ -146,7 +151,7 @@ impl<'a> ConfigLines<'a> {
         match (line, found.last()) {
             (Some(line), Some(last)) => self.0[*last] = line,
             (Some(line), None) => {
-                // A file without `[core]` is not from git.
+                // A file without `[core]` was not written by git, and is left unchanged.
                 if let Some(last) = self.core().last() {
                     self.0.insert(last + 1, line);
                 }
@@ -162,7 +167,7 @@ impl<'a> ConfigLines<'a> {
     fn text(&self) -> String {
         let mut text = String::new();
         for line in &self.0 {
-            // What was the last line of a file may have no end.
+            // The original last line may lack a newline.
             if !text.is_empty() && !text.ends_with('\n') {
                 text.push('\n');
             }

@@ -1,8 +1,8 @@
-//! All that differs between operating systems (`docs/dev/platforms.md`). Files are at the root, and every call on them
-//! blocks.
+//! Abstracts the differences between operating systems (`docs/dev/platforms.md`). The file operations are at the crate
+//! root, and all of them block.
 //!
-//! Entries are reached through an open [`Dir`] and never through a link, so a directory that is swapped for a link
-//! cannot lead a walk out of its tree. The modules `unix` and `windows` export the same names.
+//! Directory entries are accessed through an open [`Dir`], and symbolic links are never followed, so replacing a
+//! directory with a link cannot lead a walk out of its tree. The modules `unix` and `windows` export the same names.
 
 pub mod clock;
 pub mod consent;
@@ -46,5 +46,6 @@ pub use self::{
     status::{ExtendedAttributes, FileId, FileKind, FileStatus, FileSystemSpace, FileTime},
 };
 
-/// Linux watches single directories, so excluded ones cost no watch. Other systems watch a whole tree at once.
+/// Whether one watch covers a whole directory tree. Linux instead watches individual directories, so excluded
+/// directories need no watch there.
 pub const WATCHES_TREES: bool = !cfg!(target_os = "linux");

@@ -1,6 +1,7 @@
-//! The connection between a daemon and the commands of its machine: a Unix socket, or a named pipe on Windows.
+//! The connection between a daemon and the command-line clients on its machine: a Unix socket, or a named pipe on
+//! Windows.
 //!
-//! A pipe cannot be closed in one direction, so a protocol on it must mark the end of a request itself.
+//! A named pipe cannot be half-closed, so a protocol that uses this connection must mark the end of a request itself.
 
 #[cfg(unix)]
 mod unix;
@@ -27,11 +28,11 @@ pub enum LocalUser {
 /// Why [`connect`] failed.
 #[derive(Debug)]
 pub enum LocalConnectError {
-    /// Nothing listens.
+    /// No daemon is listening.
     NoDaemon,
     /// This user may not connect.
     Denied,
-    /// What listens is not known to be the daemon.
+    /// The listening process cannot be verified to be the daemon.
     Untrusted(PlatformError),
 }
 

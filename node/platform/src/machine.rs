@@ -1,4 +1,4 @@
-//! This machine's name, identifier and battery.
+//! Queries this machine's host name, identifier and battery status.
 
 #[cfg(unix)]
 mod unix;

@@ -1,10 +1,11 @@
-//! What the marks mean that Windows and macOS put on files. Every system compiles the rules, so that each tests them.
+//! Interprets the file attributes, flags and tags of Windows and macOS. The logic is compiled on every system, so that
+//! it is tested on all of them.
 
 use std::{ffi::OsStr, io};
 
 use crate::{Dir, FileHandle as _, FileKind};
 
-/// Where Finder has a file's tags, with their colours.
+/// The extended attribute in which Finder stores a file's tags and their colours.
 const FINDER_TAGS: &[u8] = b"com.apple.metadata:_kMDItemUserTags";
 
 /// The `FILE_ATTRIBUTE_*` bits of an entry (MS-FSCC, "File Attributes").
@@ -25,7 +26,7 @@ impl WindowsAttributes {
     }
 
     pub(crate) fn kind(self, reparse_tag: u32) -> FileKind {
-        /// Marks a link. Compressed, deduplicated and cloud files have tags without it.
+        /// The reparse tag bit that marks a link. The tags of compressed, deduplicated and cloud files do not have it.
         const NAME_SURROGATE: u32 = 0x2000_0000;
         // A reparse point whose tag is not reported may lead anywhere.
         if self.has(Self::REPARSE_POINT) && (reparse_tag & NAME_SURROGATE != 0 || reparse_tag == 0) {
@@ -37,19 +38,20 @@ impl WindowsAttributes {
         }
     }
 
-    /// Whether it is a junction that Windows has for old programs, such as `Documents\My Music`. The names of these
-    /// depend on the system's language.
+    /// Returns whether the entry is a junction that Windows keeps for compatibility with old programs, such as
+    /// `Documents\My Music`. These cannot be recognised by name, because their names depend on the system's language.
     pub(crate) fn is_system_junction(self, reparse_tag: u32) -> bool {
         self.kind(reparse_tag) == FileKind::Junction && self.has(Self::DIRECTORY | Self::HIDDEN | Self::SYSTEM)
     }
 
-    /// Windows hides a placeholder's other bits from some programs. A directory with this one may still have files
-    /// that are on the disk, and listing it fetches only names.
+    /// Returns whether the entry is a cloud placeholder. Only one bit is tested, because Windows hides a placeholder's
+    /// other bits from some programs. A directory never counts: it may still contain local files, and listing it
+    /// fetches only names.
     pub(crate) fn is_placeholder(self) -> bool {
         self.has(Self::RECALL_ON_DATA_ACCESS) && !self.has(Self::DIRECTORY)
     }
 
-    /// Returns the attributes that hide the entry, unless it is hidden.
+    /// Returns the attributes with the hidden bit set, or `None` if it is already set.
     pub(crate) fn hidden(self) -> Option<u32> {
         (!self.has(Self::HIDDEN)).then_some(self.0 | Self::HIDDEN)
     }
@@ -63,15 +65,16 @@ pub(crate) fn is_dataless(flags: u32) -> bool {
 }
 
 impl Dir {
-    /// Returns whether an entry is a [placeholder](crate::FileStatus::is_placeholder). Costs no call on Linux.
+    /// Returns whether an entry is a [placeholder](crate::FileStatus::is_placeholder). Makes no system call on Linux.
     pub fn has_placeholder(&self, name: &OsStr) -> bool {
         !cfg!(target_os = "linux") && self.status_of(name).is_ok_and(|status| status.is_placeholder)
     }
 
-    /// Gives Finder's tags of the file `name` to the file that is about to replace it. Does nothing outside macOS.
+    /// Copies the Finder tags of the file `name` to the file `new` in `into`, which is about to replace it. Does
+    /// nothing outside macOS.
     pub fn pass_on_tags(&self, name: &str, into: &Self, new: &str) {
         if cfg!(target_os = "macos") {
-            // A tag is no reason to hold back another machine's edit.
+            // Failing to copy a tag must not block another machine's edit.
             let _lost = self.copy_attribute(name, into, new, FINDER_TAGS);
         }
     }

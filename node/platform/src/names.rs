@@ -1,11 +1,12 @@
-//! The names that Windows reserves ("Naming Files, Paths, and Namespaces"). Its disks do so on other systems too.
+//! Recognises the file names that Windows reserves ("Naming Files, Paths, and Namespaces"). Windows file systems
+//! reserve them on other operating systems too.
 
-/// Returns whether no name may have `character`.
+/// Returns whether Windows forbids `character` in file names.
 pub fn is_reserved_character(character: char) -> bool {
     character < ' ' || r#"<>:"/\|?*"#.contains(character)
 }
 
-/// Returns whether programs take `name` for a device. An extension makes no difference.
+/// Returns whether Windows programs treat `name` as a device, such as `NUL`. Any extension is ignored.
 pub fn is_device_name(name: &str) -> bool {
     let stem = name.split('.').next().unwrap_or_default().trim_end_matches(' ').to_ascii_lowercase();
     let port = stem.strip_prefix("com").or_else(|| stem.strip_prefix("lpt"));

@@ -1,4 +1,4 @@
-//! What the network layer needs to know of the operating system and the processor.
+//! Operating system and CPU details that the network layer depends on.
 
 use std::{io, net::Ipv4Addr};
 
@@ -7,12 +7,12 @@ use std::{io, net::Ipv4Addr};
 /// Winsock's documentation).
 pub const REBIND_NEEDS_REUSE_ADDRESS: bool = !cfg!(windows);
 
-/// What a bind that is denied means, to be followed by the port. Windows has no privileged ports, but Hyper-V reserves
-/// whole ranges, and a program can claim a port exclusively.
+/// A message fragment that explains a denied bind, to be followed by the port. Windows has no privileged ports, but
+/// Hyper-V reserves whole ranges, and a program can claim a port exclusively.
 pub const BIND_DENIED: &str =
     if cfg!(windows) { "Windows or another program has reserved" } else { "this user may not use" };
 
-/// Returns whether a receive error on a UDP socket only says that an earlier datagram ran out of hops.
+/// Returns whether a receive error on a UDP socket only reports that the TTL of an earlier datagram expired.
 pub fn is_expired_datagram(error: &io::Error) -> bool {
     const WSAENETRESET: i32 = 10052;
     cfg!(windows) && error.raw_os_error() == Some(WSAENETRESET)

@@ -1,4 +1,5 @@
-//! Finds the programs that write to a file where no lease can.
+//! Detects whether a program has a file open for writing by searching `/proc`, for cases in which a file lease cannot
+//! be used.
 
 use std::{
     cell::OnceCell,
@@ -10,17 +11,18 @@ use std::{
 
 use crate::{FileId, link_status, status};
 
-/// The descriptors of the processes that this user may look at, listed at the first question. Only Linux shows any.
+/// The file descriptors of all processes that this user may inspect, listed on first use. The list is empty except on
+/// Linux.
 #[derive(Default, Debug)]
 pub struct OpenFiles(OnceCell<HashMap<OsString, Vec<PathBuf>>>);
 
 impl OpenFiles {
-    /// Returns whether a file is known to be open for writing. Only descriptors with its `name` are followed, because
-    /// others may lead to a share that hangs. Blocks.
+    /// Returns whether a file is known to be open for writing. Only descriptors with the file's `name` are examined,
+    /// because others may lead to a network share that hangs. Blocks.
     pub fn has_writer(&self, name: &str, id: FileId) -> bool {
         let Some(descriptors) = self.0.get_or_init(descriptors_by_name).get(OsStr::new(name)) else { return false };
         descriptors.iter().any(|descriptor| {
-            // The link's own mode shows how the file was opened.
+            // The mode of the link in `/proc` shows whether the file was opened for writing.
             link_status(descriptor).is_ok_and(|link| link.mode & 0o200 != 0)
                 && status(descriptor).is_ok_and(|file| file.id == id)
         })

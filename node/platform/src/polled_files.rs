@@ -1,23 +1,25 @@
-//! Notices writes to files that stay open, where the system's watches do not.
+//! Polls files that stay open, to detect writes that the system's watches do not report.
 
 use std::{collections::HashMap, path::PathBuf};
 
 use crate::{FileStatus, link_status};
 
-/// FSEvents reports a write when the file is closed, and a database may stay open for weeks.
+/// Whether the watches miss writes to open files. FSEvents on macOS reports a write only when the file is closed, and a
+/// database may stay open for weeks.
 pub const WATCH_MISSES_OPEN_FILES: bool = cfg!(target_os = "macos");
 
-/// Each costs one call at every poll. A scan finds the changes of further ones.
+/// Maximum number of polled files, since each costs one system call per poll. Changes to further files are found by
+/// scans.
 const MAX_FILES: usize = 1024;
 
-/// Files with the status that each had at the last look. None is held open. Every method blocks.
+/// A set of polled files, each with its status at the last poll. None is held open. Every method blocks.
 #[derive(Default, Debug)]
 pub struct PolledFiles(HashMap<PathBuf, FileStatus>);
 
 impl PolledFiles {
-    /// Polls a file until it is gone.
+    /// Starts polling a file, until the file is removed.
     pub fn add(&mut self, path: PathBuf) {
-        // A newer status of a known file would hide the writes since the last poll.
+        // Keep the status of a file that is already polled. Refreshing it would hide the writes since the last poll.
         if self.0.len() < MAX_FILES
             && !self.0.contains_key(&path)
             && let Ok(status) = link_status(&path)

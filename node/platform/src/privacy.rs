@@ -1,4 +1,5 @@
-//! Keeps secrets and the data directory from other users: by modes on Unix, by access control lists on Windows.
+//! Protects secrets and the data directory from other users, with file modes on Unix and access control lists on
+//! Windows.
 
 #[cfg(unix)]
 mod unix;

@@ -1,4 +1,5 @@
-//! This process: its stack, its resources, the signals that stop it, and the programs that it runs.
+//! Manages the current process: its stack size, its resource usage, the signals that stop it, and the helper programs
+//! that it runs.
 
 #[cfg(unix)]
 mod unix;
@@ -21,27 +22,27 @@ pub use self::windows::*;
 /// Resource usage of this process.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct ProcessStats {
-    /// Processor time, in the program and in the kernel.
+    /// CPU time, in user mode and in the kernel.
     pub cpu: Duration,
-    /// The resident or working set.
+    /// The size of the resident set (the working set on Windows).
     pub resident_bytes: u64,
     /// File descriptors, or on Windows handles of any kind.
     pub open_files: u64,
 }
 
-/// Prepares a program that works for the daemon. Dropping its handle ends it.
+/// Builds the command for a helper program of the daemon. Dropping the child's handle kills it.
 pub fn helper_command(path: &Path) -> Command {
     let mut program = Command::new(path);
-    // A daemon without a console would otherwise open a window for it.
+    // A daemon without a console would otherwise open a console window for the helper.
     #[cfg(windows)]
     program.creation_flags(windows_sys::Win32::System::Threading::CREATE_NO_WINDOW);
-    // The daemon's standard output is for its `ready` line, and its join code is not for others.
+    // The helper must not write to the daemon's standard output, which carries the `ready` line, nor see its join code.
     program.stdin(Stdio::piped()).stdout(Stdio::null()).kill_on_drop(true);
     program.env_remove("P2P_NODE_JOIN").env_remove("NOTIFY_SOCKET");
     program
 }
 
-/// Runs a program for the daemon with `input` on its standard input, and says why if it fails.
+/// Runs a helper program with `input` on its standard input. Returns the reason if it fails.
 pub async fn run_helper(path: PathBuf, arguments: Vec<String>, input: String) -> Result<(), String> {
     let command = path.display();
     let mut program = helper_command(&path);

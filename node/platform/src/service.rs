@@ -1,4 +1,4 @@
-//! The user's own daemon as a service that starts at login.
+//! Installs and runs the user's daemon as a service that starts at login.
 
 mod launchd;
 #[cfg(unix)]
@@ -22,32 +22,34 @@ pub use self::windows::*;
 use crate::error::{PlatformError, Result};
 
 const NAME: &str = "p2p-node";
-/// The folder of the mount markers. On macOS, [`NAME`] in the same place is the data directory.
+/// The name of the directory for mount markers. It differs from [`NAME`], because on macOS that is the data directory
+/// in the same location.
 const MARKERS: &str = "p2p-node-service";
-/// In the data directory, for a daemon whose output goes to no journal.
+/// The log file in the data directory, for a daemon whose output does not go to a system journal.
 const LOG_FILE: &str = "daemon.log";
 const OLD_LOG_FILE: &str = "daemon.old.log";
-/// A longer log becomes the old one.
+/// A log that exceeds this size is rotated to `OLD_LOG_FILE`.
 const MAX_LOG_BYTES: u64 = 8 << 20;
 
 /// What a daemon tells its service manager.
 #[derive(Clone, Copy, Debug)]
 pub enum ServiceState<'a> {
-    /// It needs this much more time to start.
+    /// The daemon needs this much more time to start.
     Starting(Duration),
-    /// It serves.
+    /// The daemon is ready to serve requests.
     Ready,
-    /// It has begun to stop.
+    /// The daemon has begun to stop.
     Stopping,
-    /// It ends for this reason.
+    /// The daemon is exiting for this reason.
     Failed(&'a str),
 }
 
-/// A daemon that was just started. One that no manager watches is a child, with the path of its log.
+/// A daemon that was just started. If no service manager supervises it, this holds the child process and the path of
+/// its log.
 pub struct StartedService(Option<(Child, PathBuf)>);
 
 impl StartedService {
-    /// Starts a `program` that outlasts this one, and logs into `data_dir`.
+    /// Starts `program` as a detached process that outlives this one and logs to a file in `data_dir`.
     pub fn detach(program: Command, data_dir: &Path) -> Result<Self> {
         let started = open_log(data_dir).and_then(|log| start_detached(program, log));
         started.map(|child| Self(Some((child, data_dir.join(LOG_FILE))))).map_err(|why| {
@@ -55,7 +57,8 @@ impl StartedService {
         })
     }
 
-    /// Waits until a daemon without a manager has ended, and says why. Cancel-safe.
+    /// Waits until an unsupervised daemon has exited, and returns the reason from its log. Never returns for a
+    /// supervised daemon. Cancel-safe.
     pub async fn failure(self) -> PlatformError {
         const POLL_INTERVAL: Duration = Duration::from_millis(100);
         let Some((mut daemon, log)) = self.0 else { return std::future::pending().await };
@@ -72,14 +75,14 @@ impl StartedService {
 }
 
 impl ServiceManager {
-    /// Returns the file by which the service's daemon knows that it has run on `data_dir`. It lies among the user's
-    /// settings, because nothing on an unmounted disk can say that.
+    /// Returns the path of the marker file which records that the service has run on `data_dir` before. It is stored
+    /// with the user's settings, because a file in the data directory is not visible while its disk is unmounted.
     pub fn mount_marker(&self, data_dir: &Path) -> PathBuf {
         let hash = blake3::hash(data_dir.as_os_str().as_encoded_bytes());
         self.markers.join(format!("started-{}", &hash.to_hex()[..16]))
     }
 
-    /// Lets a later service begin on an empty directory.
+    /// Removes the mount markers, so that a service installed later may start with an empty data directory.
     fn remove_markers(&self) {
         let _absent = fs::remove_dir_all(&self.markers);
     }

@@ -1,4 +1,4 @@
-//! Commands and paths as they are typed: in a POSIX shell, or in PowerShell and cmd.
+//! Quotes and expands commands and paths for the user's shell: a POSIX shell, or PowerShell and cmd on Windows.
 
 use std::{
     borrow::Cow,
@@ -7,7 +7,7 @@ use std::{
     path::{MAIN_SEPARATOR, Path, is_separator},
 };
 
-/// How a full path begins, for hints.
+/// How an absolute path begins on this system, for use in hints.
 pub const ROOT_EXAMPLE: &str = if cfg!(windows) { r"C:\" } else { "/" };
 
 /// Returns this program's arguments. Windows' shells leave `~/` to the program, so it is expanded here.
@@ -16,7 +16,7 @@ pub fn arguments() -> Vec<OsString> {
     env::args_os().map(|word| expanded(&word).map_or(word, OsString::from)).collect()
 }
 
-/// Expands a path that begins with `~/`. The result has forward slashes, so that it can be a pattern too.
+/// Expands a path that begins with `~/`. The result uses forward slashes, so that it also works as an exclude pattern.
 pub fn in_home(typed: &str) -> Option<String> {
     let rest = typed.strip_prefix('~')?.strip_prefix(is_separator)?;
     Some(env::home_dir()?.join(rest).to_string_lossy().replace(MAIN_SEPARATOR, "/"))
@@ -28,7 +28,8 @@ pub fn quote(path: &Path) -> String {
     if cfg!(windows) { quote_for_windows(text) } else { quote_for_posix(text) }
 }
 
-/// Prepares a command for splitting by POSIX rules. On Windows, its backslashes are parts of paths and escape nothing.
+/// Prepares a command for splitting by POSIX rules. On Windows, its backslashes are escaped, because they are path
+/// separators there.
 pub fn to_posix(command: &str) -> Cow<'_, str> {
     if cfg!(windows) { escape_backslashes(command).into() } else { command.into() }
 }
@@ -41,7 +42,8 @@ fn quote_for_posix(text: String) -> String {
     if is_plain(&text, "/._-+,:@%") { text } else { format!("'{}'", text.replace('\'', r"'\''")) }
 }
 
-/// Both shells read double quotes. Text that one of them would expand there gets PowerShell's single quotes.
+/// Quotes text for PowerShell and cmd, which both accept double quotes. Text that either would expand inside double
+/// quotes gets PowerShell's single quotes instead.
 fn quote_for_windows(text: String) -> String {
     if is_plain(&text, r"\/._-+:") {
         text

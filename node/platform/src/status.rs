@@ -1,11 +1,11 @@
-//! What every system says of a file or a disk.
+//! Platform-independent types for the status of a file or a file system.
 
 use std::collections::BTreeMap;
 
 /// Seconds since the Unix epoch, and nanoseconds after them.
 pub type FileTime = (i64, u32);
 
-/// Values by name. On Linux, access control lists are among them.
+/// Extended attribute values by name. On Linux, they include access control lists.
 pub type ExtendedAttributes = BTreeMap<Vec<u8>, Vec<u8>>;
 
 /// The type of a directory entry.
@@ -25,58 +25,59 @@ pub enum FileKind {
 /// Identifies a file while its disk stays mounted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FileId {
-    /// The number of the file system.
+    /// The device number of the file system.
     pub device: u64,
-    /// The number of the file in it.
+    /// The number of the file within its file system.
     pub inode: u64,
 }
 
-/// The attributes that one call returns.
+/// The metadata of a file, as returned by one `stat` call.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FileStatus {
-    /// Its type.
+    /// The file's type.
     pub kind: FileKind,
-    /// Its identity.
+    /// The file's identity.
     pub id: FileId,
-    /// Its length in bytes.
+    /// The file's length in bytes.
     pub size: u64,
-    /// The bytes that it takes on the disk.
+    /// The number of bytes allocated on disk.
     pub allocated: u64,
     /// The permission, set-id and sticky bits.
     pub mode: u32,
-    /// The numbers of its user and group.
+    /// The user id and the group id.
     pub owner: (u32, u32),
-    /// The number of its names.
+    /// The number of hard links.
     pub links: u64,
-    /// The last change of its content, which programs can set.
+    /// When the content was last modified (mtime). Programs can set this time.
     pub modified: FileTime,
-    /// The last change of any kind, which they cannot.
+    /// When the content or metadata was last changed (ctime). Programs cannot set this time.
     pub changed: FileTime,
-    /// Whether its content is only in a cloud, such as OneDrive or iCloud. Reading it would download it, or fail under
-    /// launchd. On macOS, a directory can be one too.
+    /// Whether the file is a placeholder whose content is only in a cloud, such as OneDrive or iCloud. Reading it would
+    /// download it, or fail under launchd. On macOS, a directory can be a placeholder too.
     pub is_placeholder: bool,
 }
 
 impl FileStatus {
-    /// Returns whether nothing shows a write between the two. A file system may allocate blocks later.
+    /// Returns whether `later` shows no sign of a write since this status. The allocated size is ignored, because a
+    /// file system may allocate blocks lazily.
     pub fn has_same_content(&self, later: &Self) -> bool {
         (self.id, self.size, self.modified) == (later.id, later.size, later.modified)
     }
 }
 
-/// The room on a file system. One that does not know reports zeros.
+/// The capacity and free space of a file system. A file system that does not know them reports zeros.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FileSystemSpace {
     /// The unit in which files take space, in bytes.
     pub block_bytes: u64,
-    /// Its size.
+    /// The total size in bytes.
     pub total_bytes: u64,
-    /// What an ordinary user may still write.
+    /// The number of bytes that an unprivileged user may still write.
     pub free_bytes: u64,
-    /// The number of files that it can hold.
+    /// The number of files that the file system can hold.
     pub total_files: u64,
-    /// The number that an ordinary user may still create.
+    /// The number of files that an unprivileged user may still create.
     pub free_files: u64,
-    /// Whether it is mounted read-only.
+    /// Whether the file system is mounted read-only.
     pub is_read_only: bool,
 }

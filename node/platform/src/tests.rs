@@ -1,4 +1,4 @@
-//! What the layers above rely on, on every system.
+//! Tests the file system behaviour that the other crates rely on, on every operating system.
 
 use std::{
     fs,
@@ -57,7 +57,7 @@ fn a_batch_is_synced_in_a_hidden_directory() {
 fn tags_are_passed_on_without_the_other_attributes() {
     let files = TwoFiles::new();
     let old = files.dir.open_file("a").unwrap();
-    // Linux refuses the name that Finder uses.
+    // Use a different attribute name, because Linux rejects the one that Finder uses.
     match old.set_extended_attribute(b"user.tags", Some(b"Red")) {
         Err(why) if is_unsupported(&why) => return,
         tagged => tagged.unwrap(),
@@ -118,7 +118,7 @@ fn a_time_outlasts_its_writer() {
     assert_eq!(["c", "."].map(|name| files.dir.status_of(name).unwrap().modified), [time; 2]);
 }
 
-/// Records of earlier releases have the time that the standard library reports.
+/// The birth time must match the standard library's, because records written by earlier releases contain that value.
 #[cfg(all(unix, not(target_env = "musl")))]
 #[test]
 fn the_birth_time_is_that_of_the_standard_library() {
@@ -203,7 +203,7 @@ mod windows {
     fn a_junction_is_not_entered() {
         let files = TwoFiles::new();
         let (dir, name) = if watch_defect().is_some() {
-            // Wine makes no junctions, but opens the host's mount points as such.
+            // Wine cannot create junctions, but presents the host's mount points as junctions.
             (Dir::open(r"Z:\".as_ref()).unwrap(), "proc")
         } else {
             files.dir.create_directory("d", 0o755).unwrap();

@@ -1,6 +1,6 @@
-//! Linux and macOS: calls by path, and the meaning of errors.
+//! File operations on Linux and macOS: functions that take a path, and the classification of errors.
 
-// The widths of the system's fields differ between systems.
+// The casts are needed because the widths of the C types differ between systems.
 #![allow(clippy::unnecessary_cast, clippy::useless_conversion)]
 
 mod bulk_io;
@@ -43,10 +43,11 @@ use crate::{FileId, FileKind, FileStatus, FileSystemSpace};
 /// Whether files have modes, owners and extended attributes.
 pub const HAS_MODES: bool = true;
 
-/// `NONBLOCK` avoids a hang if a file was replaced by a pipe since it was listed.
+/// The flags for opening a file to read. `NONBLOCK` avoids a hang if the file was replaced by a pipe since it was
+/// listed.
 const READ: OFlags = OFlags::RDONLY.union(OFlags::NONBLOCK).union(OFlags::CLOEXEC);
 
-/// Returns the status of what `path` leads to.
+/// Returns the status of `path`, following symbolic links.
 pub fn status(path: &Path) -> io::Result<FileStatus> {
     Ok(status_from(&rustix::fs::stat(path)?))
 }
@@ -56,7 +57,7 @@ pub fn link_status(path: &Path) -> io::Result<FileStatus> {
     Ok(status_from(&rustix::fs::lstat(path)?))
 }
 
-/// Opens what `path` leads to for reading.
+/// Opens `path` for reading, following symbolic links.
 pub fn open_file(path: &Path) -> io::Result<File> {
     lease::open_past_lease(|| rustix::fs::open(path, READ, Mode::empty()))
 }
@@ -66,7 +67,7 @@ pub fn open_private_file(path: &Path) -> io::Result<File> {
     private_file_options().read(true).write(true).create(true).truncate(false).open(path)
 }
 
-/// Returns options with which only this user can read a new file.
+/// Returns `OpenOptions` that create a file which only this user can read.
 pub fn private_file_options() -> OpenOptions {
     OpenOptions::new().mode(0o600).clone()
 }
@@ -81,17 +82,17 @@ pub fn sync_directory(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
 }
 
-/// Moves or removes something. No open file stands in the way of that here.
+/// Runs `change`, which moves or removes a file. It needs no retries on Unix, where open files do not prevent that.
 pub fn retry_while_open<T>(mut change: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     change()
 }
 
-/// Returns whether another program keeps a file from being moved, which none can here.
+/// Returns whether another program prevents a file from being moved, which is never the case on Unix.
 pub fn is_held_open(_: &File) -> bool {
     false
 }
 
-/// Returns the Unix time at which a file was made. A file system that does not keep that may report zero.
+/// Returns the Unix time at which a file was created. A file system that does not store it may report zero.
 pub fn birth_time(path: &Path) -> Option<Duration> {
     #[cfg(target_os = "linux")]
     return birth_time_at(rustix::fs::CWD, path);
@@ -99,7 +100,8 @@ pub fn birth_time(path: &Path) -> Option<Duration> {
     path.metadata().ok()?.created().ok()?.duration_since(std::time::UNIX_EPOCH).ok()
 }
 
-/// The standard library has this time only with glibc. Records depend on it, so the static program must find the same.
+/// Reads the birth time with statx(2), because the standard library provides it only with glibc. Records depend on this
+/// time, so the static build must get the same value.
 #[cfg(target_os = "linux")]
 fn birth_time_at(directory: impl std::os::fd::AsFd, path: &Path) -> Option<Duration> {
     use rustix::fs::{AtFlags, StatxFlags, statx};
@@ -109,20 +111,21 @@ fn birth_time_at(directory: impl std::os::fd::AsFd, path: &Path) -> Option<Durat
     Some(Duration::new(born.tv_sec.try_into().ok()?, born.tv_nsec))
 }
 
-/// Rounds a time down to one that the system can give a file.
+/// Rounds a time down to one that the system can store as a file time. On Unix, it is unchanged.
 pub fn storable_time(time: crate::FileTime) -> crate::FileTime {
     time
 }
 
-/// Says which changes the system's watches are known to miss.
+/// Describes the changes that the system's watches are known to miss, if any.
 pub fn watch_defect() -> Option<&'static str> {
     None
 }
 
-/// Returns whether all changes below `path` pass through this system, and so reach its watches. Those on a network
-/// share or behind a FUSE driver need not. `false` may also mean that this is unknown. Blocks.
+/// Returns whether all changes below `path` go through this machine's kernel, and so reach its watches. Changes on a
+/// network share or behind a FUSE driver may not. `false` can also mean that this is unknown. Blocks.
 pub fn is_on_local_disk(path: &Path) -> bool {
-    /// From statfs(2): ext2 to ext4, XFS, Btrfs, F2FS, tmpfs and overlayfs. Then ZFS and bcachefs.
+    /// The magic numbers of local file systems: ext2 to ext4, XFS, Btrfs, F2FS, tmpfs and overlayfs from statfs(2),
+    /// then ZFS and bcachefs.
     #[cfg(target_os = "linux")]
     const LOCAL_TYPES: [u32; 8] =
         [0xef53, 0x5846_5342, 0x9123_683e, 0xf2f5_2010, 0x0102_1994, 0x794c_7630, 0x2fc1_2fc1, 0xca45_1a4e];
@@ -138,7 +141,7 @@ pub fn create_private_directory(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
 
-/// Returns the room on the disk of `path`.
+/// Returns the capacity and free space of the file system that contains `path`.
 pub fn disk_space(path: &Path) -> io::Result<FileSystemSpace> {
     Ok(space_from(&rustix::fs::statvfs(path)?))
 }
@@ -153,27 +156,28 @@ pub fn open_file_limit() -> u64 {
     rustix::process::getrlimit(rustix::process::Resource::Nofile).current.unwrap_or(u64::MAX)
 }
 
-/// Returns the number of the user that this process acts as.
+/// Returns the effective user id of this process.
 pub fn current_user() -> u32 {
     rustix::process::geteuid().as_raw()
 }
 
-/// Returns the number of the group that this process gives to new files.
+/// Returns the effective group id of this process, which new files get.
 pub fn current_group() -> u32 {
     rustix::process::getegid().as_raw()
 }
 
-/// Returns whether this process may give files to other users.
+/// Returns whether this process may change the owner of files.
 pub fn is_superuser() -> bool {
     current_user() == 0
 }
 
-/// Returns the name or path with these bytes.
+/// Converts raw bytes into a file name or path.
 pub fn os_str(bytes: &[u8]) -> Cow<'_, OsStr> {
     OsStr::from_bytes(bytes).into()
 }
 
-/// Returns whether the file system lacks the operation. `NOTSUP` and `OPNOTSUPP` differ on macOS.
+/// Returns whether an error means that the file system does not support the operation. `NOTSUP` and `OPNOTSUPP` differ
+/// on macOS.
 pub fn is_unsupported(why: &io::Error) -> bool {
     is_one_of(why, &[Errno::INVAL, Errno::NOSYS, Errno::NOTSUP, Errno::OPNOTSUPP, Errno::NOTTY])
 }
@@ -183,17 +187,18 @@ pub fn is_other_kind(why: &io::Error) -> bool {
     is_one_of(why, &[Errno::LOOP, Errno::NOTDIR, Errno::ISDIR, Errno::MLINK, Errno::NXIO])
 }
 
-/// Returns whether the disk or the process has run out of something.
+/// Returns whether an error means that disk space, quota or file descriptors have run out.
 pub fn is_exhausted(why: &io::Error) -> bool {
     is_one_of(why, &[Errno::NOSPC, Errno::DQUOT, Errno::MFILE, Errno::NFILE])
 }
 
-/// Returns whether the failure to make a symbolic link in a writable directory means that the disk has none.
+/// Returns whether a failure to create a symbolic link in a writable directory means that the file system does not
+/// support links.
 pub fn refuses_links(why: &io::Error) -> bool {
     is_unsupported(why) || is_one_of(why, &[Errno::PERM, Errno::ACCESS, Errno::IO])
 }
 
-/// Returns the error of a sector that cannot be read.
+/// Returns the error that the system reports for an unreadable sector.
 pub fn media_error() -> io::Error {
     Errno::IO.into()
 }
@@ -257,7 +262,8 @@ fn raw_mode(mode: u32) -> Mode {
     Mode::from_raw_mode(mode as rustix::fs::RawMode)
 }
 
-/// The access time becomes the present, because FUSE 2 ignores a call that omits it.
+/// Returns the timestamps that set a modification time. The access time is set to now, because FUSE 2 ignores a call
+/// that omits it.
 fn timestamps((seconds, nanoseconds): crate::FileTime) -> rustix::fs::Timestamps {
     let time = |tv_sec, tv_nsec| rustix::fs::Timespec { tv_sec, tv_nsec };
     rustix::fs::Timestamps {

@@ -1,4 +1,4 @@
-//! Acting for another user, as root does for the system service.
+//! Acts on behalf of another user, as root does for the system service.
 
 #[cfg(unix)]
 mod unix;
@@ -10,5 +10,6 @@ pub use self::unix::*;
 #[cfg(windows)]
 pub use self::windows::*;
 
-/// Whether a node can be a system service with a user of its own, which others reach by a group or with sudo.
+/// Whether a node can run as a system service under a dedicated user, which other users access through a group or with
+/// sudo.
 pub const HAS_SYSTEM_SERVICE: bool = cfg!(unix);

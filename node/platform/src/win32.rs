@@ -1,4 +1,4 @@
-//! Conventions that Win32 calls share.
+//! Helpers for calling the Win32 API.
 
 #![allow(unsafe_code)]
 
@@ -17,7 +17,7 @@ pub(crate) fn wide(text: &str) -> Vec<u16> {
     text.encode_utf16().chain([0]).collect()
 }
 
-/// Reads the result of a call that returns zero and sets the last error if it fails.
+/// Converts the result of a Win32 call that returns zero and sets the last error on failure.
 pub(crate) fn check(result: i32) -> io::Result<()> {
     if result == 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }

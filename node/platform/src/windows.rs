@@ -1,6 +1,7 @@
-//! Windows: calls by path, and the meaning of errors. The standard library lifts the limit of 260 characters.
+//! File operations on Windows: functions that take a path, and the classification of errors. The standard library
+//! handles paths that exceed the limit of 260 characters.
 
-// No maintained library opens, moves and lists entries through their directory's handle.
+// Unsafe code is needed because no maintained library opens, moves and lists entries relative to a directory handle.
 #![allow(unsafe_code)]
 
 mod bulk_io;
@@ -39,17 +40,18 @@ use crate::{FileStatus, FileSystemSpace, FileTime, privacy::windows::OwnerOnly, 
 
 /// Whether files have modes, owners and extended attributes.
 pub const HAS_MODES: bool = false;
-/// The finest step of file times.
+/// The resolution of file times.
 const TIME_STEP_NANOSECONDS: u32 = 100;
 
 static IS_WINE: LazyLock<bool> = LazyLock::new(|| windows_registry::LOCAL_MACHINE.open(r"Software\Wine").is_ok());
 
-/// Opens a file or directory. With the right to read attributes alone, no other program's handle is in the way.
+/// Opens a file or directory. If `access` only allows reading attributes, other programs' handles cannot cause a
+/// sharing violation.
 fn open_path(path: &Path, access: u32, flags: u32) -> io::Result<File> {
     OpenOptions::new().access_mode(access).custom_flags(FILE_FLAG_BACKUP_SEMANTICS | flags).open(path)
 }
 
-/// Returns the status of what `path` leads to.
+/// Returns the status of `path`, following junctions and symbolic links.
 pub fn status(path: &Path) -> io::Result<FileStatus> {
     open_path(path, FILE_READ_ATTRIBUTES, 0)?.status()
 }
@@ -59,7 +61,7 @@ pub fn link_status(path: &Path) -> io::Result<FileStatus> {
     open_path(path, FILE_READ_ATTRIBUTES, FILE_FLAG_OPEN_REPARSE_POINT)?.status()
 }
 
-/// Opens what `path` leads to for reading.
+/// Opens `path` for reading, following junctions and symbolic links.
 pub fn open_file(path: &Path) -> io::Result<File> {
     open_path(path, GENERIC_READ, 0)
 }
@@ -96,8 +98,8 @@ pub fn sync_directory(path: &Path) -> io::Result<()> {
     Dir::open(path)?.sync()
 }
 
-/// Moves or removes something, and tries for half a second while that is refused. Virus scanners and the search index
-/// open each new file for a moment, which also keeps its directory in place.
+/// Runs `change`, which moves or removes a file, and retries for half a second while it is refused. Virus scanners and
+/// the search indexer open each new file for a moment, which also prevents moving its directory.
 pub fn retry_while_open<T>(mut change: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     for milliseconds in [2, 8, 30, 120, 340] {
         match change() {
@@ -110,22 +112,22 @@ pub fn retry_while_open<T>(mut change: impl FnMut() -> io::Result<T>) -> io::Res
     change()
 }
 
-/// Returns the Unix time at which a file was made.
+/// Returns the Unix time at which a file was created.
 pub fn birth_time(path: &Path) -> Option<Duration> {
     birth_time_from(&path.metadata().ok()?)
 }
 
-/// Wine reports the time of the last change instead.
+/// Returns the creation time, or `None` under Wine, which reports the time of the last change instead.
 fn birth_time_from(found: &Metadata) -> Option<Duration> {
     found.created().ok()?.duration_since(UNIX_EPOCH).ok().filter(|_| !*IS_WINE)
 }
 
-/// Rounds a time down to one that the system can give a file.
+/// Rounds a time down to one that the system can store as a file time.
 pub fn storable_time((seconds, nanoseconds): FileTime) -> FileTime {
     (seconds, nanoseconds - nanoseconds % TIME_STEP_NANOSECONDS)
 }
 
-/// Says which changes the system's watches are known to miss.
+/// Describes the changes that the system's watches are known to miss, if any.
 pub fn watch_defect() -> Option<&'static str> {
     IS_WINE.then_some("Wine does not report all changes in subfolders")
 }
@@ -135,7 +137,7 @@ pub fn is_on_local_disk(_path: &Path) -> bool {
     false
 }
 
-/// Returns the room on the disk of `path`.
+/// Returns the capacity and free space of the file system that contains `path`.
 pub fn disk_space(path: &Path) -> io::Result<FileSystemSpace> {
     information::disk_space(&open_path(path, FILE_READ_ATTRIBUTES, 0)?)
 }
@@ -151,17 +153,18 @@ pub fn is_on_same_device(one: &Path, other: &Path) -> bool {
     drive(one).is_some_and(|first| drive(other) == Some(first))
 }
 
-/// Returns whether `path` is in a mounted store. Only Linux mounts one.
+/// Returns whether `path` is in a mounted store. This is always `false`, because the store can be mounted only on
+/// Linux.
 pub fn is_in_store_mount(_: &Path) -> bool {
     false
 }
 
-/// Returns the number that every file shows as its user.
+/// Returns the placeholder user id that is reported for every file.
 pub fn current_user() -> u32 {
     0
 }
 
-/// Returns the number that every file shows as its group.
+/// Returns the placeholder group id that is reported for every file.
 pub fn current_group() -> u32 {
     0
 }
@@ -171,17 +174,17 @@ pub fn open_file_limit() -> u64 {
     u64::MAX
 }
 
-/// Returns whether this process may give files to other users.
+/// Returns whether this process may change the owner of files.
 pub fn is_superuser() -> bool {
     false
 }
 
-/// Returns the name or path with these bytes. Half a surrogate pair is replaced.
+/// Converts raw bytes into a file name or path. An unpaired surrogate is replaced.
 pub fn os_str(bytes: &[u8]) -> Cow<'_, OsStr> {
     Cow::Owned(String::from_utf8_lossy(bytes).into_owned().into())
 }
 
-/// Returns whether the file system lacks the operation.
+/// Returns whether an error means that the file system does not support the operation.
 pub fn is_unsupported(why: &io::Error) -> bool {
     why.kind() == ErrorKind::Unsupported
         || is_one_of(why, &[ERROR_INVALID_FUNCTION, ERROR_INVALID_PARAMETER, ERROR_INVALID_LEVEL, ERROR_NOT_SUPPORTED])
@@ -192,18 +195,18 @@ pub fn is_other_kind(why: &io::Error) -> bool {
     matches!(why.kind(), ErrorKind::NotADirectory | ErrorKind::IsADirectory)
 }
 
-/// Returns whether the disk or the process has run out of something.
+/// Returns whether an error means that disk space, quota, memory or handles have run out.
 pub fn is_exhausted(why: &io::Error) -> bool {
     matches!(why.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded | ErrorKind::OutOfMemory)
         || is_one_of(why, &[ERROR_TOO_MANY_OPEN_FILES, ERROR_NO_SYSTEM_RESOURCES])
 }
 
-/// Returns whether the failure to make a symbolic link means that there are none.
+/// Returns whether a failure to create a symbolic link means that links are not supported.
 pub fn refuses_links(why: &io::Error) -> bool {
     is_unsupported(why)
 }
 
-/// Returns the error of a sector that cannot be read.
+/// Returns the error that the system reports for an unreadable sector.
 pub fn media_error() -> io::Error {
     io::Error::from_raw_os_error(ERROR_CRC.cast_signed())
 }

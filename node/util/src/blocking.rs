@@ -45,7 +45,7 @@ impl BlockingPool {
         Ok(*output.downcast().expect("the job returns a T"))
     }
 
-    /// Runs a job without its types, so that the runtime's task code is not compiled for each caller.
+    /// Runs a type-erased job, so that the runtime's task code is not compiled for each caller.
     #[boxed]
     async fn run_erased(&self, work: ErasedJob) -> JobResult {
         match self.permits.clone().try_acquire_owned() {

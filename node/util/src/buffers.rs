@@ -13,7 +13,7 @@ use bytes::Bytes;
 
 /// Smaller buffers are not pooled: the allocator serves them cheaply.
 const MIN_POOLED_BYTES: usize = 32 * 1024;
-/// Pool capacity: one window of 1 MiB chunks.
+/// Pool capacity in bytes: enough for one transfer window of 1 MiB chunks.
 const MAX_POOL_BYTES: usize = 16 << 20;
 /// Lengths are rounded up to this, so that nearly equal chunks share buffers.
 const STEP_BYTES: usize = 64 * 1024;

@@ -3,22 +3,22 @@
 /// An entry that an add or get could not process unchanged.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SkippedEntry {
-    /// Its path, as the user would write it.
+    /// The entry's path, as the user would write it.
     pub path: String,
     /// The reason, and any fallback that was used.
     pub reason: String,
-    /// The kind of reason, on which the advice depends.
+    /// The kind of reason, which determines the advice given to the user.
     pub cause: SkipCause,
 }
 
 /// The kinds of reason for skipping an entry that have different remedies.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
 pub enum SkipCause {
-    /// No machine has space for it.
+    /// No machine has enough free space for the entry.
     NoSpace,
-    /// A program has it open.
+    /// A program has the entry open.
     InUse,
-    /// Any other, such as missing permissions.
+    /// Any other reason, such as missing permissions.
     #[default]
     Other,
 }
@@ -26,14 +26,15 @@ pub enum SkipCause {
 /// The first skipped entries of an add or a get: as many as fit into one line of the local API.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct SkippedList {
-    /// In the order of the walk.
+    /// The skipped entries, in the order of the walk.
     pub entries: Vec<SkippedEntry>,
     bytes: usize,
 }
 
 impl SkippedList {
     const MAX_ENTRIES: usize = 10_000;
-    /// An API line is limited to 4 MiB, and JSON escaping makes text longer.
+    /// Maximum total size of the paths and reasons. An API line is limited to 4 MiB, and JSON escaping makes text
+    /// longer.
     const MAX_BYTES: usize = 1536 * 1024;
 
     /// Adds an entry unless the list is full.

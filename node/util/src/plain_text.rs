@@ -15,7 +15,7 @@ pub fn decode(bytes: &[u8]) -> Option<String> {
         [0xff, 0xfe, rest @ ..] => wide(rest, u16::from_le_bytes),
         [0xfe, 0xff, rest @ ..] => wide(rest, u16::from_be_bytes),
         [0xef, 0xbb, 0xbf, rest @ ..] => std::str::from_utf8(rest).ok().map(str::to_owned),
-        // Without a mark, UTF-16 is recognised by the zero byte in an ASCII character.
+        // Without a byte order mark, UTF-16 is recognised by the zero byte in its first character, if that is ASCII.
         [first, 0, ..] if *first != 0 => wide(bytes, u16::from_le_bytes),
         [0, second, ..] if *second != 0 => wide(bytes, u16::from_be_bytes),
         _ => std::str::from_utf8(bytes).ok().map(str::to_owned),
@@ -30,7 +30,7 @@ pub fn composed(text: &str) -> Cow<'_, str> {
     ComposingNormalizerBorrowed::new_nfc().normalize(text)
 }
 
-/// Removes the marks that Latin, Greek and Cyrillic letters can carry, and returns the rest in NFC.
+/// Removes the diacritics from Latin, Greek and Cyrillic letters, and returns the result in NFC.
 pub fn without_accents(text: &str) -> Cow<'_, str> {
     if text.is_ascii() {
         return Cow::Borrowed(text);
@@ -39,8 +39,9 @@ pub fn without_accents(text: &str) -> Cow<'_, str> {
     composed(&decomposed.replace(|letter| ('\u{300}'..='\u{36f}').contains(&letter), "")).into_owned().into()
 }
 
-/// Returns a generated password of so many `groups` as it was made, from what a person has copied from paper: in
-/// capitals, with spaces or nothing for its hyphens, or with O for 0 and I or L for 1. None has these three letters.
+/// Restores the canonical form of a generated password of `groups` groups that a person has copied from paper. It
+/// accepts capitals, spaces or nothing in place of hyphens, O for 0, and I or L for 1. Generated passwords never
+/// contain those three letters.
 pub fn retyped_password(typed: &str, groups: usize, group_length: usize) -> Option<String> {
     let mut letters = Vec::new();
     for letter in typed.chars() {

@@ -36,7 +36,7 @@ impl PendingBytes {
 
 impl Drop for PendingBytes {
     fn drop(&mut self) {
-        // An add that starts over resets its progress.
+        // The subtraction saturates, because an add that starts over resets its progress.
         self.progress.send_modify(|now| now.pending_bytes = now.pending_bytes.saturating_sub(self.bytes));
     }
 }

@@ -2,8 +2,8 @@
 
 use crate::plain_text::composed;
 
-/// Returns the number of typos that separate `typed` from `known`, if they are few enough for a suggestion. Case and
-/// Unicode form do not count. As in rustc, a third of the letters may be wrong.
+/// Returns the edit distance between `typed` and `known`, if it is small enough for a suggestion. Case and Unicode form
+/// are ignored. As in rustc, a third of the letters may be wrong.
 pub fn typos(typed: &str, known: &str) -> Option<usize> {
     let typed = composed(typed).to_lowercase();
     let known = composed(known).to_lowercase();

@@ -1,12 +1,13 @@
-//! Background tasks: naming, status and ordered shutdown.
+//! Manages a node's background tasks: their names, their status and their ordered shutdown.
 //!
 //! The owner of the services owns [`Workers`]. Each service gets a [`TaskGroup`] when it is built and spawns all its
 //! tasks there. [`Workers::stop`] stops the groups in reverse order, so no service stops while a higher one uses it. A
 //! task is either cancelled at an await point ([`TaskGroup::spawn`], [`TaskGroup::task`]) or, if that would leave work
 //! half done, may finish until the shutdown deadline ([`TaskGroup::graceful_task`]).
 //!
-//! Every loop is watched (law 20). Work that goes in rounds is a [`Worker`], which the [`driver`] runs. A state machine
-//! or a server keeps its own loop, and reports through its [`WorkerHandle`].
+//! Every loop is monitored, so that a crash, a hang or repeated failure is reported to the user. Work that runs in
+//! repeated rounds is a [`Worker`], which the [`driver`] runs. A state machine or a server keeps its own loop, and
+//! reports through its [`WorkerHandle`].
 
 mod driver;
 #[cfg(test)]
@@ -44,11 +45,13 @@ use crate::lock;
 
 /// Time that a cancelled task gets to reach an await point.
 const CANCEL_TIMEOUT: Duration = Duration::from_millis(500);
-/// How late a worker's report may be. It is many times the longest time-out of a request.
+/// How overdue a worker's status report may be before the worker counts as hung. This is many times the longest request
+/// timeout.
 const HANG_LIMIT: Duration = Duration::from_secs(1800);
 const PANIC_CAUSE: &str = "a bug in the program";
 
-/// Waits for a change, for [`Worker::woken`]. A sender that is gone wakes nothing, or the worker would spin.
+/// Waits until `receiver` changes, for use in [`Worker::woken`]. Never returns if the sender is dropped, because the
+/// worker would otherwise spin.
 pub async fn changed<T>(receiver: &mut watch::Receiver<T>) {
     if receiver.changed().await.is_err() {
         std::future::pending().await
@@ -161,7 +164,7 @@ impl TaskGroup {
         self.start(&self.inner.stopping, work(self.register(name)));
     }
 
-    /// Spawns a loop that only answers to events, and so has nothing to report but a panic.
+    /// Spawns a named loop that only reacts to events, and so has no status to report except a panic.
     pub fn serve(&self, name: &'static str, work: impl Future + Send + 'static) -> JoinHandle<Option<()>> {
         let handle = self.register(name);
         self.start(&self.inner.stopping, async move {
@@ -231,17 +234,18 @@ impl WorkerHandle {
         self.set(WorkerActivity::Waiting { until }, until.checked_add(HANG_LIMIT));
     }
 
-    /// Adds to the last report when the next is due. A worker that is far later hangs.
+    /// Declares that the worker's next status report is due `at` this time. If it is more than `HANG_LIMIT` late, the
+    /// worker counts as hung.
     pub fn reports_again(&self, at: Instant) {
         self.update(|status| status.deadline = at.max(Instant::now()).checked_add(HANG_LIMIT));
     }
 
-    /// Ends the worker's setbacks.
+    /// Records a success, which clears the worker's failures.
     pub fn succeeded(&self) {
         self.update(WorkerSnapshot::note_success);
     }
 
-    /// Records a setback. Only the first of a streak is logged.
+    /// Records a failure. Of consecutive failures of the same kind, only the first is logged.
     pub fn failed(&self, setback: Setback) {
         let first = self.update(|status| status.note_setback(setback.clone()).then(|| status.clone()));
         let Some(WorkerSnapshot { name, subject, .. }) = first.flatten() else { return };

@@ -1,4 +1,4 @@
-//! Lets a simulation make the engine overlook a path, to show that the verification notices.
+//! Fault injection for simulations: makes the sync engine overlook a path, to test that verification detects it.
 
 use std::{
     collections::BTreeSet,

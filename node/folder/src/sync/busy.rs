@@ -1,4 +1,4 @@
-//! Files that programs are writing wait for a later round, but not for ever.
+//! Postpones files that are still being written to a later sync round, up to a deadline.
 
 use std::{collections::HashMap, fs::File, time::Duration};
 
@@ -7,28 +7,31 @@ use p2p_node_platform::{self as platform, FileHandle as _, OpenFiles};
 use p2p_node_vfs::tree::TreePath;
 use tokio::time::Instant;
 
-/// How long a file that is never quiet waits for a version. It is read whole, so its size adds to that, by this many
-/// bytes a second. The size is taken once, because a file may grow faster.
+/// How long a continuously modified file is postponed before it is saved anyway. Because saving reads the whole file,
+/// the wait grows by one second per `PATIENCE_BYTES_PER_SECOND` bytes. The size is sampled only once, since a file may
+/// grow faster than that.
 const PATIENCE: Duration = Duration::from_secs(30);
 const PATIENCE_BYTES_PER_SECOND: u64 = 16 << 20;
-/// How long a file waits that seems to be half written. It may also be a log that was cut and stays open.
+/// How long a file that appears half written is postponed. The wait is bounded because the file may instead be a log
+/// that was truncated and stays open.
 const UNFINISHED_PATIENCE: Duration = Duration::from_secs(600);
-/// Files that can wait at once. Further ones are saved as they are.
+/// Maximum number of postponed files. Further files are saved in their current state.
 const MAX_FILES: usize = 4096;
-/// Size up to which a file is read whenever a program has had it open for writing. Larger ones go by their stamps.
+/// Files up to this size are read again whenever a program has had them open for writing. Larger files are read only if
+/// their metadata has changed.
 pub(super) const MAX_DISTRUSTED_BYTES: u64 = 256 << 20;
 
-/// Why a file may not be worth a version now.
+/// Evidence that a file is still being written and should not be saved yet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum BusySign {
-    /// It was written a moment ago.
+    /// The file was modified a moment ago.
     Written,
-    /// It is open for writing, and shorter than its saved version.
+    /// The file is open for writing, and is shorter than its saved version.
     Unfinished,
 }
 
-/// Returns whether a file that is shorter than its saved version is still being written. A database is always open,
-/// and is read whole by a rule of its own. Blocks.
+/// Returns whether a file that is shorter than its saved version is still being written. Databases are exempt: they are
+/// always open, and separate logic reads them consistently. Blocks.
 pub(super) fn is_unfinished(file: &File, name: &str, open_files: &OpenFiles) -> bool {
     let Ok(status) = file.status() else { return false };
     !is_database(file, &status) && platform::has_writer(file).unwrap_or_else(|| open_files.has_writer(name, status.id))
@@ -37,7 +40,8 @@ pub(super) fn is_unfinished(file: &File, name: &str, open_files: &OpenFiles) -> 
 #[derive(Clone, Copy, Debug)]
 struct BusyFile {
     sign: BusySign,
-    /// Until when it may wait with each sign. Neither is ever renewed, or a file with both in turn would wait for ever.
+    /// The deadline for each kind of `BusySign`. Neither is ever extended, or a file that alternates between the two
+    /// would be postponed for ever.
     written_until: Option<Instant>,
     unfinished_until: Option<Instant>,
 }
@@ -54,12 +58,13 @@ impl BusyFile {
     }
 }
 
-/// The files that a round has left for the next, and until when each may wait.
+/// The files that a sync round has postponed to the next round, with their deadlines.
 #[derive(Clone, Default, Debug)]
 pub(super) struct BusyFiles(HashMap<TreePath, BusyFile>);
 
 impl BusyFiles {
-    /// Returns whether a file that is being written waits. `before` are those of the last round.
+    /// Postpones a file that is being written, unless its deadline has passed or too many files are postponed. Returns
+    /// whether it was postponed. `before` holds the files that the previous round postponed.
     pub(super) fn postpone(&mut self, path: TreePath, size: u64, sign: BusySign, before: &Self) -> bool {
         let now = Instant::now();
         let mut file = BusyFile { sign, ..before.0.get(&path).copied().unwrap_or(BusyFile::NEW) };
@@ -71,12 +76,13 @@ impl BusyFiles {
         !file.time_left().is_zero() && self.0.len() < MAX_FILES && self.0.insert(path, file).is_none()
     }
 
-    /// Adds a file that the next round must take as it is.
+    /// Postpones a file once: the next round must save it even if it is still busy.
     pub(super) fn postpone_once(&mut self, path: TreePath) {
         self.0.insert(path, BusyFile { written_until: Some(Instant::now()), ..BusyFile::NEW });
     }
 
-    /// Adds a file whose wait is over, and which the round has left all the same, so that it does not wait anew.
+    /// Carries over the expired deadline of a file that this round has deferred for another reason, so that its wait
+    /// does not start again.
     pub(super) fn keep_due(&mut self, path: &TreePath, before: &Self) {
         if let Some(file) = before.0.get(path) {
             self.0.insert(path.clone(), *file);
@@ -88,7 +94,7 @@ impl BusyFiles {
         self.0.get(path).map_or(Duration::ZERO, BusyFile::time_left)
     }
 
-    /// Returns why a file waits, if it may wait any longer.
+    /// Returns why a file is postponed, or `None` if it is not or its deadline has passed.
     pub(super) fn sign(&self, path: &TreePath) -> Option<BusySign> {
         self.0.get(path).filter(|file| !file.time_left().is_zero()).map(|file| file.sign)
     }

@@ -1,4 +1,4 @@
-//! Collects the paths of a folder that the system reports as changed.
+//! Watches a folder, and collects the paths that the operating system reports as changed.
 
 #[cfg(feature = "simulated")]
 pub(super) mod barrier;
@@ -22,15 +22,15 @@ use tokio::{sync::Notify, time::Instant};
 
 use super::{lock, open_writers::OpenWriters, renames::ReportedRenames};
 
-/// Changed paths from which the whole folder is scanned instead.
+/// Maximum number of changed paths that are tracked. If there are more, the whole folder is scanned instead.
 const MAX_PATHS: usize = 4096;
 
-/// Files with several names that get a watch of their own. A scan finds the changes of further ones.
+/// Maximum number of hard-linked files that get their own watch. Changes to further files are found by scans.
 const MAX_WATCHED_FILES: usize = 4096;
 
 const DATABASE_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The parts of a folder that may have changed: some paths, with all that is below them.
+/// The parts of a folder that may have changed, as a set of paths. Each path includes everything below it.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub(super) struct ChangedPaths(BTreeSet<TreePath>);
 
@@ -39,7 +39,7 @@ impl ChangedPaths {
         Self([Vec::new()].into())
     }
 
-    /// Returns just these paths, however many they are.
+    /// Returns a set of exactly these paths, without the `MAX_PATHS` limit.
     pub(super) fn exactly(paths: impl Iterator<Item = TreePath>) -> Self {
         Self(paths.collect())
     }
@@ -52,7 +52,8 @@ impl ChangedPaths {
         self.0.is_empty()
     }
 
-    /// Returns the entries of `directory` at or below which something has changed, or `None` if all may have.
+    /// Returns the names in `directory` at or below which something has changed, or `None` if any entry may have
+    /// changed.
     pub(super) fn names_in(&self, directory: &[String]) -> Option<BTreeSet<String>> {
         if self.has_ancestor_of(directory) {
             return None;
@@ -95,25 +96,25 @@ impl Extend<TreePath> for ChangedPaths {
     }
 }
 
-/// The changes since the last round began.
+/// The changes reported since the last sync round began.
 #[derive(Default, Debug)]
 pub(super) struct PendingChanges {
     pub(super) paths: ChangedPaths,
     /// The files that a program has closed after opening them for writing. A write through a memory map raises no
     /// other event, and need not change the file's time.
     pub(super) closed: HashSet<TreePath>,
-    /// When the first and the last were reported.
+    /// When the first and the last of these changes were reported.
     pub(super) times: Option<(Instant, Instant)>,
 }
 
-/// What the watcher's thread shares with the worker.
+/// The state that the watcher's thread shares with the folder's worker.
 #[derive(Default, Debug)]
 pub(super) struct ChangeInbox {
     pub(super) pending: Mutex<PendingChanges>,
     pub(super) filter: FolderFilter,
-    /// Notified by the first change after the pending ones were taken.
+    /// Notified when the first change arrives after the worker has taken the pending changes.
     pub(super) arrived: Notify,
-    /// The directories whose pattern files have had an event since a round last looked.
+    /// The directories whose pattern files have had a watch event since a round last checked.
     pub(super) pattern_events: Mutex<HashSet<TreePath>>,
     pub(super) pattern_event: Notify,
     pub(super) renames: Mutex<ReportedRenames>,
@@ -121,7 +122,7 @@ pub(super) struct ChangeInbox {
 }
 
 impl ChangeInbox {
-    /// Reports an event of the system, unless it concerns only what is excluded.
+    /// Records a watch event, unless it concerns only excluded paths.
     fn receive(&self, top: &Path, event: &Event) {
         let mut paths: Vec<_> = event.paths.iter().map(|path| changed_path(top, path)).collect();
         paths.retain(|path| !self.filter.hides(path));
@@ -157,12 +158,13 @@ impl ChangeInbox {
     }
 }
 
-/// Reports the commits of open databases where the watch misses them. Each commit writes a log or journal.
+/// Detects commits to open databases on systems whose watches miss writes to open files. It polls the write-ahead logs
+/// and journals, since every commit writes to one of them.
 #[derive(Default, Debug)]
 struct DatabasePoller(Mutex<PolledFiles>);
 
 impl DatabasePoller {
-    /// Polls until the result is dropped.
+    /// Starts a thread that polls until the returned poller is dropped.
     fn start(top: PathBuf, inbox: Arc<ChangeInbox>, interval: Duration) -> Arc<Self> {
         let poller = Arc::default();
         let weak: Weak<Self> = Arc::downgrade(&poller);
@@ -180,14 +182,15 @@ impl DatabasePoller {
     /// Begins to poll the logs and journals among `paths`. Blocks.
     fn add(&self, paths: impl IntoIterator<Item = PathBuf>) {
         for path in paths {
-            // Readers write to the index too.
+            // Skip the shared-memory index, because readers of the database write to it too.
             if path.to_str().is_some_and(|path| database_of(path).is_some() && !path.ends_with(DATABASE_INDEX)) {
                 lock(&self.0).add(path);
             }
         }
     }
 
-    /// Finds the databases that were open before the watch began. Blocks.
+    /// Starts polling the logs and journals in `directory`, to cover databases that were opened before the watch began.
+    /// Blocks.
     fn add_directory(&self, directory: &Path) {
         if let Ok(entries) = directory.read_dir() {
             self.add(entries.flatten().map(|entry| entry.path()));
@@ -202,9 +205,9 @@ pub(super) struct FolderWatcher {
     pub(super) root: PathBuf,
     /// The inodes of the files that have a watch.
     files: Mutex<HashSet<u64>>,
-    /// Whether no other machine can change the folder behind the watches' back.
+    /// Whether the folder is on a local disk, so that no other machine can change it without the watches noticing.
     pub(super) is_local: bool,
-    /// The watcher, or why there is none.
+    /// The watcher, or the reason why the folder cannot be watched.
     watcher: Mutex<Result<RecommendedWatcher, String>>,
     databases: Option<Arc<DatabasePoller>>,
     #[cfg(feature = "simulated")]
@@ -229,7 +232,7 @@ impl FolderWatcher {
         };
         #[cfg(feature = "simulated")]
         let (barrier, handler) = barrier::WatchBarrier::around(handler);
-        // Without the mask, each scan would report its own reads.
+        // Without the event mask, the reads of each scan would be reported as events.
         let config = Config::default()
             .with_event_kinds(EventKindMask::CORE | EventKindMask::ACCESS_CLOSE)
             .with_follow_symlinks(false);
@@ -250,8 +253,8 @@ impl FolderWatcher {
         folder
     }
 
-    /// Watches a directory that is about to be listed. If the system has no watch left, all are given back, because
-    /// other programs need them too. Blocks.
+    /// Watches a directory that is about to be listed. If the system's watch limit is reached, all of this folder's
+    /// watches are released, because other programs need watches too. Blocks.
     pub(super) fn watch(&self, directory: &[&str]) {
         let path = directory.iter().fold(self.root.clone(), |path, name| path.join(name));
         if let Some(databases) = &self.databases {
@@ -269,10 +272,12 @@ impl FolderWatcher {
         }
     }
 
-    /// Watches a file with several names. A directory's watch misses a write through a name elsewhere. Blocks.
+    /// Watches a hard-linked file directly, because a watch on its directory misses writes through a link in another
+    /// directory. Blocks.
     pub(super) fn watch_file(&self, file: &[&str], inode: u64, is_read: bool) {
         let mut files = lock(&self.files);
-        // A file that is new may have the inode of one whose watch has ended.
+        // Watch a changed file again even if its inode is known: it may be a new file that reuses the inode of a
+        // deleted file, whose watch has ended.
         if files.len() < MAX_WATCHED_FILES && files.insert(inode) || is_read && files.contains(&inode) {
             self.watch(file);
         }
@@ -284,7 +289,8 @@ impl FolderWatcher {
     }
 }
 
-/// Returns the part of the folder at `root` that a change of `path` concerns.
+/// Returns the path, relative to `root`, that must be rescanned after a change of `path`. For a pattern file, this is
+/// its directory.
 pub(super) fn changed_path(root: &Path, path: &Path) -> TreePath {
     let inside = path.strip_prefix(root).into_iter().flatten();
     let mut path: TreePath = inside.map(|name| name.to_string_lossy().into_owned()).collect();
@@ -315,7 +321,7 @@ mod tests {
         for file in ["app.log", "cache/file", "letter"] {
             fs::write(top.join(file), "line")?;
         }
-        // Events keep their order, so the last file's shows that the others have been seen.
+        // Events arrive in order, so the event for the last file proves that all earlier events have arrived.
         let deadline = Instant::now() + Duration::from_secs(60);
         while !lock(&inbox.pending).paths.touch(&["letter"]) {
             assert!(Instant::now() < deadline, "no event came: {:?}", watcher.failure());

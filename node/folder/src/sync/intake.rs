@@ -1,7 +1,8 @@
-//! Decides which changed files a round reads, in either kind of folder, so that one file stops no other.
+//! Decides which changed files a sync round reads, so that one file cannot hold up the others. Both one-way and two-way
+//! folders use it.
 //!
-//! Small files that are found with large ones go first, and the next round takes the large ones in any case. Files for
-//! which the store has no room are left to [`space`](super::space).
+//! If small and large files change together, the small files are saved first, and the next round saves the large files
+//! unconditionally. Files that do not fit into the store are handled by [`space`](super::space).
 
 use std::{
     hash::{DefaultHasher, Hash as _, Hasher as _},
@@ -10,22 +11,24 @@ use std::{
 
 use super::{renames::RenameTracker, space::SpaceSearch};
 
-/// Files from this size on are large, and a small round carries less: a few seconds of a slow line.
+/// Files of at least this size count as large, and a round for small files transfers less than this in total. It
+/// amounts to a few seconds on a slow link.
 pub(super) const SMALL_BYTES: u64 = 4 << 20;
 pub(super) const SMALL_FILES: usize = 256;
 
-/// Returns how long a transfer runs alone after a look at the folder that took `search_time`, so that a first sync
-/// stays linear in its files.
+/// Returns how long a transfer runs before the folder is checked for changes again, given that the last check took
+/// `search_time`. The pause is proportional, so that the time of a first sync stays linear in the number of files.
 pub(super) fn pause_after(search_time: Duration) -> Duration {
     10 * search_time
 }
 
-/// Returns how long it does so at first. One that ends within two seconds is not worth a second look.
+/// Returns how long a transfer runs before the folder is first checked for new changes. A transfer that ends within two
+/// seconds is not worth interrupting for a check.
 pub(super) fn head_start(search_time: Duration) -> Duration {
     pause_after(search_time).max(Duration::from_secs(2))
 }
 
-/// What a small round has taken on so far.
+/// How much of its file and byte budget a round for small files has used.
 #[derive(Default, Debug)]
 pub(super) struct SmallAllowance {
     files: usize,
@@ -34,7 +37,7 @@ pub(super) struct SmallAllowance {
 }
 
 impl SmallAllowance {
-    /// Returns whether one more file fits.
+    /// Charges a file of `size` bytes to the budget if it fits, and returns whether it did.
     pub(super) fn take(&mut self, size: u64) -> bool {
         let fits = self.files < SMALL_FILES && size < SMALL_BYTES - self.bytes;
         if fits {
@@ -45,7 +48,7 @@ impl SmallAllowance {
         fits
     }
 
-    /// Returns whether it has refused a file that another small round would take.
+    /// Returns whether a small file was refused only because the budget was exhausted, so that another round is needed.
     pub(super) fn is_used_up(&self) -> bool {
         self.is_used_up
     }
@@ -54,12 +57,12 @@ impl SmallAllowance {
 /// A file that differs from its saved version.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ChangedFile {
-    /// A hash of its path, so that a first sync of a million files holds no million paths.
+    /// A hash of the file's path, so that a first sync of a million files does not keep a million paths in memory.
     pub(super) id: u64,
     pub(super) size: u64,
-    /// The bytes that it has more than its saved version.
+    /// By how many bytes the file is larger than its saved version.
     pub(super) growth: u64,
-    /// Changes with its content. 0 if that is unknown.
+    /// A value that changes whenever the content does, or 0 if unknown.
     pub(super) stamp: u64,
 }
 
@@ -76,22 +79,23 @@ impl ChangedFile {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum IntakeVerdict {
     Read,
-    /// A round that follows at once takes it. Deletions wait for that, because it may be a file that has moved.
+    /// The file is deferred to a round that follows immediately. Deletions wait for that round too, because a seemingly
+    /// deleted file may have been moved here.
     Later,
-    /// It counts as unreadable.
+    /// The file does not fit into the store, and is treated as unreadable.
     NoRoom,
 }
 
 #[derive(Default, Debug)]
 pub(super) struct FileIntake {
-    /// Set while rounds work off what an earlier one has left.
+    /// Set while rounds are processing the files that an earlier round has deferred.
     takes_large: bool,
     pub(super) space: SpaceSearch,
     pub(super) renames: RenameTracker,
 }
 
 impl FileIntake {
-    /// Returns whether the next round leaves its large files for the one after it.
+    /// Returns whether the next round defers its large files to the round after it.
     pub(super) fn prefers_small(&self) -> bool {
         !self.takes_large
     }
@@ -100,7 +104,8 @@ impl FileIntake {
         self.takes_large = true;
     }
 
-    /// Judges a file of the round, which may have a reason to let it wait.
+    /// Decides whether the round reads a changed file. `waits` is set if the caller has its own reason to defer the
+    /// file.
     pub(super) fn admit(&mut self, file: ChangedFile, waits: bool) -> IntakeVerdict {
         match self.space.verdict(&file) {
             IntakeVerdict::Read if waits => IntakeVerdict::Later,
@@ -112,7 +117,7 @@ impl FileIntake {
         }
     }
 
-    /// Ends a round that has saved what it read, and that `has_more` to do.
+    /// Ends a round that has saved everything it read. `has_more` is set if it has deferred files to the next round.
     pub(super) fn succeed(&mut self, has_more: bool) {
         self.takes_large = has_more;
         self.space.succeed();

@@ -1,6 +1,6 @@
-//! Says when a round must end at once: its user has paused the folder, or has left out what it may be sending.
+//! Interrupts a running sync round when the user pauses the folder, or excludes files that the round may be sending.
 //!
-//! The worker then drops the round, which leaves the folder as a restart would.
+//! The worker then drops the round's future, which leaves the folder in the same state as a restart would.
 
 use std::{collections::VecDeque, future::pending, mem, path::PathBuf, sync::Arc, time::Duration};
 
@@ -14,12 +14,14 @@ use tokio::{
 
 use super::{changes::ChangeInbox, worker::RoundRequest};
 
-/// How often a round reads its pattern files again. No event comes on a share, or for the file behind a link.
+/// How often a round rereads its pattern files. Watches report no events on a network share, or for the target of a
+/// symbolic link.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The pause is at least this many times as long as that reading, for a folder with thousands of such files.
+/// The pause between polls is at least this multiple of the time that one poll takes. This matters for a folder with
+/// thousands of pattern files.
 const PAUSE_PER_POLL: u32 = 20;
 
-/// The commands for one folder, in their order.
+/// The queued commands for one folder, in order of arrival.
 #[derive(Debug)]
 pub(super) struct RequestQueue {
     receiver: mpsc::Receiver<RoundRequest>,
@@ -38,8 +40,8 @@ impl RequestQueue {
         }
     }
 
-    /// Returns the next request. It obeys the pauses and patterns of those behind it, or its round would send what they
-    /// hold back. Cancel-safe.
+    /// Returns the next request, with the pauses and exclude patterns of later queued requests already applied.
+    /// Otherwise its round would send files that those requests hold back. Cancel-safe.
     pub(super) async fn next(&mut self) -> RoundRequest {
         if self.waiting.is_empty() {
             self.receive().await;
@@ -59,12 +61,13 @@ impl RequestQueue {
         request
     }
 
-    /// Makes a request whose round was ended the next again.
+    /// Puts a request whose round was interrupted back at the front of the queue.
     pub(super) fn put_back(&mut self, request: RoundRequest) {
         self.waiting.push_front(request);
     }
 
-    /// Gives the `notes` of a command that has set these patterns to the waiting commands that they came from.
+    /// Copies `notes` to the queued commands that have the patterns `exclude`. An earlier command has applied those
+    /// patterns on their behalf, and the notes resulted from that.
     pub(super) fn pass_on(&mut self, exclude: &[String], notes: &[String]) {
         let is_source = |request: &&mut RoundRequest| !exclude.is_empty() && request.command.options.exclude == exclude;
         for request in self.waiting.iter_mut().filter(is_source) {
@@ -72,7 +75,8 @@ impl RequestQueue {
         }
     }
 
-    /// Waits for a pause, or for other patterns than `exclude`. A script that repeats its patterns ends no upload.
+    /// Waits for a command that pauses the folder or has patterns other than `exclude`. A script that repeats the same
+    /// patterns therefore does not interrupt an upload.
     async fn holds_back(&mut self, exclude: &[String]) {
         loop {
             self.receive().await;
@@ -85,22 +89,22 @@ impl RequestQueue {
     }
 }
 
-/// Watches over one round.
+/// Runs one sync round, and interrupts it if the folder is paused or more files are excluded.
 pub(super) struct RoundInterrupter {
     inbox: Arc<ChangeInbox>,
     top: PathBuf,
-    /// The given patterns that the round obeys.
+    /// The `--exclude` patterns that the round applies.
     exclude: Vec<String>,
 }
 
 impl RoundInterrupter {
     pub(super) fn new(inbox: Arc<ChangeInbox>, top: PathBuf, exclude: Vec<String>) -> Self {
-        // The round's own scan reads these.
+        // Earlier events can be discarded, because the round's own scan reads those pattern files.
         lock(&inbox.pattern_events).clear();
         Self { inbox, top, exclude }
     }
 
-    /// Runs a round, or returns `None` if it has dropped it.
+    /// Runs a round to completion, or returns `None` if the round was interrupted.
     pub(super) async fn run<T>(&self, requests: &mut RequestQueue, round: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             biased;
@@ -124,22 +128,23 @@ impl RoundInterrupter {
             if is_poll {
                 directories.extend(self.inbox.filter.pattern_directories());
             }
-            // The round stands still meanwhile, so it cannot commit what is about to be left out.
+            // The round is not polled during this check, so it cannot commit files that are about to be excluded.
             if self.hides_more(directories).await {
                 return None;
             }
             if is_poll {
                 poll_at = Instant::now() + POLL_INTERVAL.max(PAUSE_PER_POLL * began.elapsed());
             }
-            // Even a program that writes a pattern file without end leaves the round its turn.
+            // Poll the round once, so that a program that keeps writing a pattern file cannot starve it.
             if let std::task::Poll::Ready(outcome) = futures::poll!(&mut round) {
                 return Some(outcome);
             }
         }
     }
 
-    /// Returns whether the pattern files of these directories now leave out more of what is on the disk. One that was
-    /// only touched does not, nor one of another machine, which the folder has obeyed since it was stored.
+    /// Returns whether the pattern files in these directories now exclude more of the files on disk. This is not the
+    /// case for a pattern file that was only touched, or for one that came from another machine, because the folder has
+    /// applied that since it was stored.
     async fn hides_more(&self, directories: Vec<TreePath>) -> bool {
         if directories.is_empty() {
             return false;

@@ -1,7 +1,7 @@
-//! Remembers the options of folders, so that a stop, a rename or a move never sends what was excluded, or sends it
-//! unencrypted (`SPEC.md`, "Local records of writers").
+//! Remembers the options of synced folders, so that stopping, renaming or moving a folder never causes excluded files
+//! to be sent, or files to be sent unencrypted (`SPEC.md`, "Local records of writers").
 //!
-//! One [`KnownFolder`] has all options of a folder, and [`recall`] is the one lookup that finds it.
+//! A [`KnownFolder`] holds all options of one folder, and [`recall`] is the only way to look it up.
 
 mod legacy;
 
@@ -22,28 +22,32 @@ use super::{
     Result, SyncDeps, SyncOptions, memory_file::PatternMemoryFile, options::with_relative_forms, record::SyncRecord,
 };
 
-/// By the hash of the path, and then the time of the stop.
+/// The stopped folders, keyed by the hash of the path followed by the time of the stop.
 const STOPPED: RecordTable<KnownFolder> = RecordTable::json(RecordKind::KnownFolder);
 pub(crate) const FORMATS: StoredFormats = &[&STOPPED, &legacy::STOPPED];
 
-/// Records that are kept for one path. A path that is a link may lead to another directory every day.
+/// Maximum number of records kept per path. A path that is a symbolic link may point to a different directory every
+/// day.
 const MAX_PER_PATH: usize = 16;
 
-/// The options of a folder, with the three things by which it is recognised.
+/// The options of a folder, with the three keys by which it is recognised: path, name and identity on disk.
 #[derive(Clone, Default, Debug, Serialize, Deserialize)]
 struct KnownFolder {
-    /// In the system's encoding.
+    /// The path, in the operating system's encoding.
     path: Vec<u8>,
-    /// Empty if its first command was refused, because the name may then be another folder's.
+    /// The name in the store. Empty if the folder's first command was refused, because the name may then belong to
+    /// another folder.
     name: String,
     /// See [`lasting_identity`](p2p_node_content::scanner::lasting_identity).
     identity: Option<u64>,
     options: SyncOptions,
-    /// The name of the file with its held patterns, which can be too large for a record.
+    /// The name of the file that stores the folder's held patterns (patterns that it no longer has, but that still
+    /// apply). They can be too large for a record.
     held: String,
-    /// The time of its last version, in Unix milliseconds.
+    /// The time of the folder's last version, in Unix milliseconds.
     saved_at: u64,
-    /// When it was stopped, or another directory took its path, in Unix milliseconds. `None` while it is synced.
+    /// When the folder was stopped or another directory replaced it at its path, in Unix milliseconds. `None` while it
+    /// is synced.
     stopped_at: Option<u64>,
 }
 
@@ -61,7 +65,7 @@ impl KnownFolder {
         }
     }
 
-    /// Returns its options for a folder at `top`.
+    /// Returns the options, adapted for a folder that is now located at `top`.
     fn options_at(&self, top: &Path) -> SyncOptions {
         let mut options = self.options.clone();
         let old_top = PathBuf::from(p2p_node_platform::os_str(&self.path).into_owned());
@@ -72,17 +76,17 @@ impl KnownFolder {
     }
 }
 
-/// What the records that match a new folder have.
+/// The options and held patterns of the earlier folders that match a new folder.
 pub(super) struct RecalledOptions {
-    /// The closest match first.
+    /// The options of each matching folder, closest match first.
     pub(super) matches: Vec<SyncOptions>,
     pub(super) held: PatternMemory,
 }
 
-/// Finds the earlier options of a `new` folder, among the stopped folders and the `running` ones.
+/// Finds the earlier options of a `new` folder among the stopped folders and the `running` ones.
 ///
-/// The latest record with its identity matches, as do the latest with its name and the latest with its path. Fails if
-/// one of those cannot be read, because the folder could then send files that were excluded.
+/// Up to three records match: the latest with the same identity, the latest with the same name, and the latest with the
+/// same path. Fails if one of them cannot be read, because the folder could then send files that were excluded.
 pub(super) async fn recall(deps: &SyncDeps, running: &[SyncRecord], new: &SyncRecord) -> Result<RecalledOptions> {
     follow_renames(deps).await?;
     STOPPED.list(&deps.store, &new.key_in(&STOPPED))?;
@@ -112,7 +116,7 @@ pub(super) async fn recall(deps: &SyncDeps, running: &[SyncRecord], new: &SyncRe
     Ok(RecalledOptions { matches, held })
 }
 
-/// Gives a folder that is not synced yet the patterns that are `held` in it.
+/// Saves the `held` patterns for a folder that is about to be synced, so that they stay in force.
 pub(super) async fn hand_over(deps: &SyncDeps, record: &SyncRecord, held: PatternMemory) -> Result<()> {
     let file = PatternMemoryFile::of(deps, record);
     blocking(move || file.save(&held)).await
@@ -145,11 +149,11 @@ pub(super) async fn remember(deps: &SyncDeps, record: &SyncRecord) -> Result<()>
     blocking(move || outdated_files.iter().try_for_each(PatternMemoryFile::remove)).await
 }
 
-/// Gives each stopped folder the name that `mv` has given to its stored folder.
+/// Updates the name of each stopped folder whose stored folder was renamed with `mv`.
 async fn follow_renames(deps: &SyncDeps) -> Result<()> {
     for (key, mut folder) in STOPPED.list_readable(&deps.store, STOPPED.prefix())? {
         let shared = deps.fs.writable(&folder.name);
-        // A rename from before the folder's last version was that of an earlier folder with this name.
+        // A rename that predates the folder's last version applied to an earlier folder with the same name.
         let renamed = shared.timelines().iter().filter(|line| {
             line.current().time_milliseconds >= folder.saved_at
                 && !line.is_active()

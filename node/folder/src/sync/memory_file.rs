@@ -1,6 +1,8 @@
-//! Keeps a folder's held patterns in the data directory (`SPEC.md`, "Remembered patterns").
+//! Stores a folder's held patterns in the data directory. These are exclude patterns that the folder no longer has, but
+//! that still apply (`SPEC.md`, "Remembered patterns").
 //!
-//! Nothing is written into a one-way folder, so this is its only memory. For a two-way folder it is a copy.
+//! Nothing is ever written into a one-way folder, so this file is the only place that has its held patterns. For a
+//! two-way folder, it is a second copy.
 
 use std::{
     fs, io,
@@ -17,10 +19,10 @@ const PURPOSE: RecordPurpose =
 const FILES: LocalStateFile<PatternMemory> = LocalStateFile::json("left-out", PURPOSE);
 pub(crate) const FORMATS: StoredFormats = &[&FILES];
 
-/// The file of one folder. Every method blocks.
+/// The file with one folder's held patterns. Every method blocks.
 #[derive(Debug)]
 pub(super) struct PatternMemoryFile {
-    /// `None` on a node that lives in memory.
+    /// `None` on an in-memory node.
     path: Option<PathBuf>,
     store: Store,
 }
@@ -40,14 +42,15 @@ impl PatternMemoryFile {
         Self::named(deps, &Self::name_for(record.path().as_os_str().as_encoded_bytes()))
     }
 
-    /// Fails if the file is damaged, because the folder could then expose files that must not leave it.
+    /// Loads the patterns. Fails if the file is damaged, because the folder could otherwise send files that must stay
+    /// on this machine.
     pub(super) fn load(&self) -> io::Result<Option<PatternMemory>> {
         let Some(path) = &self.path else { return Ok(None) };
         let loaded = FILES.load(path, self.store.unreadable());
         loaded.map_err(|_| io::Error::other("the record of its exclusions is unreadable"))
     }
 
-    /// Reads the patterns of the folder at `top`, unless some are remembered.
+    /// Reads the patterns of the folder at `top` and saves them, unless the file already has some.
     pub(super) fn learn(&self, top: &Path, given: &[String]) -> io::Result<()> {
         if self.load()?.unwrap_or_default().is_empty() { self.save(&FolderFilter::learn(top, given)) } else { Ok(()) }
     }
@@ -61,7 +64,8 @@ impl PatternMemoryFile {
         Ok(())
     }
 
-    /// Copies the bytes, if there are any, so that a damaged file still stops the folder that it is recalled for.
+    /// Copies the file, if it exists, without decoding it. A damaged file thus stays damaged, and still stops the
+    /// folder that later inherits it.
     pub(super) fn copy_to(&self, target: &Self) -> io::Result<()> {
         let (Some(from), Some(to)) = (&self.path, &target.path) else { return Ok(()) };
         match fs::read(from) {

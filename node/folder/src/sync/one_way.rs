@@ -1,8 +1,8 @@
-//! Keeps the versions of a folder that is never written to.
+//! One-way sync: saves versions of a local folder, and never writes to the folder.
 //!
-//! A [`round`] has the walk of `add` visit the changed directories under a [`guide`], takes everything else from the
-//! [`previous`] version, and publishes the result without those [`losses`] that may go. [`standing`] relates the
-//! folder to the versions of its name.
+//! A [`round`] runs the same walk as `add`, restricted by a [`guide`] to the changed directories. It takes everything
+//! else from the [`previous`] version, and publishes the result. [`losses`] decides which deleted entries are dropped
+//! from the new version, and [`standing`] determines how the folder relates to the versions of its name.
 
 mod guide;
 mod losses;
@@ -42,27 +42,31 @@ pub(super) struct OneWayRounds {
     /// [`RoundReport::notes`] and [`RoundReport::unmatched`] of the last walk.
     notes: Vec<String>,
     unmatched: Vec<String>,
-    /// Whether a file with several names has changed, so that only a whole scan finds its other names.
+    /// Whether a hard-linked file has changed. Only a full scan finds its other paths.
     has_changed_link: bool,
-    /// Whether all files were read since the last success. Another reading would not help.
+    /// Whether all files have been reread since the last successful round, in which case rereading them again would not
+    /// help.
     has_reread: bool,
-    /// Whether the last round has left files to the next, which follows at once.
+    /// Whether the last round deferred files to the next round, which follows immediately.
     has_more: bool,
-    /// Whether the filter has its memory of [`patterns`], and a change of that which could not be saved yet.
+    /// Whether the remembered [`patterns`] have been loaded into the filter. `unsaved_patterns` holds an update of them
+    /// that could not be saved yet.
     has_patterns: bool,
     unsaved_patterns: Arc<Mutex<Option<PatternMemory>>>,
-    /// What the last whole walk found that only held patterns leave out.
+    /// The entries that, in the last full walk, were excluded only by patterns that the folder no longer has.
     withheld: Option<WithheldEntries>,
     must_walk_again: bool,
-    /// Those that no version has yet. What cannot be read takes its saved version along.
+    /// The renames that are not in any version yet. They let the saved version of an unreadable entry follow it to its
+    /// new path.
     renames: ReportedRenames,
-    /// Unix time at which the round of the last version began, or else this worker's first. It is compared with the
-    /// times of files, so it is the system's time and not the version's mark, which can be ahead of that.
+    /// The Unix time at which the round that made the last version began, or else this worker's first round. It is
+    /// compared with file times, so it comes from the system clock and not from the version's timestamp, which can be
+    /// ahead of that clock.
     base_began: Option<Duration>,
 }
 
 impl SyncDirection for OneWayRounds {
-    /// The quiet time exceeds the 2 s within which the walk's record distrusts a file's times.
+    /// The quiet period is longer than the 2 s during which the scan cache distrusts the times of a just-modified file.
     const PACE: RoundPace = RoundPace {
         quiet: Duration::from_millis(2100),
         max_wait: Duration::from_secs(8),
@@ -92,11 +96,12 @@ impl FolderWorker<OneWayRounds> {
         let decision = self.answer_patterns(command.decision);
         self.record.options.update(command.options);
         self.record.is_paused = command.paused.unwrap_or(self.record.is_paused);
-        // A new folder must know of its `.stignore` before a restart can resume it.
+        // A new folder must load its `.stignore` before its record is saved, because from then on a restart resumes the
+        // folder.
         if !self.record.is_saved() {
             self.recall_patterns().await?;
         }
-        // The first round may take days.
+        // Save the options now, because the first round may take days.
         self.save().await?;
         self.save_patterns().await?;
         let mut receipt = None;
@@ -111,7 +116,7 @@ impl FolderWorker<OneWayRounds> {
             };
             loop {
                 let saved = self.run_round(order.clone()).await?;
-                // The answer was for the question that the user has seen.
+                // A confirmation applies only to the question that the user saw, not to those of later rounds.
                 if saved.is_some() {
                     order.decision = Some(SyncDecision::Scan);
                 }
@@ -126,7 +131,8 @@ impl FolderWorker<OneWayRounds> {
         Ok(RoundReport { receipt, notes: notes.clone(), unmatched: unmatched.clone(), warnings: Vec::new(), withheld })
     }
 
-    /// Ends the held patterns if a confirmation is for them, and returns what is left of the decision.
+    /// Releases the held patterns if `decision` confirms that. Returns the decision that remains for the round, which
+    /// is `Scan` if the confirmation was used up here.
     fn answer_patterns(&self, decision: SyncDecision) -> SyncDecision {
         if decision != SyncDecision::Confirm {
             return decision;
@@ -141,7 +147,8 @@ impl FolderWorker<OneWayRounds> {
         SyncDecision::Scan
     }
 
-    /// Runs a round, again with every file read if chunks turn out to be gone, and shows the result.
+    /// Runs a round and updates the folder's status. If stored chunks turn out to be missing, repeats the round with
+    /// every file reread.
     async fn run_round(&mut self, order: RoundOrder) -> Result<Option<Receipt>> {
         let began = Instant::now();
         lock(&self.save_watch).follow(&order.progress);

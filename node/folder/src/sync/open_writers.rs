@@ -1,7 +1,8 @@
-//! Reads a file again that a program had open for writing when it was saved.
+//! Tracks the files that a program had open for writing when they were saved, so that they are read again later.
 //!
-//! A write through a memory map to a page that is already dirty changes no time. The watch reports when the file is
-//! closed, but not while the daemon is off or the folder is paused. So the folder's record lists these files.
+//! A write through a memory map to a page that is already dirty does not update the file's times. The watch reports
+//! when the file is closed, but not while the daemon is stopped or the folder is paused. The folder's record therefore
+//! lists these files.
 
 use std::{collections::BTreeSet, fs::File, mem, sync::Mutex};
 
@@ -15,8 +16,8 @@ use super::{
     worker::{FolderWorker, SyncDirection},
 };
 
-/// Bytes of the paths that are remembered, which must fit into the folder's record. The periodic verification finds
-/// the changes of further files.
+/// Maximum total size of the remembered paths, in bytes. They must fit into the folder's record. Changes to further
+/// files are found by the periodic verification.
 const MAX_PATH_BYTES: usize = 16 << 10;
 
 /// The files that the running round has found open for writing.
@@ -24,7 +25,7 @@ const MAX_PATH_BYTES: usize = 16 << 10;
 pub(super) struct OpenWriters(Mutex<BTreeSet<TreePath>>);
 
 impl OpenWriters {
-    /// Notes a file of `size` bytes that is about to be read, if it has a writer. Blocks.
+    /// Records a file of `size` bytes that is about to be read, if a program has it open for writing. Blocks.
     pub(super) fn note(&self, file: &File, size: u64, path: impl FnOnce() -> TreePath) {
         if size <= MAX_DISTRUSTED_BYTES && platform::has_writer(file) == Some(true) {
             lock(&self.0).insert(path());
@@ -33,8 +34,8 @@ impl OpenWriters {
 }
 
 impl<D: SyncDirection> FolderWorker<D> {
-    /// Has the next round read the listed files that have been closed, and for a command the others too. Returns the
-    /// closed ones.
+    /// Makes the next round reread the files in `record.open_files` that have since been closed, or all of them if
+    /// `is_command` is set. Returns the closed files.
     pub(super) async fn distrust_open_files(&mut self, is_command: bool) -> BTreeSet<TreePath> {
         if self.record.open_files.is_empty() {
             return BTreeSet::new();
@@ -55,7 +56,7 @@ impl<D: SyncDirection> FolderWorker<D> {
         closed
     }
 
-    /// Updates the list after a round, before which these files had been `closed`.
+    /// Updates `record.open_files` after a round. `closed` are the files that had been closed before the round began.
     pub(super) async fn note_open_files(&mut self, mut closed: BTreeSet<TreePath>) {
         let has_read = matches!(self.view.borrow().condition, FolderCondition::InStep | FolderCondition::Saving);
         closed.retain(|path| has_read && !lock(&self.inbox.pending).closed.contains(path) && !self.busy.has(path));

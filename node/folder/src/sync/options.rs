@@ -1,32 +1,34 @@
-//! The options of a synced folder, and how those of commands and of earlier records are combined. Pure.
+//! Defines the options of a synced folder, and merges options from commands and from earlier records. Does no I/O.
 
 use std::{cmp::Reverse, path::Path};
 
 use p2p_node_vfs::tree::TreePath;
 use serde::{Deserialize, Serialize};
 
-/// How a folder is read and stored. The options are [remembered](super::known) as a whole, so a new field outlasts a
-/// stop and a move without further code.
+/// Options for how a folder is read and stored. The struct is [remembered](super::known) as a whole, so a new field
+/// survives stopping or moving the folder without further code.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SyncOptions {
     /// Exclude patterns in `.gitignore` syntax.
     pub exclude: Vec<String>,
-    /// Whether modes, times and attributes are stored. A new folder has that unless it has `no_preserve`.
+    /// Whether modes, times and attributes are stored. This is the default for a new folder, unless `no_preserve` is
+    /// set.
     pub preserve: bool,
-    /// Whether they are not, even if the name has them.
+    /// Whether modes, times and attributes are omitted, even if the name's earlier versions have them.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub no_preserve: bool,
-    /// Whether the name is encrypted even if it was not.
+    /// Whether to encrypt the name, even if its earlier versions are unencrypted.
     pub encrypt: bool,
-    /// Number of copies, if not that of the name or the node.
+    /// The number of copies. `None` means the name's existing number, or the node's default.
     pub replicas: Option<u8>,
-    /// The only paths that a two-way folder has on this machine, unless there are none.
+    /// The paths to which a two-way folder is restricted on this machine. Empty means that all paths are synced.
     pub only: Vec<TreePath>,
 }
 
 impl SyncOptions {
-    /// Returns the patterns that the `given` ones would replace. An empty pattern alone ends all on purpose.
+    /// Returns the current patterns that would be dropped if the `given` ones replaced them. Giving only an empty
+    /// pattern clears all patterns deliberately, so none is returned then.
     pub(super) fn patterns_ended_by(&self, given: &Self) -> Vec<String> {
         if given.exclude.iter().all(String::is_empty) {
             return Vec::new();
@@ -34,7 +36,8 @@ impl SyncOptions {
         self.exclude.iter().filter(|old| !old.is_empty() && !given.exclude.contains(old)).cloned().collect()
     }
 
-    /// Returns its patterns with the `given` ones. The last match wins, so both keep their order.
+    /// Returns the current patterns merged with the `given` ones. Both lists keep their order, because the last
+    /// matching pattern wins.
     pub(super) fn patterns_with(&self, given: &[String]) -> Vec<String> {
         let mut all = self.exclude.clone();
         let mut place = all.len();
@@ -47,15 +50,17 @@ impl SyncOptions {
         all
     }
 
-    /// Returns its patterns with those of the `given` ones that take nothing in.
+    /// Returns the current patterns merged with the `given` ones, omitting new `!` exceptions, which would include more
+    /// files.
     pub(super) fn patterns_narrowed_by(&self, given: &[String]) -> Vec<String> {
         let narrows = |new: &&String| !new.is_empty() && (!new.starts_with('!') || self.exclude.contains(new));
         let narrowing = Vec::from_iter(given.iter().filter(narrows).cloned());
-        // Without earlier patterns, a `!` is an exception to the given ones.
+        // If there are no earlier patterns, a `!` can only be an exception to the given patterns, so it is kept.
         if self.exclude.is_empty() && !narrowing.is_empty() { given.to_vec() } else { self.patterns_with(&narrowing) }
     }
 
-    /// Takes over the options that are set. A command that only asks for a scan must not end an exclusion.
+    /// Adopts the options that are set in `given`, and keeps the others. A command that only requests a scan must not
+    /// remove an exclusion.
     pub(super) fn update(&mut self, given: Self) {
         if !given.exclude.is_empty() {
             self.exclude = given.exclude;
@@ -70,7 +75,7 @@ impl SyncOptions {
         self.replicas = given.replicas.or(self.replicas);
     }
 
-    /// Takes over the options of a command that was refused, as far as they keep data private.
+    /// Adopts those options of a refused command that keep data private: exclusions and encryption.
     pub(super) fn narrow(&mut self, given: &Self) {
         self.exclude = self.patterns_narrowed_by(&given.exclude);
         self.encrypt |= given.encrypt;
@@ -91,9 +96,9 @@ impl SyncOptions {
         }
     }
 
-    /// Lists the options that are in effect for a folder whose name wants so many `copies`.
+    /// Describes the options in effect, for the user. `copies` is the number of copies that the folder's name requires.
     pub(super) fn describe(&self, is_two_way: bool, copies: Option<u8>) -> String {
-        /// Patterns that are listed. `--exclude-from` may have given thousands.
+        /// Maximum number of patterns that are listed. `--exclude-from` may have supplied thousands.
         const MAX_LISTED: usize = 10;
         let mut parts = vec![if is_two_way { "two-way" } else { "one-way" }.to_owned()];
         parts.extend(copies.map(|copies| format!("{copies} {}", if copies == 1 { "copy" } else { "copies" })));
@@ -139,10 +144,10 @@ fn union(mut lists: Vec<&[String]>, top: &Path) -> Vec<String> {
     all
 }
 
-/// Returns the `patterns` of a folder that was at `top`, for use at another path.
+/// Adapts the `patterns` of a folder that was at `top` for use at another path.
 ///
-/// A pattern that may start with `top` is repeated without it. Only the disk could tell which form was meant, and that
-/// may be gone.
+/// A pattern that may begin with the folder's own path is repeated without that prefix. Both forms are kept, because
+/// only the old directory could show which was meant, and it may be gone.
 pub(super) fn with_relative_forms(patterns: &[String], top: &Path) -> Vec<String> {
     let mut all = Vec::new();
     for pattern in patterns {

@@ -1,5 +1,5 @@
-//! Decides what becomes of the entries that a folder has lost, in either direction. Files that vanish in numbers stay in
-//! the store until the user confirms. Pure, but for the clock of the [`DeletionGuard`].
+//! Guards against accidental mass deletion, in both one-way and two-way folders. If many files disappear from a folder,
+//! they stay in the store until the user confirms. The module is pure, except that [`DeletionGuard`] reads the clock.
 
 use std::{
     cmp::Reverse,
@@ -11,18 +11,19 @@ use std::{
 use p2p_node_vfs::{is_side_effect, tree::TreePath};
 use tokio::time::Instant;
 
-/// The period over which vanished files are added up.
+/// The time window over which deletions are counted.
 const WINDOW: Duration = Duration::from_secs(3600);
-/// Deletions are unusual from this many files on, if these are also a fifth of the folder.
+/// Deletions count as unusual if they affect at least this many files and at least a fifth of the folder.
 pub(super) const MIN_UNUSUAL: u64 = 20;
 
-/// Returns whether so many of a folder's files vanished that an accident is likely.
+/// Returns whether `vanished` deletions, in a folder of `files` files, are so many that an accident is likely.
 pub(super) fn is_unusual(vanished: u64, files: u64) -> bool {
     vanished >= MIN_UNUSUAL && vanished >= files / 5
 }
 
-/// Returns the work trees whose `losses` are ordinary by themselves, in a folder that had so many `files`. Each loss is
-/// a number of files in a work tree whose repository has a new commit or checkout.
+/// Returns the git work trees whose deletions are not unusual when counted on their own, in a folder that had `files`
+/// files. Each item of `losses` is a work tree whose repository has a new commit or checkout, with a number of files
+/// that disappeared from it.
 pub(super) fn ordinary_checkouts<T: Eq + Hash>(losses: impl Iterator<Item = (T, u64)>, files: u64) -> HashSet<T> {
     let mut totals = HashMap::<T, u64>::new();
     for (work_tree, count) in losses {
@@ -32,39 +33,40 @@ pub(super) fn ordinary_checkouts<T: Eq + Hash>(losses: impl Iterator<Item = (T, 
     totals.into_keys().collect()
 }
 
-/// The files that the deletion guard asks about.
+/// The deleted files that the user is asked to confirm.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct VanishedFiles {
-    /// Their number.
+    /// The number of files.
     pub count: u64,
-    /// The directories that they were in, or the first few of them, in words.
+    /// The directories that contained the files, or the first few of them, as text for the user.
     pub places: String,
 }
 
-/// Why a scan has not found an entry.
+/// Why a scan did not find an entry that was there before.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum LossCause {
     Unknown,
-    /// Its bytes have turned up under another name.
+    /// The entry's content has appeared under another name.
     Moved,
-    /// Its repository or database is still there, and would be damaged if it stayed.
+    /// The entry was part of a repository or database that still exists, and keeping the entry would corrupt that.
     PartOfGroup,
-    /// It was in one of the [`ordinary_checkouts`].
+    /// The entry was in one of the [`ordinary_checkouts`].
     CheckedOut,
-    /// Another machine has deleted or replaced it too, so the store has nothing to lose.
+    /// Another machine has also deleted or replaced the entry, so the store loses nothing.
     NoLongerStored,
-    /// Its absence says nothing: it was left out, its disk is away, or another machine has moved its directory.
+    /// The entry's absence does not mean that it was deleted: it is excluded, its disk is not mounted, or another
+    /// machine has moved its directory.
     Unseen,
 }
 
-/// What becomes of the files that have vanished or become empty.
+/// What to do about files that were deleted or truncated to zero length.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum LossHandling {
-    /// They go from the name.
+    /// The files are deleted from the stored name.
     Commit,
-    /// They stay in it until the user answers.
+    /// The files stay in the stored name until the user answers.
     Wait,
-    /// They are fetched again.
+    /// The files are fetched from the store again.
     Undo,
 }
 
@@ -74,9 +76,9 @@ pub(super) struct LocalLosses<E> {
     pub(super) guarded: Vec<E>,
     harmless: Vec<E>,
     unseen: Vec<E>,
-    /// The files that the guard counts.
+    /// The number of missing files that count towards the deletion guard's limit.
     pub(super) vanished: u64,
-    /// For each entry at the folder's top, the number of those below it and the longest path that they share.
+    /// For each top-level entry of the folder, the number of missing files below it and their longest common path.
     places: BTreeMap<String, (u64, TreePath)>,
 }
 
@@ -86,35 +88,35 @@ impl<E> Default for LocalLosses<E> {
     }
 }
 
-/// Each lost entry is in one of these lists.
+/// The missing entries, partitioned by what happens to them.
 #[derive(PartialEq, Eq, Debug)]
 pub(super) struct DeletionPlan<E> {
     pub(super) deleted: Vec<E>,
     pub(super) waiting: Vec<E>,
-    /// They stay in the name, and no question is asked.
+    /// The entries that stay in the stored name without a question to the user.
     pub(super) kept: Vec<E>,
 }
 
-/// What the plan must know beyond the losses.
+/// The inputs to the deletion guard's decision, other than the missing entries.
 #[derive(Clone, Copy, Default, Debug)]
 pub(super) struct GuardFacts {
-    /// The files with content that the folder still has.
+    /// The number of non-empty files that the folder still has.
     pub(super) left: u64,
     pub(super) deleted_lately: u64,
-    /// While the folder is asking, every further deletion joins its question.
+    /// Whether deletions already await confirmation. If so, every further deletion waits for the same confirmation.
     pub(super) is_asking: bool,
     pub(super) answer: Option<LossHandling>,
 }
 
 impl<E> LocalLosses<E> {
-    /// Adds an entry that has so many `files`.
+    /// Adds a missing entry that contained `files` files.
     pub(super) fn add(&mut self, entry: E, path: &[String], files: u64, cause: LossCause) {
         match cause {
             LossCause::Unseen => self.unseen.push(entry),
             LossCause::Moved | LossCause::PartOfGroup | LossCause::CheckedOut | LossCause::NoLongerStored => {
                 self.harmless.push(entry);
             }
-            // An editor's lock file.
+            // A by-product of a program, such as an editor's lock file, can be deleted without confirmation.
             LossCause::Unknown if files == 1 && is_side_effect(path) => self.harmless.push(entry),
             LossCause::Unknown => {
                 self.guarded.push(entry);
@@ -123,7 +125,7 @@ impl<E> LocalLosses<E> {
         }
     }
 
-    /// Counts so many `files` at `path` for the guard.
+    /// Counts `files` missing files at `path` towards the deletion guard's limit.
     pub(super) fn count(&mut self, path: &[String], files: u64) {
         if files == 0 {
             return;
@@ -136,7 +138,7 @@ impl<E> LocalLosses<E> {
     }
 
     pub(super) fn describe(&self) -> VanishedFiles {
-        /// Places that are named, those with the most files first.
+        /// Maximum number of directories that are named. Those with the most deleted files come first.
         const MAX_NAMED: usize = 3;
         let mut all: Vec<_> = self.places.values().collect();
         all.sort_by_key(|(count, _)| Reverse(*count));
@@ -168,11 +170,11 @@ impl<E> LocalLosses<E> {
     }
 }
 
-/// What the guard remembers between rounds.
+/// The recent deletions of a folder, which the deletion guard keeps between rounds.
 #[derive(Default, Debug)]
 pub(super) struct DeletionGuard {
     deleted: Vec<(Instant, u64)>,
-    /// The files that the last round missed.
+    /// The files that the last round found to be missing.
     pub(super) vanished: VanishedFiles,
 }
 
@@ -188,7 +190,7 @@ impl DeletionGuard {
         }
     }
 
-    /// Begins to count anew, because the user has seen and confirmed the deletions.
+    /// Resets the count, because the user has seen and confirmed the deletions.
     pub(super) fn confirm(&mut self) {
         self.deleted.clear();
     }

@@ -1,4 +1,4 @@
-//! What a node remembers of a synced folder (`SPEC.md`, "Local records of writers").
+//! The persistent record that a node keeps for each synced folder (`SPEC.md`, "Local records of writers").
 
 use std::{
     collections::BTreeSet,
@@ -12,11 +12,12 @@ use serde::{Deserialize, Serialize};
 
 use super::{SyncOptions, verify::CHECKS};
 
-/// By the hash of the path, as are the next two. They outlast a move to another network.
+/// The records of one-way folders. This table and the next two are keyed by the hash of the path, and survive a move to
+/// another network.
 const ONE_WAY: RecordTable<SyncRecord> = RecordTable::json(RecordKind::OneWayFolder).decoded_by(SyncRecord::decode);
-/// An older program would run these folders one way.
+/// The records of two-way folders. They have their own table, because an older release would sync them one way.
 const TWO_WAY: RecordTable<SyncRecord> = RecordTable::json(RecordKind::TwoWayFolder).decoded_by(SyncRecord::decode);
-/// The note that the user has been told of `preserve`.
+/// Marks the folders whose user has been told about the `preserve` option.
 const TOLD: RecordTable<()> = RecordTable::new(RecordKind::Told, |()| Bytes::from_static(b"preserve"), |_, _| Some(()));
 pub(crate) const FORMATS: StoredFormats = &[&ONE_WAY, &TWO_WAY, &TOLD];
 
@@ -29,52 +30,54 @@ pub(super) struct SyncRecord {
     /// Whether the user has asked for a number of copies that the name does not have yet.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) has_new_copy_count: bool,
-    /// The encoded version that the folder was last in step with, its number and its time.
+    /// The encoded version that the folder last matched. The next two fields are that version's number and time.
     pub(super) base: Option<Vec<u8>>,
     pub(super) version: Option<u64>,
     pub(super) time_milliseconds: u64,
-    /// The mark of the last attempt to publish, saved before it, and that of `base`. A version with any other mark is
-    /// older, or was made after this directory was backed up.
+    /// The sequence number of the last attempt to publish, which is saved before the attempt. `base_sequence` is that
+    /// of `base`. A version with any other sequence number is older, or was made after the data directory was backed
+    /// up.
     pub(super) sequence: u64,
     pub(super) base_sequence: u64,
     /// The directories that are mount points. The folder itself has the empty path.
     pub(super) mounts: BTreeSet<TreePath>,
-    /// Whether `mounts` has bind mounts too, which version 0.1 did not see.
+    /// Whether `mounts` includes bind mounts, which release 0.1 did not detect.
     pub(super) has_all_mounts: bool,
     /// Number of files at the last whole scan.
     pub(super) files: u64,
     /// See [`open_writers`](super::open_writers).
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) open_files: BTreeSet<TreePath>,
-    /// Whether deletions wait for the user.
+    /// Whether deletions are waiting for the user's confirmation.
     pub(super) deletions_wait: bool,
-    /// Whether they wait because the folder was copied or restored, and so may be incomplete.
+    /// Whether deletions are waiting because the folder was copied or restored, and so may be incomplete.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) may_be_partial: bool,
-    /// Whether the last version has entries that the walk did not find.
+    /// Whether the last version contains entries that the walk did not find on disk.
     pub(super) has_put_back: bool,
-    /// Such a folder has the rest of its record on its own disk.
+    /// Whether the folder is two-way. A two-way folder keeps the rest of its record on its own disk.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_two_way: bool,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_paused: bool,
-    /// The identity of a two-way folder's private directory. A copied or restored folder has another.
+    /// The file identity of a two-way folder's `.p2p-sync` directory. It changes when the folder is copied or restored.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) private_identity: Option<u64>,
     /// See [`lasting_identity`](p2p_node_content::scanner::lasting_identity).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) identity: Option<u64>,
-    /// The [mark](super::network_mark) that this daemon last gave a two-way folder.
+    /// The [network tag](super::network_mark) that this daemon last wrote into a two-way folder.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) network: Option<String>,
-    /// Whether the folder came with a record that may be of another network. Its user alone gives that up.
+    /// Whether the folder already had a sync record, which may belong to another network. Only the user can decide to
+    /// discard that record.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_stranger: bool,
 }
 
 impl SyncRecord {
-    /// Returns the unsaved record of a folder that begins. Fails if its path has a record that cannot be read, whose
-    /// patterns would be lost.
+    /// Creates the unsaved record of a newly synced folder. Fails if the path has an existing record that cannot be
+    /// read, because that record's patterns would be lost.
     pub(super) fn new(path: &Path, name: String, identity: Option<u64>, store: &Store) -> Result<Self, StoreError> {
         let record = Self { path: path.as_os_str().as_encoded_bytes().to_vec(), name, identity, ..Self::default() };
         for table in [&ONE_WAY, &TWO_WAY] {
@@ -84,11 +87,12 @@ impl SyncRecord {
     }
 
     fn decode(_key: &[u8], value: &Bytes) -> Option<Self> {
-        // Every field has a default, so any JSON object would pass for a folder.
+        // Every field has a default, so any JSON object would decode. Require a path to reject those that are not
+        // records.
         serde_json::from_slice(value).ok().filter(|record: &Self| !record.path.is_empty())
     }
 
-    /// Returns the unsaved record with which the folder goes on in both directions.
+    /// Converts the record of a one-way folder into an unsaved record for two-way sync.
     pub(super) fn into_two_way(self) -> Self {
         let Self { path, name, options, base, identity, .. } = self;
         Self { path, name, options, base, identity, is_two_way: true, ..Self::default() }
@@ -100,17 +104,17 @@ impl SyncRecord {
         if is_new_name || self.has_new_copy_count { self.options.replicas } else { None }
     }
 
-    /// Returns whether the folder is resumed after a restart.
+    /// Returns whether the record has been saved, so that the folder resumes after a restart.
     pub(super) fn is_saved(&self) -> bool {
         self.sequence > 0
     }
 
-    /// Returns whether the folder stays after a command that failed.
+    /// Returns whether syncing has progressed far enough that the folder stays synced after a failed command.
     pub(super) fn has_begun(&self) -> bool {
         if self.is_two_way { self.is_saved() } else { self.base.is_some() }
     }
 
-    /// Deletes the record, and those that belong to it.
+    /// Deletes the record, and the folder's related records in other tables.
     pub(super) async fn remove(&self, store: &Store) -> Result<(), StoreError> {
         store.change_records(vec![(self.key(), None), (self.key_in(&TOLD), None), (self.key_in(&CHECKS), None)]).await
     }
@@ -128,7 +132,8 @@ impl SyncRecord {
         p2p_node_platform::os_str(&self.path).into_owned().into()
     }
 
-    /// Returns `true` once for a folder that is saved without modes and times, as version 0.1 did by default.
+    /// Returns whether to tell the user that the folder is saved without modes and times, which was the default in
+    /// release 0.1. Returns `true` only once per folder.
     pub(super) async fn tell_of_preserve(&self, store: &Store) -> Result<bool, StoreError> {
         let has_chosen = self.is_two_way || self.options.preserve || self.options.no_preserve;
         if has_chosen || TOLD.get_readable(store, &self.key_in(&TOLD))?.is_some() {
@@ -155,7 +160,7 @@ impl SyncRecord {
             return Ok(());
         }
         store.put_record(self.key(), self.table().encode(self)).await?;
-        // If a crash leaves both records, the two-way one is loaded last and counts.
+        // If a crash leaves both records, the two-way record wins, because it is loaded last.
         if self.is_two_way && ONE_WAY.get_readable(store, &self.key_in(&ONE_WAY))?.is_some() {
             store.remove_record(self.key_in(&ONE_WAY)).await?;
         }

@@ -1,7 +1,7 @@
-//! Recognises a file that is renamed while its change waits, so that its saved version moves along.
+//! Recognises a file that is renamed while it has an unsaved change, so that its saved version moves to the new path.
 //!
-//! Otherwise it would be a deletion and a new file: a half-written one would be saved at once, and one that does not
-//! fit would leave the current version.
+//! Otherwise the rename would look like a deletion and a new file: a half-written file would be saved at once, and a
+//! file that does not fit into the store would disappear from the current version.
 
 use std::{
     collections::HashMap,
@@ -15,12 +15,13 @@ use p2p_node_content::scanner::{SearchStep, search};
 use p2p_node_util::lock;
 use p2p_node_vfs::tree::TreePath;
 
-/// Files that are remembered, and the paths of each. The older ones matter until a version has its rename.
+/// Maximum number of tracked files, and (`MAX_PATHS`) of paths per file. Earlier paths are needed until a version
+/// includes the rename.
 const MAX_FILES: usize = 4096;
 const MAX_PATHS: usize = 4;
 
-/// The old paths by the new ones, as far as the watches have told since a round last looked. They show the files that
-/// were changed and renamed before any round saw them wait.
+/// The renames that the watches have reported since a round last checked, as a map from new path to old path. They
+/// reveal files that were changed and renamed before any round had postponed them.
 #[derive(Clone, Default, Debug)]
 pub(super) struct ReportedRenames(HashMap<TreePath, TreePath>);
 
@@ -45,7 +46,7 @@ impl ReportedRenames {
         self.0.is_empty()
     }
 
-    /// Adds the files in renamed directories that were changed from the Unix time `since` on. Blocks.
+    /// Adds the files inside renamed directories that were changed at or after the Unix time `since`. Blocks.
     pub(super) fn with_changed_files(mut self, top: &Path, since: Duration) -> Self {
         for (to, from) in self.0.clone() {
             search(top, &to, |path, is_directory| {
@@ -63,7 +64,7 @@ impl ReportedRenames {
         self.0.values().cloned()
     }
 
-    /// Gives the `tracker` those whose old path has a `saved_size`. Blocks.
+    /// Adds to `tracker` each renamed file for whose old path `saved_size` returns a size. Blocks.
     pub(super) fn track(self, top: &Path, tracker: &RenameTracker, saved_size: impl Fn(&[String]) -> Option<u64>) {
         for (to, from) in self.0 {
             let Some(saved_size) = saved_size(&from) else { continue };
@@ -86,29 +87,30 @@ pub(super) struct FileInFolder<'a> {
 }
 
 impl FileInFolder<'_> {
-    /// An inode alone tells nothing, because ext4 reuses it at once.
+    /// Returns the file's birth time. An inode number alone does not identify a file, because ext4 reuses it at once.
     fn birth_time(&self) -> Option<Duration> {
         p2p_node_platform::birth_time(&self.top.join(self.path.join("/"))).filter(|time| !time.is_zero())
     }
 }
 
-/// What is known of a file whose change waits.
+/// What is known about a file that has an unsaved change.
 #[derive(Clone, Debug)]
 pub(super) struct TrackedFile {
-    /// The newest first. The first that the store has holds its saved version.
+    /// The paths that the file has had, newest first. Its saved version is at the first of them that exists in the
+    /// store.
     pub(super) paths: Vec<TreePath>,
     pub(super) saved_size: u64,
     born: Duration,
-    /// Whether the running round has left it unread.
+    /// Whether the current round has left the file unread.
     waits: bool,
 }
 
-/// The waiting files that have a saved version, by inode. Clones share them.
+/// Tracks, by inode, the files that have a saved version and an unsaved change. Clones share the same state.
 #[derive(Clone, Default, Debug)]
 pub(super) struct RenameTracker(Arc<Mutex<HashMap<u64, TrackedFile>>>);
 
 impl RenameTracker {
-    /// Returns what an earlier round has noted of a file, if that has had another path. Blocks.
+    /// Returns what an earlier round recorded about a file, if the file has been renamed. Blocks.
     pub(super) fn recall(&self, file: FileInFolder<'_>) -> Option<TrackedFile> {
         let known = lock(&self.0).get(&file.inode)?.clone();
         (known.paths != [file.path] && file.birth_time() == Some(known.born)).then_some(known)
@@ -134,7 +136,8 @@ impl RenameTracker {
         }
     }
 
-    /// Ends a round that has looked at every waiting file.
+    /// Forgets the files that are no longer waiting. Call it at the end of a round that has examined every waiting
+    /// file.
     pub(super) fn end_round(&self) {
         lock(&self.0).retain(|_, file| mem::take(&mut file.waits));
     }

@@ -1,6 +1,8 @@
-//! Law 20: notices a folder whose round hangs, or whose rounds keep leaving the same change unsaved.
+//! Detects a stalled folder: one whose sync round hangs, or whose rounds keep leaving the same change unsaved. Work
+//! that never ends must be reported to the user.
 //!
-//! The worker only reports. The status judges, because a worker that hangs cannot.
+//! The worker only records its progress here. The code that builds the status decides whether it has stalled, because a
+//! worker that hangs cannot.
 
 use std::{collections::BTreeMap, mem, time::Duration};
 
@@ -14,78 +16,80 @@ use super::{
     schedule::MAX_RETRY_PAUSE,
 };
 
-/// Three of the longest pauses between retries.
+/// Minutes without progress after which a folder counts as stalled. This is three times the longest pause between
+/// retries.
 pub(super) const STALL_MINUTES: u64 = 15;
 const STALL_TIME: Duration = Duration::from_secs(60 * STALL_MINUTES);
-/// Changes that are followed. Further ones get their turn when these are saved.
+/// Maximum number of unsaved changes that are tracked. Further changes are tracked once these are saved.
 const MAX_CHANGES: usize = 4096;
 
-/// The files that a folder names as waiting. As many as `status` lists of skipped ones.
+/// Maximum number of waiting files that a folder lists. `status` lists the same number of skipped files.
 const MAX_NAMED: usize = 20;
 
 /// Why a file is not the same on the disk and in the store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum WaitCause {
-    /// It is being sent, or waits for its turn.
+    /// The file is being sent, or is queued to be sent.
     Sending,
-    /// Another machine's change is being fetched, or waits for its turn.
+    /// Another machine's change to the file is being fetched, or is queued to be fetched.
     Receiving,
-    /// A program keeps writing it.
+    /// A program keeps writing to the file.
     Busy,
-    /// It is open for writing, and shorter than its saved version.
+    /// The file is open for writing, and is shorter than its saved version.
     Unfinished,
-    /// The store has no room for it.
+    /// The store does not have enough free space for the file.
     NoRoom,
 }
 
-/// A file that waits to be saved or written.
+/// A file that is waiting to be saved to the store or written to disk.
 #[derive(Clone, Debug)]
 pub struct WaitingFile {
-    /// Its path in the folder.
+    /// The file's path in the folder.
     pub path: String,
-    /// What it waits for.
+    /// Why the file is waiting.
     pub cause: WaitCause,
-    /// Since when, in Unix milliseconds. A restart forgets that.
+    /// When the wait began, in Unix milliseconds. A restart resets this time.
     pub since_milliseconds: u64,
 }
 
 #[derive(Debug)]
 struct UnsavedChange {
     cause: WaitCause,
-    /// In Unix milliseconds.
+    /// When the change was noticed, in Unix milliseconds.
     since: u64,
-    /// How much longer rounds may pass it over. `None` until the first has.
+    /// How much longer rounds may skip the change before it counts as overdue. `None` until a round has skipped it.
     patience: Option<Duration>,
 }
 
 #[derive(Debug)]
 struct WatchedRound {
-    /// When it last came to another directory or file.
+    /// When the round last advanced to another directory or file.
     stepped_at: Instant,
-    /// When its `progress` was last seen to change.
+    /// When `progress` was last seen to change.
     moved_at: Instant,
     progress: Option<watch::Receiver<JobProgress>>,
 }
 
-/// What one folder has not saved, and whether it is getting on. No holder of its lock waits for a disk.
+/// Tracks one folder's unsaved changes, and whether its rounds make progress. Its lock is never held during disk I/O.
 #[derive(Default, Debug)]
 pub(super) struct SaveWatch {
     round: Option<WatchedRound>,
     changes: BTreeMap<TreePath, UnsavedChange>,
-    /// The next files to be received, and since when each is known.
+    /// The next files to be received, each with the time at which it became known.
     arriving: BTreeMap<TreePath, u64>,
     /// When the first change of this round was reported, in Unix milliseconds.
     reported: Option<u64>,
-    /// Stands for the unknown changes of a folder whose rounds do not get through.
+    /// A placeholder for the unknown changes of a folder whose rounds do not complete.
     unfinished: Option<UnsavedChange>,
     last_end: Option<Instant>,
 }
 
-/// How a round counts for the changes that it leaves.
+/// The outcome of a round, as far as it affects when unsaved changes become overdue.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RoundAccount {
     pub(super) is_finished: bool,
-    /// Whether they wait for a good reason, or for one that the folder shows already.
+    /// Whether the unsaved changes are waiting for a legitimate reason, or for one that the folder's status already
+    /// shows.
     pub(super) is_excused: bool,
 }
 
@@ -113,7 +117,7 @@ impl SaveWatch {
         self.round = None;
     }
 
-    /// Takes each change of `progress` for a sign of life.
+    /// Treats each change of `progress` as evidence that the round is not hanging.
     pub(super) fn follow(&mut self, progress: &watch::Sender<JobProgress>) {
         if let Some(round) = &mut self.round {
             round.progress = Some(progress.subscribe());
@@ -146,7 +150,7 @@ impl SaveWatch {
         }
     }
 
-    /// Says which paths are unsaved. Those that were so before keep their age.
+    /// Replaces the set of unsaved paths. Paths that were already unsaved keep their age.
     pub(super) fn set_unsaved(&mut self, paths: impl Iterator<Item = TreePath>) {
         let mut before = mem::take(&mut self.changes);
         let mut space = MAX_CHANGES - before.len();
@@ -160,7 +164,8 @@ impl SaveWatch {
         }
     }
 
-    /// Says that one more path is unsaved, or why one is. Returns whether it is followed.
+    /// Adds an unsaved path, or updates its cause. Returns whether the path is tracked, which fails beyond
+    /// `MAX_CHANGES`.
     pub(super) fn note_unsaved(&mut self, path: TreePath, cause: WaitCause) -> bool {
         let is_followed = self.changes.len() < MAX_CHANGES || self.changes.contains_key(&path);
         if is_followed {
@@ -170,7 +175,7 @@ impl SaveWatch {
         is_followed
     }
 
-    /// Forgets the unsaved paths other than these.
+    /// Forgets the paths for which `is_unsaved` returns `false`.
     pub(super) fn keep_unsaved(&mut self, is_unsaved: impl Fn(&TreePath) -> bool) {
         self.changes.retain(|path, _| is_unsaved(path));
     }
@@ -185,7 +190,7 @@ impl SaveWatch {
         }
     }
 
-    /// Says which files are to be received, the next one first.
+    /// Sets the files that are waiting to be received. `paths` yields the next file first.
     pub(super) fn set_arriving(&mut self, paths: impl Iterator<Item = TreePath>) {
         let before = mem::take(&mut self.arriving);
         for path in paths.take(MAX_NAMED) {
@@ -214,7 +219,7 @@ impl SaveWatch {
 
     pub(super) fn end_round(&mut self, account: RoundAccount, busy: &BusyFiles) {
         let now = Instant::now();
-        // A film's upload, a pause or a night's sleep counts as one missed turn.
+        // Cap the wait, so that a long upload, a pause or a suspended machine counts as only one missed retry.
         let waited = self.last_end.replace(now).map_or(Duration::ZERO, |last| now - last).min(MAX_RETRY_PAUSE);
         for (path, change) in &mut self.changes {
             change.pass_over(waited, busy.time_left(path), account);
@@ -239,7 +244,8 @@ impl SaveWatch {
         self.changes.values().chain(&self.unfinished).map(|change| change.since).chain(self.reported).min()
     }
 
-    /// Returns whether the round has shown no sign of life for too long. The monitor asks every few seconds.
+    /// Returns whether the current round has made no progress for `STALL_TIME`. The monitor calls this every few
+    /// seconds.
     pub(super) fn hangs(&mut self) -> bool {
         let Some(round) = &mut self.round else { return false };
         if round.progress.as_mut().is_some_and(|progress| progress.borrow_and_update().has_changed()) {
@@ -248,12 +254,12 @@ impl SaveWatch {
         round.stepped_at.max(round.moved_at).elapsed() >= STALL_TIME
     }
 
-    /// Returns whether rounds have begun in vain for too long.
+    /// Returns whether rounds have kept starting without completing for too long.
     pub(super) fn goes_in_circles(&self) -> bool {
         self.unfinished.as_ref().is_some_and(UnsavedChange::is_overdue)
     }
 
-    /// Returns the paths that rounds have passed over for too long.
+    /// Returns the paths that rounds have skipped for too long.
     pub(super) fn overdue(&self) -> impl Iterator<Item = &TreePath> {
         self.changes.iter().filter(|(_, change)| change.is_overdue()).map(|(path, _)| path)
     }

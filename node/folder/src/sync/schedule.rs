@@ -1,29 +1,30 @@
-//! Decides when a folder gets its next round. Pure.
+//! Decides when a folder's next sync round runs. Does no I/O.
 
 use std::time::Duration;
 
 use p2p_node_util::rest::REST_INTERVAL;
 use tokio::time::Instant;
 
-/// Least time between two versions in the long run, unless a command asks.
+/// Minimum average time between two versions, except for those that a command requests.
 pub(super) const VERSION_INTERVAL: Duration = Duration::from_secs(10);
-/// The pause between whole scans is a multiple of the last one's duration. With watches a scan gets 0.5 % of a core.
+/// The pause between full scans is this multiple of the last scan's duration, so scanning a watched folder uses 0.5 %
+/// of a core.
 const WATCHED_FACTOR: u32 = 200;
 const UNWATCHED_FACTOR: u32 = 20;
 const MIN_WATCHED_PAUSE: Duration = Duration::from_secs(300);
 const MAX_SCAN_PAUSE: Duration = Duration::from_secs(3600);
 pub(super) const MAX_RETRY_PAUSE: Duration = Duration::from_secs(300);
 
-/// How eager a kind of folder is.
+/// The timing parameters for the rounds of one kind of folder.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RoundPace {
-    /// Time without a change before a round.
+    /// How long the folder must be free of changes before a round starts.
     pub(super) quiet: Duration,
-    /// Age at which a change gets its round although others follow.
+    /// The longest that a change waits for a round while further changes keep arriving.
     pub(super) max_wait: Duration,
-    /// Versions that may follow a first one at once.
+    /// How many versions may follow the first without waiting for `VERSION_INTERVAL`.
     pub(super) burst: u32,
-    /// The first pause before unfinished work is tried again. It doubles.
+    /// The initial pause before unfinished work is retried. It doubles with each retry.
     pub(super) retry_pause: Duration,
 }
 
@@ -31,23 +32,24 @@ pub(super) struct RoundPace {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum WorkLeft {
     Nothing,
-    /// Its time has run out, and the next follows at once.
+    /// The round ran out of time, and the next round follows immediately.
     More,
-    /// Some files must be tried again, and hold up no others.
+    /// Some files must be retried, but they do not delay other changes.
     Retry,
-    /// Everything must be done again, which is too much for each change.
+    /// The whole round must be repeated. That is too expensive to do for each change, so changes wait for the retry.
     All,
 }
 
 #[derive(Debug)]
 pub(super) struct RoundSchedule {
     pace: RoundPace,
-    /// When the next whole scan is due; and when at the earliest, if the watches turn out to miss something.
+    /// When the next full scan is due. `earliest_scan_at` is how far it may be brought forward if the watches miss
+    /// changes.
     scan_at: Instant,
     earliest_scan_at: Instant,
-    /// The pause between whole scans while the folder is in use.
+    /// The pause between full scans while the folder is in use.
     scan_pause: Duration,
-    /// When the versions made so far are paid for.
+    /// The time up to which past versions have used up the rate limit of one version per `VERSION_INTERVAL`.
     rested_at: Instant,
     left: WorkLeft,
     retry_at: Option<Instant>,
@@ -69,7 +71,8 @@ impl RoundSchedule {
         }
     }
 
-    /// Returns when changes are due, of which the `first` and the `last` were reported at these times.
+    /// Returns when a round is due for pending changes, given the times at which the `first` and the `last` were
+    /// reported.
     pub(super) fn changes_due(&self, first: Instant, last: Instant) -> Instant {
         self.rested((first + self.pace.max_wait).min(last + self.pace.quiet))
     }
@@ -90,7 +93,8 @@ impl RoundSchedule {
         self.scan_at <= now
     }
 
-    /// Returns whether a round that begins `now` is the retry.
+    /// Returns whether a round that begins `now` is the scheduled retry. If so, clears the retry and doubles the
+    /// backoff.
     pub(super) fn take_retry(&mut self, now: Instant) -> bool {
         let is_due = self.retry_at.take_if(|at| *at <= now).is_some();
         if is_due {
@@ -103,13 +107,13 @@ impl RoundSchedule {
         self.retry_at.is_some()
     }
 
-    /// Goes back to the first pause, because the obstacle may be gone.
+    /// Resets the backoff to its initial pause, because the cause of the failure may be gone.
     pub(super) fn hasten_retry(&mut self, now: Instant) {
         self.retry_pause = self.pace.retry_pause;
         self.retry_at = self.retry_at.map(|at| at.min(now + self.retry_pause));
     }
 
-    /// Scans as soon as the processor allows, because the watches may have missed something.
+    /// Schedules a full scan as early as the CPU budget allows, because the watches may have missed a change.
     pub(super) fn hasten_scan(&mut self) {
         self.scan_at = self.scan_at.min(self.earliest_scan_at);
     }
@@ -120,7 +124,8 @@ impl RoundSchedule {
         self.earliest_scan_at = now + ((now - began) * UNWATCHED_FACTOR).clamp(VERSION_INTERVAL, MAX_SCAN_PAUSE);
     }
 
-    /// Lets the disk sleep after a scan, until there is a new version or [another reason](Self::end_rest).
+    /// Postpones the next scan so that the disk can spin down, until there is a new version or [another
+    /// reason](Self::end_rest) to scan.
     pub(super) fn rest(&mut self, now: Instant) {
         self.scan_at = now + REST_INTERVAL;
     }
@@ -131,7 +136,7 @@ impl RoundSchedule {
 
     pub(super) fn count_version(&mut self, at: Instant) {
         self.end_rest(at);
-        // However many versions commands have asked for, a change waits for one interval.
+        // However many versions commands have requested, the next change waits for at most one interval.
         self.rested_at = self.rested_at.clamp(at, at + self.pace.burst * VERSION_INTERVAL) + VERSION_INTERVAL;
     }
 

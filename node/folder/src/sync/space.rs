@@ -1,8 +1,8 @@
-//! Finds the files that the store has no room for, so that all others are saved.
+//! Finds, by bisection, the files that do not fit into the store, so that all other files are still saved.
 //!
-//! A size does not tell, because chunks are shared and compressed. Nor does a failed write, whose chunks are in flight
-//! together. So the files of a round that fails are tried again in halves. One that fails alone is refused until it or
-//! the room changes.
+//! A file's size does not show whether it fits, because chunks are deduplicated and compressed. A failed write does not
+//! identify the file either, because chunks of many files are in flight together. The files of a failed round are
+//! therefore retried in halves. A file that fails on its own is refused until the file or the free space changes.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -21,27 +21,30 @@ use super::{
     worker::FolderWorker,
 };
 
-/// The reason of a skipped file that does not fit.
+/// The reason shown for a file that is skipped because it does not fit.
 pub(super) const NO_SPACE: &str = "no machine has enough free space for it";
-/// Failures after which whole halves are refused. They find a few films among any number of files, while each of ten
-/// thousand photos would cost two rounds.
+/// After this many failed rounds, bisection stops and whole halves are refused. That is enough to isolate a few large
+/// files among any number of files. Without a limit, each of ten thousand small files that do not fit would cost two
+/// rounds.
 const MAX_FAILURES: u32 = 24;
-/// Each try may send as much as there is room, so a little more is not worth one.
+/// By how many bytes the free space must grow before a refused file is retried. Each attempt may send as much data as
+/// there is free space, so a smaller gain is not worth one.
 const MIN_MORE_BYTES: u64 = 1 << 20;
-/// A file may also fit because another has brought its chunks, of which nothing tells.
+/// A refused file is retried after this time in any case. It may now fit because another file has stored the same
+/// chunks, and no event reports that.
 const MAX_REFUSAL: Duration = Duration::from_secs(24 * 3600);
 
 #[derive(Debug)]
 struct SpaceRefusal {
     file: ChangedFile,
     at: Instant,
-    /// The most room that it is known not to fit in.
+    /// The largest amount of free space in which the file is known not to fit.
     free_bytes: u64,
 }
 
 impl SpaceRefusal {
     fn holds_for(&self, file: &ChangedFile, free_bytes: u64) -> bool {
-        // A recording would be sent in vain all the time.
+        // A large file that keeps growing, such as a recording, would otherwise be resent in vain after every change.
         let only_grows = file.size >= self.file.size.max(SMALL_BYTES) && self.at.elapsed() < MAX_RETRY_PAUSE;
         let has_changed = (file.size, file.stamp) != (self.file.size, self.file.stamp) && !only_grows;
         let more_bytes = free_bytes.saturating_sub(self.free_bytes);
@@ -53,16 +56,16 @@ impl SpaceRefusal {
 
 #[derive(Default, Debug)]
 pub(super) struct SpaceSearch {
-    /// The files of the running round.
+    /// The files that the current round is trying to save.
     tried: Vec<ChangedFile>,
-    /// The halves that wait for their try, the next one last, and the ids of their files.
+    /// The halves that are still to be tried, as a stack. `waiting` has the ids of their files.
     halves: Vec<Vec<ChangedFile>>,
     waiting: HashSet<u64>,
     failures: u32,
     refused: HashMap<u64, SpaceRefusal>,
-    /// Whether the last round that looked at files has met a refused one.
+    /// Whether the last round that examined files found one that is refused for lack of space.
     is_short: bool,
-    /// The free bytes of all machines when they were last asked, and when that was.
+    /// The total free bytes of all machines at the last query. `asked_at` is the time of that query.
     free_bytes: u64,
     asked_at: Option<Instant>,
 }
@@ -111,9 +114,11 @@ impl SpaceSearch {
         }
     }
 
-    /// Ends a round that lacked room, after which the machines have `free_bytes`. The next round has fewer files.
+    /// Records that a round failed for lack of space, after which the machines have `free_bytes` free. The next round
+    /// tries fewer files.
     fn fail(&mut self, free_bytes: u64) {
-        // What the round has sent takes room for a while, so the figure from before it may be the higher one.
+        // The chunks that the failed round sent occupy space for a while, so the figure from before the round may be
+        // higher.
         self.free_bytes = self.free_bytes.max(free_bytes);
         self.failures += 1;
         let mut files = mem::take(&mut self.tried);
@@ -138,7 +143,8 @@ impl SpaceSearch {
     }
 }
 
-/// Returns from where on sorted `files` have half of their growth. Of several files, each side gets some.
+/// Returns the index that splits the sorted `files` into two parts of about equal growth. If there are several files,
+/// neither part is empty.
 fn middle(files: &[ChangedFile]) -> usize {
     let weight = |file: &ChangedFile| u128::from(file.growth) + 1;
     let total: u128 = files.iter().map(weight).sum();
@@ -151,12 +157,12 @@ fn middle(files: &[ChangedFile]) -> usize {
 }
 
 impl<D> FolderWorker<D> {
-    /// Has the refused files tried again, because the user asks for it.
+    /// Clears the refusals so that those files are retried, because the user has asked for a sync.
     pub(super) fn forget_refusals(&self) {
         lock(&self.intake).space.refused.clear();
     }
 
-    /// Asks the machines for their room, if files wait for some.
+    /// Queries the machines' free space, if files are waiting for space.
     pub(super) async fn look_for_space(&self) {
         {
             let space = &mut lock(&self.intake).space;
@@ -169,11 +175,11 @@ impl<D> FolderWorker<D> {
         lock(&self.intake).space.free_bytes = free_bytes;
     }
 
-    /// Returns whether a round that has failed like this is to be repeated with fewer files.
+    /// Returns whether a round that failed with `why` should be repeated with fewer files, and prepares that retry.
     pub(super) async fn retries_with_fewer(&self, why: &FolderSyncError) -> bool {
         let FolderSyncError::Tree(why) = why else { return false };
         let is_of_chunks = why.is_out_of_space() && !matches!(why, FsError::Publish(PublishError::QuotaExceeded(_)));
-        // Offline, or with a full disk here, no file is to blame.
+        // If this machine is offline or its own disk is full, no particular file has caused the failure.
         let could_save = !self.deps.is_offline() && self.deps.store.check_writable().is_ok();
         if !is_of_chunks || !could_save || lock(&self.intake).space.tried.is_empty() {
             return false;

@@ -1,8 +1,9 @@
-//! Keeps a folder and a two-way name the same (`docs/dev/folders.md`).
+//! Two-way sync: keeps a local folder and a two-way name identical (`docs/dev/folders.md`).
 //!
-//! A [`round`] first [`send`]s: a [`scan`] compares the [`disk`] with the [`record`], changed files are [`read`], and a
-//! pure [`plan`] makes a commit of them. Then it [`receive`]s: the [`directories`] are arranged, the [`wanted`] files
-//! [`fetch`]ed, and each put in place by a [`swap`]. Small rounds [`overtake`] a long transfer.
+//! A [`round`] first [`send`]s: a [`scan`] compares the [`disk`] with the [`record`] of what was last synced, changed
+//! files are [`read`], and a pure [`plan`] turns them into a commit. The round then [`receive`]s: it creates, moves and
+//! removes [`directories`], [`fetch`]es the [`wanted`] files, and puts each in place with a [`swap`]. Rounds for small
+//! files can [`overtake`] a long transfer.
 
 mod admission;
 mod backlog;
@@ -75,17 +76,17 @@ type TwoWayWorker = FolderWorker<TwoWayRounds>;
 struct RoundFindings {
     /// The paths that cannot be read or written, with the reasons.
     skipped: BTreeMap<TreePath, (SkipCause, String)>,
-    /// What has changed since the scan, or was left for the next one.
+    /// The paths that have changed since the scan, or that were deferred to the next scan.
     revisit: ChangedPaths,
-    /// The changes that wait to be sent.
+    /// The number of changes that are waiting to be sent.
     unsent: u64,
-    /// The changes of other machines that are not on the disk.
+    /// The number of changes from other machines that are not yet written to disk.
     unwritten: u64,
-    /// Whether it has moved a file out of the way, which must be examined soon.
+    /// Whether the round has moved a replaced file aside, which must soon be checked for late writes.
     has_displaced: bool,
-    /// Whether a file has changed that has further names, for which no event comes.
+    /// Whether a hard-linked file has changed. The watches report no event for its other paths.
     has_changed_link: bool,
-    /// The files whose dates are still to be applied.
+    /// The files that arrived with unchanged content, and whose modification times still have to be applied.
     resent: Vec<dates::ResentFile>,
 }
 
@@ -103,19 +104,20 @@ impl RoundFindings {
     }
 }
 
-/// A folder during one round. Every method blocks.
+/// The state of a two-way folder that is open for one round. Every method blocks.
 #[derive(Debug)]
 struct OpenFolder {
-    /// It is dropped first, so that its file is closed while the disk is still claimed.
+    /// Declared first so that it is dropped first: its file must be closed while `disk` still holds the folder's lock.
     record: TwoWayRecord,
     disk: Arc<FolderDisk>,
     settings: FolderSettingsFile,
     filter: FolderFilter,
     watcher: Arc<FolderWatcher>,
     save_watch: Arc<Mutex<SaveWatch>>,
-    /// Whether the record is new to this run, so that every round scans everything until one has sent all.
+    /// Whether the record was first opened in this run. If so, every round scans the whole folder until one has sent
+    /// all changes.
     must_scan: bool,
-    /// The slots of a download that a round is overtaking.
+    /// The slots (numbered staging files) in use by a long download that this round is overtaking.
     busy_slots: Range<u64>,
     findings: RoundFindings,
 }
@@ -127,7 +129,7 @@ impl OpenFolder {
     }
 }
 
-/// Lends an [`OpenFolder`] to blocking threads.
+/// Shares an [`OpenFolder`] with the blocking thread pool.
 #[derive(Clone, Debug)]
 struct SharedFolder(Arc<Mutex<OpenFolder>>);
 

@@ -1,9 +1,11 @@
-//! Checks the sync engine from outside: compares a folder's disk with its current version (`sync DIR --verify`).
+//! Verifies the sync engine independently, by comparing a folder on disk with its current version (`sync DIR
+//! --verify`).
 //!
-//! The [`compare`] walk trusts no record, stamp or watch. What it finds may only be waiting for its round. So the folder
-//! gets a whole scan, and a difference is *unexplained* if it is exactly the same afterwards and the folder gives no
-//! reason for it. That is bit rot, an edit that left the file's times alone, or a bug. It is reported and never saved,
-//! because only the user knows which side is right.
+//! The [`compare`] walk relies on no record, stamp or watch. A difference that it finds may just be a change that is
+//! not synced yet. The folder therefore gets a full scan, and a difference is *unexplained* if it is exactly the same
+//! afterwards and the folder's status gives no reason for it. The cause is then bit rot, an edit that did not change
+//! the file's times, or a bug. Such a difference is reported but never saved, because only the user knows which side is
+//! right.
 
 mod compare;
 
@@ -27,28 +29,30 @@ use super::{
     worker::RoundRequest,
 };
 
-/// By the hash of the folder's path.
+/// The verification state of each folder, keyed by the hash of the folder's path.
 pub(super) const CHECKS: RecordTable<CheckRecord> = RecordTable::json(RecordKind::FolderCheck);
 pub(crate) const FORMATS: StoredFormats = &[&CHECKS];
 
-/// A period is split into slices of about a day, each of which reads its share of the files. So a restart loses little.
+/// The verification period is split into slices of about a day. Each slice reads its share of the files, so a restart
+/// loses little progress.
 const SLICE_SECONDS: u64 = 86_400;
 /// Pause before a slice that could not run is tried again.
 const RETRY_PAUSE: Duration = Duration::from_secs(600);
-/// How often the reported files are looked at, to see whether the user has resolved them. That reads no content.
+/// How often the reported files are checked to see whether the user has resolved their differences. The check reads no
+/// content.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// Bytes of the differences that are remembered, which must fit into a record.
+/// Maximum total size of the remembered differences, in bytes. They must fit into one record.
 const MAX_REMEMBERED_BYTES: usize = 48 << 10;
 
 /// How the disk differs from the store at a path.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum DifferenceKind {
-    /// Both have an entry, with other content or of another type.
+    /// Both sides have an entry, but its content or type differs.
     Content,
-    /// The store has nothing there.
+    /// The entry exists only on disk.
     OnlyOnDisk,
-    /// The disk has nothing there.
+    /// The entry exists only in the store.
     OnlyStored,
     /// The entry on the disk cannot be read, for this reason.
     Unreadable(String),
@@ -57,35 +61,36 @@ pub enum DifferenceKind {
 /// A path at which the disk differs from the store.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Difference {
-    /// As the disk spells it.
+    /// The path, with the names as they are spelled on disk.
     pub path: TreePath,
-    /// How it differs.
+    /// How the two sides differ.
     pub kind: DifferenceKind,
-    /// The size and the times of modification and change of a file on the disk.
+    /// The size, modification time and change time of the file on disk.
     stamp: Option<(u64, FileTime, FileTime)>,
     /// The CID of the stored entry.
     stored: Option<String>,
 }
 
 impl Difference {
-    /// Returns whether neither side has changed between the two.
+    /// Returns whether both differences describe the same file on disk and the same stored entry.
     fn has_same_sides(&self, other: &Self) -> bool {
         (&self.path, self.stamp, &self.stored) == (&other.path, other.stamp, &other.stored)
     }
 }
 
-/// What a comparison has found. A repository, and a directory that is not entered, count as one entry.
+/// The result of comparing a folder with its stored version. A repository counts as one entry, and so does a directory
+/// that is not entered.
 #[derive(Clone, Default, Debug)]
 pub struct FolderComparison {
     /// The number of entries that are equal.
     pub equal: u64,
-    /// The number that are left out: by a pattern, or as special or online-only files.
+    /// The number of entries that are excluded: by a pattern, or because they are special or online-only files.
     pub excluded: u64,
-    /// The number that differ because they wait to be synced.
+    /// The number of entries that differ because they are waiting to be synced.
     pub waiting: u64,
-    /// The others, sorted by path.
+    /// The differences that have no explanation, sorted by path.
     pub unexplained: Vec<Difference>,
-    /// The stored entries that a pattern now matches.
+    /// The stored entries that an exclude pattern now matches.
     pub stored_but_excluded: Vec<TreePath>,
 }
 
@@ -94,7 +99,7 @@ pub struct FolderComparison {
 pub(super) struct CheckRecord {
     /// When the last slice ended, in seconds of running time.
     checked_at: u64,
-    /// The number of slices so far.
+    /// The number of slices that have been verified so far.
     slices: u64,
     unexplained: Vec<Difference>,
 }
@@ -141,7 +146,8 @@ impl FolderVerifier {
         }
     }
 
-    /// Makes the folder show the first of these differences, also after a restart.
+    /// Shows as many of these differences in the folder's status as fit into a record, and saves them so that they
+    /// survive a restart.
     async fn report(&self, differences: &[Difference]) {
         let mut bytes = 0;
         let fits = |difference: &&Difference| {
@@ -170,7 +176,7 @@ impl FolderVerifier {
         FolderWalk::new(&self.deps, &view, scope, reading, progress.clone()).await?.run().await
     }
 
-    /// Has the worker scan the whole folder. If that fails, the folder's condition says so.
+    /// Asks the worker for a full scan, and waits for it. A failed scan shows in the folder's condition.
     async fn scan(&self) -> Result<()> {
         let (reply, outcome) = oneshot::channel();
         let request = RoundRequest {
@@ -190,7 +196,8 @@ impl FolderVerifier {
     async fn verify(&self, reading: Reading, progress: &watch::Sender<JobProgress>) -> Result<FolderComparison> {
         let mut first = self.compare(ChangedPaths::everything(), reading, progress).await?;
         if first.is_cut {
-            // Waiting changes must not push an unexplained one off the list.
+            // The list was truncated. Sync first and compare again, so that pending changes do not push an unexplained
+            // difference off the list.
             self.scan().await?;
             first = self.compare(ChangedPaths::everything(), reading, progress).await?;
         }
@@ -210,7 +217,7 @@ impl FolderVerifier {
         }
         let is_half_written = self.folder().waiting.iter().any(|file| file.cause == WaitCause::Unfinished);
         if is_half_written && reading != Reading::All {
-            // The scan would save that file as it is.
+            // Give up, because the scan would save the half-written file in its current state.
             return Err(FolderSyncError::Tree(p2p_node_vfs::FsError::Busy));
         }
         self.scan().await?;
@@ -221,7 +228,8 @@ impl FolderVerifier {
         for difference in second.differences {
             let at_path = &suspects[suspects.partition_point(|suspect| suspect.path < difference.path)..];
             let is_unchanged = at_path.iter().take(2).any(|suspect| suspect.has_same_sides(&difference));
-            // A pause does not explain what was unexplained before it.
+            // A difference that was already unexplained stays so, even if the folder now gives a reason such as a
+            // pause.
             let is_known = reported.iter().any(|known| known.has_same_sides(&difference));
             if is_known || is_unchanged && !reasons.explain(&difference.path) {
                 comparison.unexplained.push(difference);
@@ -233,7 +241,7 @@ impl FolderVerifier {
         Ok(comparison)
     }
 
-    /// Stops reporting the paths at which either side has changed, and returns the others.
+    /// Stops reporting the differences in which either side has since changed, and returns the remaining ones.
     pub(super) async fn drop_resolved(&self) -> Vec<Difference> {
         let mut reported = self.reported();
         let scope = ChangedPaths::exactly(reported.iter().map(|known| known.path.clone()));
@@ -244,7 +252,7 @@ impl FolderVerifier {
         reported
     }
 
-    /// Verifies each file once in the period, for as long as the folder is synced.
+    /// Verifies each file once per verification period, for as long as the folder is synced.
     pub(super) async fn run_periodically(self) {
         let period = self.deps.verify_period.as_secs_f64().ceil() as u64;
         let slices = (period / SLICE_SECONDS).max(1);
@@ -257,7 +265,7 @@ impl FolderVerifier {
             self.save(|_| ()).await;
         }
         let CheckRecord { checked_at, slices: mut done, .. } = self.load().unwrap_or_default();
-        // The running time goes back if the store's index is rebuilt.
+        // `checked_at` can be in the future, because the running time goes back if the store's index is rebuilt.
         let mut due = checked_at.min(self.now()) + interval.as_secs();
         loop {
             let left = Duration::from_secs(due.saturating_sub(self.now()));
@@ -283,7 +291,7 @@ impl FolderVerifier {
         }
     }
 
-    /// Returns whether the slice has run to its end.
+    /// Verifies one slice of the files, and returns whether it completed.
     async fn run_slice(&self, reading: Reading) -> bool {
         let is_running = !matches!(self.folder().condition, FolderCondition::Paused | FolderCondition::Failed(_));
         if !is_running || tokio::task::spawn_blocking(is_on_battery).await.unwrap_or(true) {
@@ -294,9 +302,10 @@ impl FolderVerifier {
     }
 }
 
-/// The reasons that a folder gives for differing from the store, right after a whole scan.
+/// The legitimate reasons why a folder differs from the store immediately after a full scan.
 struct FolderReasons {
-    /// Whether it is paused, asks a question, fails, or is still receiving.
+    /// Whether any difference is expected, because the folder is paused, awaits a confirmation, has failed, or is still
+    /// receiving.
     covers_all: bool,
     skipped: BTreeSet<TreePath>,
 }

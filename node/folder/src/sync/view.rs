@@ -1,4 +1,4 @@
-//! What a folder's worker shows of itself.
+//! The status that a folder's worker publishes, and its conversion into a `SyncedFolder`.
 
 use std::{
     mem,
@@ -32,25 +32,25 @@ pub(super) struct WorkerView {
     pub(super) skipped: Arc<[SkippedEntry]>,
     unwatched: Option<String>,
     pub(super) pattern_warnings: Vec<String>,
-    /// Names the entries whose modes could not be narrowed.
+    /// A warning about the entries whose modes could not be restricted.
     pub(super) mode_warning: Option<String>,
     pub(super) obeys_syncthing: bool,
-    /// Whether its disk is known to need no stand-ins.
+    /// Whether the folder's disk is known to accept every file name, so that no substitute names are needed.
     pub(super) takes_all_names: bool,
     pub(super) record_access: Arc<RecordAccess>,
     pub(super) save_watch: Arc<Mutex<SaveWatch>>,
     pub(super) lacks_room: bool,
     pub(super) conflicts: u64,
     pub(super) pending: u64,
-    /// Whether the last round has left changes of this machine unsent, or could not read something.
+    /// Whether the last round left local changes unsent, or could not read an entry.
     pub(super) has_unsent: bool,
-    /// Whether it is `Saving` only for reports that no round has looked at.
+    /// Whether the condition is `Saving` only because of watch events that no round has examined yet.
     is_only_reported: bool,
-    /// Until the first, the changes from before the start are unknown.
+    /// Whether a round has ended since the start. Until then, changes made before the start are unknown.
     pub(super) has_had_round: bool,
-    /// The worker's own, with the patterns that it holds.
+    /// The worker's filter, including its held patterns.
     pub(super) filter: FolderFilter,
-    /// What the last [verification](super::verify) could not explain.
+    /// The differences that the last [verification](super::verify) could not explain.
     pub(super) differences: Arc<Mutex<Vec<Difference>>>,
     /// The heads of a two-way name whose state is malformed or unavailable, each with the cause.
     pub(super) unmerged: Vec<(Publication, String)>,
@@ -82,7 +82,7 @@ impl WorkerView {
         }
     }
 
-    /// Shows a condition, and logs it if it is new and needs the user.
+    /// Sets the folder's condition, and logs it if it is new and needs the user's attention.
     pub(super) fn show(&mut self, condition: FolderCondition, unwatched: Option<String>) {
         let path = self.record.path();
         if mem::discriminant(&self.condition) != mem::discriminant(&condition) {
@@ -104,7 +104,7 @@ impl WorkerView {
         self.unwatched = unwatched;
     }
 
-    /// Shows what the scans have found of the folder's patterns, and logs each warning once.
+    /// Publishes the filter and the warnings about the folder's patterns, and logs each warning once.
     pub(super) fn show_patterns(&mut self, filter: &FolderFilter) {
         let warnings = filter.warnings();
         for warning in warnings.iter().filter(|warning| !self.pattern_warnings.contains(warning)) {
@@ -115,7 +115,7 @@ impl WorkerView {
         self.filter = filter.clone();
     }
 
-    /// Shows that so many files are being sent or received. An open question stays.
+    /// Shows that `pending` files are being sent or received. A condition that awaits the user's confirmation is kept.
     pub(super) fn show_work(&mut self, pending: u64) {
         self.pending = pending;
         self.is_only_reported = false;
@@ -125,7 +125,7 @@ impl WorkerView {
         }
     }
 
-    /// Shows that the watches have reported changes since `first`, which no round has looked at yet.
+    /// Shows that the watches have reported changes that no round has examined yet. The first was reported at `first`.
     pub(super) fn show_reported(&mut self, first: Instant) {
         lock(&self.save_watch).note_report(first);
         if matches!(self.condition, FolderCondition::InStep) {
@@ -134,9 +134,10 @@ impl WorkerView {
         }
     }
 
-    /// Names the changes that are overdue among the skipped files, unless those have a better reason.
+    /// Adds the overdue changes to the skipped files, except for those that are already listed with a more specific
+    /// reason.
     pub(super) fn show_overdue(&mut self) {
-        /// As many as `status` lists.
+        /// Maximum number of files that are added. `status` lists the same number.
         const MAX_NAMED: usize = 20;
         let named = |path: &Vec<String>| SkippedEntry {
             cause: SkipCause::InUse,
@@ -155,15 +156,15 @@ impl WorkerView {
         watch.hangs() || watch.goes_in_circles()
     }
 
-    /// Adds what the catalogue says now to what the worker found last.
+    /// Returns the folder's status, combining the worker's last findings with the current catalogue.
     pub(super) fn describe(&self, fs: &Fs) -> SyncedFolder {
         let folder = self.describe_condition(fs);
         let has_unexamined = folder.unsaved_milliseconds.is_some() || !self.has_had_round;
         SyncedFolder { has_unsaved: folder.has_unsaved || has_unexamined, ..folder }
     }
 
-    /// Like [`describe`](Self::describe), for a command that has just had its scan. It does not answer for the changes
-    /// that were reported since.
+    /// Like [`describe`](Self::describe), but for the reply to a command whose scan has just finished. Changes that
+    /// were reported since that scan are ignored.
     pub(super) fn describe_scanned(mut self, fs: &Fs) -> SyncedFolder {
         if self.is_only_reported {
             self.show(FolderCondition::InStep, self.unwatched.clone());
@@ -184,7 +185,7 @@ impl WorkerView {
             }
             (_, condition) => (condition.clone(), self.since_milliseconds),
         };
-        // A two-way folder also hears its own writes, which turn out to be no change.
+        // The watches of a two-way folder also report the daemon's own writes, which must not show as unsaved changes.
         let is_saved = matches!(condition, FolderCondition::InStep) && self.skipped.is_empty();
         let unsaved_milliseconds = lock(&self.save_watch).unsaved_since().filter(|_| !is_saved);
         let waiting = if is_saved { Vec::new() } else { lock(&self.save_watch).waiting() };
@@ -216,7 +217,7 @@ impl WorkerView {
         let Some(versions) = fs.two_way_versions(&self.record.name) else {
             return match self.record.version {
                 None => self.condition.clone(),
-                // As after a restore from a backup, which makes ordinary names.
+                // The name exists but is not two-way, as after a restore from a backup, which creates ordinary names.
                 Some(_) if fs.named(&self.record.name).active().next().is_some() => FolderCondition::BegunAnew,
                 Some(_) => FolderCondition::Removed,
             };

@@ -1,4 +1,5 @@
-//! The task of one folder: waits for changes, versions and commands, and gives each its round.
+//! The task that syncs one folder: it waits for local changes, new versions and commands, and runs a sync round for
+//! each.
 
 use std::{
     collections::HashSet,
@@ -34,37 +35,40 @@ use super::{
     view::WorkerView,
 };
 
-/// How often a folder whose path is a symbolic link is checked for another target, which raises no event.
+/// How often a folder whose path is a symbolic link is checked for a new target. Changing the target raises no watch
+/// event.
 const LINK_CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// The same for any other folder, whose parent may be renamed or replaced.
+/// How often any other folder is checked for a different directory at its path, since its parent may be renamed or
+/// replaced.
 const PLACE_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
-/// A command's wish for a whole scan.
+/// A command's request for a full scan.
 #[derive(Debug)]
 pub(super) struct RoundRequest {
     pub(super) command: SyncCommand,
     pub(super) progress: watch::Sender<JobProgress>,
     pub(super) reply: oneshot::Sender<Result<RoundReport>>,
-    /// The notes of an earlier command that has applied this one's patterns.
+    /// The notes from an earlier command that has already applied this command's patterns.
     pub(super) notes: Vec<String>,
 }
 
-/// What a command is told of its round.
+/// The result of a command's sync round.
 #[derive(Clone, Default, Debug)]
 pub struct RoundReport {
     /// The new version, if there is one.
     pub receipt: Option<Receipt>,
-    /// Lines about entries that were left out automatically.
+    /// Messages about entries that were excluded automatically.
     pub notes: Vec<String>,
     /// The given patterns that match nothing.
     pub unmatched: Vec<String>,
-    /// What the user may not expect of the command.
+    /// Warnings about effects of the command that the user may not expect.
     pub warnings: Vec<String>,
-    /// The paths in the folder of the repositories that are not saved, whichever question the folder shows.
+    /// The git repositories that are withheld from saving, as paths in the folder. They are listed whichever question
+    /// the folder's status shows.
     pub withheld: Vec<String>,
 }
 
-/// The rounds of a one-way or a two-way folder, and what they remember. A round may be dropped at any point.
+/// The logic and state that are specific to one-way or two-way sync. A round's future may be dropped at any point.
 pub(super) trait SyncDirection: Sized + Send + Sync {
     const PACE: RoundPace;
 
@@ -75,33 +79,33 @@ pub(super) trait SyncDirection: Sized + Send + Sync {
         progress: watch::Sender<JobProgress>,
     ) -> BoxFuture<'_, Result<RoundReport>>;
 
-    /// Runs a round that no command waits for.
+    /// Runs a background round, which no command waits for.
     fn follow(worker: &mut FolderWorker<Self>, cause: RoundCause) -> BoxFuture<'_, ()>;
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum RoundCause {
-    /// The disk is to be looked at.
+    /// The disk must be scanned for changes.
     Changes,
-    /// The name may have something to receive.
+    /// The name may have a new version to receive.
     Version,
 }
 
-/// What ends a wait beside a new version.
+/// Which events, besides a new version, end the worker's wait.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum AwaitedWork {
     NewChanges,
-    /// Scans and retries too.
+    /// New changes, and also scheduled scans and retries.
     Any,
 }
 
-/// What a round looks at.
+/// The changes that a round must examine.
 #[derive(Default, Debug)]
 pub(super) struct DueChanges {
     pub(super) paths: ChangedPaths,
     /// The files that may have changed although their stamps have not.
     pub(super) closed: HashSet<TreePath>,
-    /// Whether programs were still writing.
+    /// Whether programs were still writing when the round became due.
     pub(super) is_hurried: bool,
     pub(super) is_retry: bool,
 }
@@ -112,7 +116,7 @@ pub(super) struct RoundEnd {
     pub(super) has_scanned_all: bool,
     pub(super) has_version: bool,
     pub(super) has_failed: bool,
-    /// Whether it has written to the folder, which the watches report like any other change.
+    /// Whether the round wrote to the folder. The watches report those writes like any other change.
     pub(super) has_received: bool,
     pub(super) left: WorkLeft,
     pub(super) condition: FolderCondition,
@@ -125,29 +129,31 @@ pub(super) struct FolderWorker<D> {
     pub(super) view: watch::Sender<WorkerView>,
     pub(super) inbox: Arc<ChangeInbox>,
     pub(super) watcher: Arc<FolderWatcher>,
-    /// The directory that the path led to at the last look.
+    /// The directory that the folder's path resolved to at the last check.
     place: Option<FileId>,
     versions: broadcast::Receiver<LiveChange>,
     pub(super) schedule: RoundSchedule,
-    /// What the next round looks at again.
+    /// The paths that the next round must examine again.
     pub(super) revisit: ChangedPaths,
-    /// The [`DueChanges::closed`] of the running round, which no scan would find again if that is dropped.
+    /// The [`DueChanges::closed`] files of the current round. They are kept here because no scan would find them again
+    /// if the round is interrupted.
     taken_closed: HashSet<TreePath>,
-    /// The number of rounds that have ended by themselves.
+    /// The number of rounds that have ended without being interrupted.
     finished_rounds: u64,
-    /// Until then, reported changes are probably the last round's own writes.
+    /// Until this time, reported changes are probably the last round's own writes.
     echoes_until: Instant,
     pub(super) busy: BusyFiles,
     pub(super) intake: Arc<Mutex<FileIntake>>,
     pub(super) save_watch: Arc<Mutex<SaveWatch>>,
     pub(super) guard: DeletionGuard,
-    /// The signs of loss when the folder last looked for lost files.
+    /// The indicators of data loss at the time when the folder last checked for lost files.
     pub(super) losses_checked: Option<LossSigns>,
     pub(super) direction: D,
 }
 
 impl<D: SyncDirection> FolderWorker<D> {
-    /// Runs a worker. After a panic, which the folder shows, another begins from the records as after a restart.
+    /// Runs a worker until the task is cancelled. After a panic, the folder's status shows the failure, and a new
+    /// worker starts from the records, as after a restart.
     pub(super) async fn keep_running(
         deps: SyncDeps,
         view: watch::Sender<WorkerView>,
@@ -228,7 +234,8 @@ impl<D: SyncDirection> FolderWorker<D> {
         }
     }
 
-    /// Only a whole scan looks for files that the store has lost, and this folder may have their last copy.
+    /// Brings the next full scan forward if the store may have lost data. Only a full scan checks for lost files, and
+    /// this folder may have their last copy.
     fn end_rest_for_losses(&mut self) {
         let signs = LossSigns::now(&self.deps);
         if signs.are_new_since(self.losses_checked.as_ref()) && signs.can_be_checked(&self.deps) {
@@ -236,7 +243,7 @@ impl<D: SyncDirection> FolderWorker<D> {
         }
     }
 
-    /// Fills the memory of a folder that was paused by release 0.3, which kept none.
+    /// Records the current patterns of a folder that was paused under release 0.3, which did not remember patterns.
     async fn learn_patterns(&self) {
         let file = PatternMemoryFile::of(&self.deps, &self.record);
         let record = self.record.clone();
@@ -246,13 +253,13 @@ impl<D: SyncDirection> FolderWorker<D> {
         }
     }
 
-    /// Returns what watches over a round, whose command may have `given` patterns.
+    /// Returns the interrupter for a round. `given` are the exclude patterns of the round's command, if any.
     fn interrupter(&self, given: &[String]) -> RoundInterrupter {
         let exclude = if given.is_empty() { &self.record.options.exclude } else { given };
         RoundInterrupter::new(self.inbox.clone(), self.watcher.root.clone(), exclude.to_vec())
     }
 
-    /// Has the next round look at all that the dropped one had taken on.
+    /// Makes the next round examine everything that the interrupted round was handling.
     fn note_dropped_round(&mut self) {
         tracing::debug!(name = self.record.name, "a pause or a pattern has ended the round");
         lock(&self.inbox.pending).closed.extend(self.taken_closed.drain());
@@ -276,7 +283,8 @@ impl<D: SyncDirection> FolderWorker<D> {
         let answering = D::answer(self, request.command.clone(), request.progress.clone());
         let Some(mut outcome) = interrupter.run(requests, answering).await else {
             self.note_dropped_round();
-            // A confirmation is for the question that the user has seen, which may have given way to another.
+            // A confirmation answers the question that the user saw. If the folder has progressed, it may now show a
+            // different question.
             let has_gone_on = self.finished_rounds != rounds_before || self.record.deletions_wait != deletions_waited;
             if has_gone_on && request.command.decision == SyncDecision::Confirm {
                 request.command.decision = SyncDecision::Scan;
@@ -292,20 +300,20 @@ impl<D: SyncDirection> FolderWorker<D> {
                 report.notes.push(format!("the new patterns replaced these: {}", ended.join(", ")));
             }
         }
-        // On Windows, a watch keeps its disk from being ejected.
+        // On Windows, a watch prevents its disk from being ejected.
         if self.record.is_paused {
             self.end_watches();
         }
         let _cancelled = request.reply.send(outcome);
     }
 
-    /// The next whole scan sets them again.
+    /// Removes all watches. The next full scan sets them again.
     fn end_watches(&mut self) {
         self.watcher = FolderWatcher::new(&self.watcher.root, self.inbox.clone());
         self.inbox.report([Vec::new()]);
     }
 
-    /// Watches the folder that the path leads to now, if that is another.
+    /// Moves the watches if the folder's path now resolves to a different directory.
     async fn follow_link(&mut self) {
         let path = self.record.path();
         let look = move || Some((platform::canonicalize(&path).ok()?, platform::status(&path).ok()?.id));
@@ -322,8 +330,8 @@ impl<D: SyncDirection> FolderWorker<D> {
         }
     }
 
-    /// Records which directory is at the folder's path. The one that was there before may have been renamed, and keeps
-    /// the options.
+    /// Records the identity of the directory that is now at the folder's path. The previous directory may have been
+    /// renamed, so its options are remembered.
     async fn note_identity(&mut self) {
         let identity = super::identity_at(self.record.path()).await;
         let has_left = self.record.identity.is_some() && self.record.identity != identity;
@@ -359,7 +367,7 @@ impl<D: SyncDirection> FolderWorker<D> {
         cause
     }
 
-    /// Takes what the watches have reported, and the files that were busy.
+    /// Takes the changes that the watches have reported, and the files that were postponed as busy.
     pub(super) fn take_new_changes(&mut self) -> DueChanges {
         let PendingChanges { mut paths, closed, times } = mem::take(&mut *lock(&self.inbox.pending));
         paths.extend(self.busy.paths());
@@ -371,13 +379,13 @@ impl<D: SyncDirection> FolderWorker<D> {
         DueChanges { paths, closed, is_hurried, is_retry: false }
     }
 
-    /// Takes all that is due.
+    /// Takes all changes that are due, both new and left over from earlier rounds.
     pub(super) fn take_changes(&mut self) -> DueChanges {
         let new = self.take_new_changes();
         self.with_older_changes(new)
     }
 
-    /// Adds what earlier rounds have left, and a scan that is due.
+    /// Adds the paths that earlier rounds have deferred, and a full scan if one is due.
     pub(super) fn with_older_changes(&mut self, mut due: DueChanges) -> DueChanges {
         due.paths.merge(mem::take(&mut self.revisit));
         if self.schedule.is_scan_due(Instant::now()) {
@@ -387,20 +395,20 @@ impl<D: SyncDirection> FolderWorker<D> {
         due
     }
 
-    /// Has the busy files looked at once they may be quiet.
+    /// Reports the busy files as changed, so that a round examines them again after the quiet period.
     pub(super) fn report_busy(&self) {
         if !self.busy.is_empty() {
             self.inbox.report(self.busy.paths());
         }
     }
 
-    /// Shows the result of a round, and plans the next.
+    /// Publishes the result of a round, and schedules the next round.
     pub(super) fn end_round(&mut self, end: RoundEnd) {
         let now = Instant::now();
         tracing::debug!(took = ?now - end.began, left = ?end.left, condition = ?end.condition, "the round is over");
         self.finished_rounds += 1;
         if end.has_received {
-            // Unless the schedule holds it back, the round that examines them is over by then.
+            // The round that examines this round's own writes ends within this time, unless the schedule delays it.
             self.echoes_until = now + 2 * D::PACE.quiet;
         }
         self.taken_closed.clear();
@@ -443,14 +451,15 @@ impl<D: SyncDirection> FolderWorker<D> {
         applied
     }
 
-    /// Changes what `copies` has set for the name, if the user has given a new number. No version would override that.
+    /// Updates the count that the `copies` command has set for the name, if the user has given a new number. A new
+    /// version alone would not override that setting.
     async fn apply_copy_count(&mut self) -> Result<()> {
         let Some(asked) = self.record.copies_to_ask_for(false) else { return Ok(()) };
         let Some(line) = self.deps.timeline_of(&self.record) else { return Ok(()) };
         if self.deps.catalogue.copy_setting(&line).is_some_and(|set| set != asked)
             && let Err(why) = self.deps.fs.set_copy_count(line.current(), asked).await
         {
-            // The command reports the refusal. Later rounds must not fail for it.
+            // The command reports this error. Clear the request, so that later rounds do not fail too.
             self.record.has_new_copy_count = false;
             return Err(why.into());
         }

@@ -1,4 +1,4 @@
-//! File descriptors and termios(3).
+//! Console access on Unix, through file descriptors and termios(3).
 
 use std::{
     fs::File,
@@ -25,8 +25,8 @@ pub fn enable_colours() -> bool {
     io::stderr().is_terminal()
 }
 
-/// Whether standard error is systemd's journal (systemd.exec(5)). The variable alone is not enough: a service may have
-/// redirected its child's output.
+/// Returns whether standard error is systemd's journal (systemd.exec(5)). That `JOURNAL_STREAM` is set is not enough,
+/// because a service may have redirected its child's output.
 pub fn is_journal() -> bool {
     let Ok(named) = std::env::var("JOURNAL_STREAM") else { return false };
     rustix::fs::fstat(io::stderr()).is_ok_and(|stat| named == format!("{}:{}", stat.st_dev, stat.st_ino))
@@ -38,7 +38,7 @@ pub fn is_stdin_piped() -> bool {
     matches!(kind, Ok(FileType::Fifo | FileType::RegularFile | FileType::Socket))
 }
 
-/// Asks on the terminal, and appends a line of at most `limit` bytes to `answer` without showing it.
+/// Prompts on the terminal with echo turned off, and appends one line of at most `limit` bytes to `answer`.
 pub fn ask_hidden(prompt: &str, limit: u64, answer: &mut String) -> io::Result<()> {
     let terminal = File::options().read(true).write(true).open("/dev/tty")?;
     let original = tcgetattr(&terminal)?;
@@ -57,8 +57,8 @@ pub fn ask_hidden(prompt: &str, limit: u64, answer: &mut String) -> io::Result<(
     asked
 }
 
-/// Returns the file descriptor that a path such as `/dev/stdout` or `/dev/fd/3` names. In the daemon, that path would
-/// be another file.
+/// Returns the file descriptor that a path such as `/dev/stdout` or `/dev/fd/3` names. In the daemon's process, the
+/// same path would refer to a different file.
 pub fn descriptor(path: &Path) -> Option<u32> {
     let table = Path::new("/dev/fd").canonicalize().ok()?;
     let follow = |link: &std::path::PathBuf| Some(link.parent()?.join(link.read_link().ok()?));

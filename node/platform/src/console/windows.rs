@@ -1,4 +1,4 @@
-//! Standard handles and the Windows console.
+//! Console access on Windows, through the standard handles and the console API.
 
 #![allow(unsafe_code)]
 
@@ -22,18 +22,18 @@ use crate::win32::check;
 /// Returns standard output without Rust's line buffering, so that large writes are not split.
 pub fn raw_stdout() -> io::Result<Box<dyn Write + Send + Sync>> {
     if io::stdout().is_terminal() {
-        // A console would read bytes in its code page. The standard library gives it UTF-16.
+        // A console would interpret raw bytes in its code page, so use the standard library, which converts to UTF-16.
         return Ok(Box::new(io::stdout()));
     }
     Ok(Box::new(stdout_file()?))
 }
 
-/// Has standard error show ANSI colours, and returns whether it does.
+/// Enables ANSI colours on standard error, and returns whether that succeeded.
 pub fn enable_colours() -> bool {
     change_mode(&io::stderr(), |mode| mode | ENABLE_VIRTUAL_TERMINAL_PROCESSING).is_ok()
 }
 
-/// Whether standard error is systemd's journal: never.
+/// Returns whether standard error is systemd's journal, which is never the case on Windows.
 pub fn is_journal() -> bool {
     false
 }
@@ -43,7 +43,8 @@ pub fn is_stdin_piped() -> bool {
     matches!(file_type(&io::stdin()), FILE_TYPE_DISK | FILE_TYPE_PIPE)
 }
 
-/// Asks on the console, and appends a line of at most `limit` bytes to `answer` without showing it. Both are ASCII.
+/// Prompts on the console with echo turned off, and appends one line of at most `limit` bytes to `answer`. The prompt
+/// and the answer must be ASCII.
 pub fn ask_hidden(prompt: &str, limit: u64, answer: &mut String) -> io::Result<()> {
     let open = |name| File::options().read(true).write(true).open(name);
     let keyboard = open("CONIN$")?;
@@ -89,7 +90,7 @@ fn file_type(file: &impl AsRawHandle) -> u32 {
     unsafe { GetFileType(file.as_raw_handle()) }
 }
 
-/// Returns the mode before the change.
+/// Applies `change` to a console's mode, and returns the previous mode.
 fn change_mode(console: &impl AsRawHandle, change: impl Fn(u32) -> u32) -> io::Result<u32> {
     let mut mode = 0;
     // SAFETY: the calls take any handle, and write only `mode`.

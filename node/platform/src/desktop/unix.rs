@@ -1,4 +1,4 @@
-//! The helper programs of freedesktop.org and of macOS.
+//! Desktop integration on Unix, through the helper programs of freedesktop.org and macOS.
 
 use std::{
     env, io,
@@ -14,20 +14,22 @@ pub fn open_browser(url: &str) -> io::Result<()> {
     started.map(drop).map_err(|why| io::Error::new(why.kind(), format!("{opener}: {why}")))
 }
 
-/// Whether a browser would appear before the user. Without a display, `xdg-open` starts one for the terminal.
+/// Returns whether the user would see a graphical browser. Without a display, `xdg-open` starts a text browser in the
+/// terminal.
 pub fn has_display() -> bool {
     let is_set = |name| env::var_os(name).is_some_and(|value| !value.is_empty());
     if cfg!(target_os = "macos") { !is_set("SSH_CONNECTION") } else { is_set("WAYLAND_DISPLAY") || is_set("DISPLAY") }
 }
 
-/// Whether the program was started by a double click. Here a menu entry gives it its arguments instead.
+/// Returns whether the program was started by a double click. This is always `false` on Unix, where a menu entry passes
+/// explicit arguments instead.
 pub fn is_double_clicked() -> bool {
     false
 }
 
-/// Whether there is a desktop to notify.
+/// Returns whether desktop notifications can be shown.
 ///
-/// A service starts before the screen does, and then has only the session's bus.
+/// A session bus is enough, because a service starts before the display does, and then has only the bus.
 pub fn can_notify() -> bool {
     let has_session =
         ["DBUS_SESSION_BUS_ADDRESS", "WAYLAND_DISPLAY", "DISPLAY"].iter().any(|name| env::var_os(name).is_some());
@@ -42,7 +44,7 @@ pub async fn notify(message: String) -> Result<(), String> {
         let script = "on run argv\ndisplay notification (item 2 of argv) with title (item 1 of argv)\nend run";
         ("osascript", ["-e", script, "p2p-node", &message].map(str::to_owned))
     } else {
-        // notify-send reads backslash escapes, and the desktop reads markup.
+        // Escape twice, because `notify-send` interprets backslash escapes and the desktop interprets markup.
         let body = escape_markup(&message).replace('\\', r"\\");
         ("notify-send", ["--app-name=p2p-node", "--", "p2p-node", &body].map(str::to_owned))
     };

@@ -1,4 +1,4 @@
-//! The Windows shell.
+//! Desktop integration on Windows, through the shell API.
 
 #![allow(unsafe_code)]
 
@@ -23,7 +23,7 @@ use windows_sys::{
 
 use crate::win32::{hidden_window, wide};
 
-/// How long the icon of a notification stays in the taskbar. The notification goes with it.
+/// How long the icon of a notification stays in the taskbar. Removing the icon also removes the notification.
 const ICON_TIME: Duration = Duration::from_secs(60);
 
 /// Opens `url` in the user's browser.
@@ -34,7 +34,7 @@ pub fn open_browser(url: &str) -> io::Result<()> {
     if result.addr() > 32 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
-/// Whether a browser would appear before the user.
+/// Returns whether the user would see a browser that is opened.
 pub fn has_display() -> bool {
     can_notify()
 }
@@ -47,7 +47,7 @@ pub fn is_double_clicked() -> bool {
     count == 1 && io::stdout().is_terminal()
 }
 
-/// Whether there is a desktop to notify.
+/// Returns whether desktop notifications can be shown.
 pub fn can_notify() -> bool {
     // SAFETY: the call has no preconditions.
     !unsafe { GetShellWindow() }.is_null()
@@ -63,7 +63,7 @@ pub async fn notify(message: String) -> Result<(), String> {
         }
         Err(why) => drop(report.send(Err(why.to_string()))),
     };
-    // A window belongs to its thread.
+    // Use a dedicated thread, because the icon's window belongs to the thread that creates it.
     thread::Builder::new().spawn(show).map_err(|why| why.to_string())?;
     outcome.await.map_err(|why| why.to_string())?
 }
@@ -73,18 +73,19 @@ fn add_icon(message: &str) -> io::Result<NOTIFYICONDATAW> {
         cbSize: size_of::<NOTIFYICONDATAW>() as u32,
         hWnd: hidden_window()?,
         uFlags: NIF_ICON | NIF_INFO,
-        // SAFETY: the icon is one of the system's.
+        // SAFETY: `IDI_INFORMATION` is a predefined system icon.
         hIcon: unsafe { LoadIconW(null_mut(), IDI_INFORMATION) },
         szInfoTitle: truncated("p2p-node"),
         szInfo: truncated(message),
         ..Default::default()
     };
-    // SAFETY: the structure has its size, and its strings end in NUL.
+    // SAFETY: `cbSize` is the structure's size, and its strings end in NUL.
     let is_added = unsafe { Shell_NotifyIconW(NIM_ADD, &icon) } != 0;
     if is_added { Ok(icon) } else { Err(io::Error::other("the taskbar did not accept the notification")) }
 }
 
-/// Answers messages meanwhile, since other programs' broadcasts wait for every window.
+/// Removes the icon after `ICON_TIME`. Dispatches window messages until then, because other programs' broadcasts wait
+/// for every window to respond.
 fn remove_later(icon: &NOTIFYICONDATAW) {
     let mut message = MSG::default();
     // SAFETY: the window is this thread's, and both structures outlive the calls.

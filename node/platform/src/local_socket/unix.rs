@@ -1,11 +1,12 @@
-//! The local API socket: its location, its permissions, and the replacement of a stale socket.
+//! Binds and connects to the local API's Unix socket, and manages its location, its permissions and the replacement of
+//! a stale socket.
 //!
 //! The socket is `DIR/socket`. A Unix address holds 108 bytes (104 on some systems), so if the data directory's path is
 //! long, the socket is in the user's runtime directory and `DIR/socket.path` points to it. It is also in a runtime
 //! directory if the data directory's disk is read-only or full.
 //!
-//! Its mode is 0600, and each side checks the other's uid. If a group is configured, its members can connect too, as
-//! guests ([`LocalUser`]).
+//! The socket's mode is 0600, and each side checks the other's uid. If a group is configured, its members can connect
+//! too, and are identified as other users ([`LocalUser`]).
 
 use std::{
     ffi::OsString,
@@ -160,7 +161,7 @@ impl ApiSocket {
     pub async fn accept(&self) -> io::Result<(UnixStream, LocalUser)> {
         loop {
             let (stream, _) = self.listener.accept().await?;
-            // A smaller buffer works too.
+            // Failure is harmless, because the default buffer size works too.
             let _smaller = rustix::net::sockopt::set_socket_send_buffer_size(&stream, SEND_BUFFER_BYTES);
             match stream.peer_cred() {
                 Ok(peer) if is_trusted(peer.uid()) => return Ok((stream, LocalUser::Owner)),
@@ -196,7 +197,7 @@ pub async fn connect(data_dir: &Path) -> Result<(ConnectedStream, bool), LocalCo
         Err(error) => connect_fallback(data_dir).await.ok_or(error)?,
     };
     let peer = stream.peer_cred().map_err(unknown_user)?;
-    // A user who names a data directory trusts its owner.
+    // Also accept the owner of the data directory: by choosing that directory, the user trusts its owner.
     let expected = is_trusted(peer.uid()) || fs::metadata(data_dir).is_ok_and(|meta| meta.uid() == peer.uid());
     if !expected {
         return Err(LocalConnectError::Untrusted(foreign_listener(&path)));

@@ -1,7 +1,9 @@
-//! The local API's named pipe. Its DACL admits this user alone, and clients on other machines are rejected.
+//! Creates and connects to the local API's named pipe. Its DACL admits only the current user, and clients on other
+//! machines are rejected.
 //!
-//! Any user can create a pipe of any name, but cannot give it another user as its owner. So both ends check the owner.
-//! An instance is closed and never disconnected, which would discard what the client has yet to read.
+//! Any user can create a pipe with any name, but cannot make another user its owner, so both ends check the owner. A
+//! pipe instance is closed and never disconnected, because disconnecting would discard data that the client has not
+//! read yet.
 
 #![allow(unsafe_code)]
 
@@ -30,18 +32,19 @@ pub type AcceptedStream = NamedPipeServer;
 /// A command's end of a connection.
 pub type ConnectedStream = NamedPipeClient;
 
-/// A 256 KiB response fits whole, which avoids wake-ups for parts of it.
+/// The pipe's buffer size. A 256 KiB response fits whole, which avoids wake-ups for parts of it.
 const BUFFER_BYTES: u32 = 256 * 1024;
-/// A pipe has no backlog: it is busy from one client's arrival until the daemon has made the next instance.
+/// The pause before a client retries a busy pipe. A pipe has no backlog, so it is busy from one client's arrival until
+/// the daemon has created the next instance.
 const BUSY_PAUSE: Duration = Duration::from_millis(5);
-/// As long as a command waits for the start of an answer.
+/// How long a client retries a busy pipe. It equals the time that a command waits for the start of a response.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A listening pipe.
 #[derive(Debug)]
 pub struct ApiSocket {
     path: PathBuf,
-    /// The instance for the next client. There always is one, so the name is never free for another user to take.
+    /// The pipe instance for the next client. One always exists, so the name is never free for another user to take.
     waiting: Mutex<NamedPipeServer>,
 }
 
@@ -49,7 +52,8 @@ impl ApiSocket {
     /// Creates the pipe of the absolute path `data_dir`. The caller holds the directory's lock.
     pub async fn bind(data_dir: &Path) -> Result<Self> {
         let path = pipe_path(data_dir);
-        // `FILE_FLAG_FIRST_PIPE_INSTANCE` would also fail while a client still holds an instance of an earlier daemon.
+        // Detect a running daemon by connecting. `FILE_FLAG_FIRST_PIPE_INSTANCE` would also fail while a client still
+        // holds an instance from an earlier daemon.
         if ClientOptions::new().open(&path).and_then(|pipe| is_own(&pipe)).unwrap_or(false) {
             return Err(already_served(&path));
         }
@@ -61,7 +65,7 @@ impl ApiSocket {
         Ok(Self { path, waiting: Mutex::new(first) })
     }
 
-    /// Refuses: the pipe is for one user.
+    /// Always fails, because the pipe cannot be shared with a group on Windows.
     pub fn share(&mut self, _data_dir: &Path, _group: &str, _id: Option<u32>) -> Result<()> {
         Err(PlatformError::usage("--group is not available on Windows")
             .hint("omit --group; each user can run their own daemon"))
@@ -76,7 +80,7 @@ impl ApiSocket {
     pub async fn accept(&self) -> io::Result<(AcceptedStream, LocalUser)> {
         let mut waiting = self.waiting.lock().await;
         let connected = waiting.connect().await;
-        // An instance that has failed is replaced too.
+        // Replace the instance even if its connection has failed.
         let stream = std::mem::replace(&mut *waiting, create_instance(&self.path)?);
         connected.map(|()| (stream, LocalUser::Owner))
     }
@@ -101,7 +105,7 @@ pub async fn connect(data_dir: &Path) -> Result<(ConnectedStream, bool), LocalCo
     Ok((stream, true))
 }
 
-/// Returns the same name for every spelling of `data_dir`.
+/// Returns the pipe's name, which is the same for every spelling of `data_dir`.
 fn pipe_path(data_dir: &Path) -> PathBuf {
     // Some RAM disks cannot resolve paths.
     let resolved = crate::canonicalize(data_dir).unwrap_or_else(|_| data_dir.to_owned());

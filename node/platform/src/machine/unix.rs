@@ -1,4 +1,4 @@
-//! uname(2), machine-id(5), sysfs and pmset(1).
+//! Machine information on Unix, from uname(2), machine-id(5), sysfs and pmset(1).
 
 use std::{
     fs, io,
@@ -9,11 +9,11 @@ use std::{
 /// Returns the host name.
 pub fn host_name() -> String {
     let name = rustix::system::uname().nodename().to_string_lossy().trim().to_owned();
-    // macOS appends the domain of the network that it is in at the moment.
+    // Strip the domain that macOS appends, because it depends on the current network.
     if cfg!(target_os = "macos") { name.split('.').next().unwrap_or_default().to_owned() } else { name }
 }
 
-/// Returns what identifies this installation of the system; empty if it has no such thing.
+/// Returns the identifier of this operating system installation, or an empty vector if there is none.
 pub fn id() -> io::Result<Vec<u8>> {
     match fs::read("/etc/machine-id") {
         Err(why) if why.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
@@ -34,7 +34,8 @@ pub fn is_on_battery() -> bool {
     linux_batteries().any(|battery| says(&battery, "status", "Discharging"))
 }
 
-/// A mouse has a battery too, which Linux lists with a scope.
+/// Returns the system's batteries. Those of peripherals such as a mouse, which Linux lists with the scope `Device`, are
+/// skipped.
 fn linux_batteries() -> impl Iterator<Item = PathBuf> {
     let supplies = fs::read_dir("/sys/class/power_supply").into_iter().flatten().flatten().map(|entry| entry.path());
     supplies.filter(|supply| says(supply, "type", "Battery") && !says(supply, "scope", "Device"))
@@ -49,7 +50,8 @@ fn mac_power_sources() -> String {
     sources.map(|sources| String::from_utf8_lossy(&sources.stdout).into_owned()).unwrap_or_default()
 }
 
-/// Reads the power sources of a Mac. A UPS is among them, and does not make it a laptop.
+/// Returns whether the output of `pmset` lists an internal battery. It may also list a UPS, which does not make the Mac
+/// a laptop.
 fn lists_battery(sources: &str) -> bool {
     sources.lines().any(|line| line.trim_start().starts_with("-InternalBattery"))
 }

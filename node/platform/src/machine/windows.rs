@@ -1,4 +1,4 @@
-//! System information and the registry.
+//! Machine information on Windows, from the system information API and the registry.
 
 #![allow(unsafe_code)]
 
@@ -19,7 +19,7 @@ pub fn host_name() -> String {
     if is_known { String::from_utf16_lossy(&name[..length as usize]) } else { String::new() }
 }
 
-/// Returns what identifies this installation of the system; empty if it has no such thing.
+/// Returns the identifier of this operating system installation, or an empty vector if there is none.
 pub fn id() -> io::Result<Vec<u8>> {
     let id = LOCAL_MACHINE.open(r"SOFTWARE\Microsoft\Cryptography").and_then(|key| key.get_string("MachineGuid"));
     Ok(id.unwrap_or_default().into_bytes())
@@ -27,7 +27,7 @@ pub fn id() -> io::Result<Vec<u8>> {
 
 /// Whether the machine has a battery.
 pub fn has_battery() -> bool {
-    /// Also set in the value for "unknown".
+    /// The `BatteryFlag` bit for "no battery". It is also set in the value for "unknown".
     const NO_BATTERY: u8 = 128;
     power_status().is_some_and(|status| status.BatteryFlag & NO_BATTERY == 0)
 }

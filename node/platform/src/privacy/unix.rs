@@ -1,4 +1,4 @@
-//! Privacy by modes.
+//! Makes files private on Unix, using file modes.
 
 use std::{
     fs::{self, File, Permissions},
@@ -19,7 +19,7 @@ pub fn set_mode(path: &Path, mode: u32) -> io::Result<()> {
     fs::set_permissions(path, Permissions::from_mode(mode))
 }
 
-/// Lets only its owner use a file.
+/// Makes a file accessible only to its owner.
 pub fn restrict(path: &Path) -> io::Result<()> {
     set_mode(path, 0o600)
 }
@@ -39,7 +39,7 @@ pub fn adopt_directory(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Fails if every user could read the secrets in a data directory, whatever their modes are set to.
+/// Fails if the data directory's file system ignores modes, so that every user could read the secrets in it.
 pub fn check_data_directory(path: &Path) -> crate::error::Result<()> {
     let probe = path.join(format!(".probe-{}", std::process::id()));
     // A directory that is full or read-only is reported by the store.

@@ -1,4 +1,4 @@
-//! Privacy by discretionary access control lists (DACLs).
+//! Makes files private on Windows, using discretionary access control lists (DACLs).
 
 #![allow(unsafe_code)]
 
@@ -34,12 +34,13 @@ use windows_sys::Win32::{
 
 use crate::win32::{check, wide};
 
-/// SYSTEM and Administrators, who like root can read anything anyway, and the two placeholders for the owner.
+/// The SIDs that do not count as other users: SYSTEM and Administrators, which like root can read anything anyway, and
+/// the two placeholders for the owner.
 const TRUSTED: [&str; 4] = ["S-1-5-18", "S-1-5-32-544", "S-1-3-0", "S-1-3-4"];
-/// Everyone, Interactive, Authenticated Users and Users.
+/// The SIDs of the groups that cover all users: Everyone, Interactive, Authenticated Users and Users.
 const ALL_USERS: [&str; 4] = ["S-1-1-0", "S-1-5-4", "S-1-5-11", "S-1-5-32-545"];
 
-/// Memory that a call has allocated for its caller.
+/// Memory that a Win32 call has allocated for its caller. It is freed on drop.
 struct LocalMemory(*mut c_void);
 
 impl Drop for LocalMemory {
@@ -55,7 +56,7 @@ pub(crate) struct OwnerOnly(LocalMemory);
 impl OwnerOnly {
     pub(crate) fn new() -> io::Result<Self> {
         let user = user_sid()?;
-        // The owner is named, because that of an elevated process would be Administrators.
+        // Set the owner explicitly, because in an elevated process it would default to Administrators.
         parse_descriptor(&format!("O:{user}D:P(A;OICI;FA;;;{user})")).map(Self)
     }
 
@@ -64,7 +65,7 @@ impl OwnerOnly {
     }
 }
 
-/// The owner of a file or pipe and those whom it grants any access, as security identifiers (SIDs).
+/// The owner of a file or pipe, and everyone who is granted any access to it, as security identifiers (SIDs).
 pub(crate) struct AccessList {
     pub(crate) owner: Option<String>,
     pub(crate) admitted: Vec<String>,
@@ -110,7 +111,7 @@ impl AccessList {
 /// Returns the SID of this process's user.
 pub(crate) fn user_sid() -> io::Result<String> {
     let mut token = null_mut();
-    // Aligned room for a `TOKEN_USER` and the longest SID, of 68 bytes.
+    // An aligned buffer for a `TOKEN_USER` and the longest SID, which has 68 bytes.
     let mut buffer = [0_u64; 16];
     let mut length = size_of_val(&buffer) as u32;
     // SAFETY: the token is new and ours to close. The buffer has `length` bytes, and is read once it is filled.
@@ -154,7 +155,8 @@ fn parse_descriptor(sddl: &str) -> io::Result<LocalMemory> {
     Ok(descriptor)
 }
 
-/// Nothing has to be passed on to children. Wine's `SetSecurityInfo` would add the entries of the parent.
+/// Sets a file's DACL. `SetKernelObjectSecurity` suffices, because nothing must be propagated to children, and Wine's
+/// `SetSecurityInfo` would add the parent's entries.
 fn set_list(file: &File, descriptor: &LocalMemory) -> io::Result<()> {
     let parts = DACL_SECURITY_INFORMATION | PROTECTED_DACL_SECURITY_INFORMATION;
     // SAFETY: the handle is open, and the descriptor is borrowed.
@@ -165,7 +167,8 @@ fn open(path: &Path, access: u32) -> io::Result<File> {
     File::options().access_mode(access).custom_flags(FILE_FLAG_BACKUP_SEMANTICS).open(path)
 }
 
-/// Sums the DACL up as a mode: 0o600 if it is private, 0o640 if it admits some other users, 0o644 if all.
+/// Summarises the DACL as a Unix mode: 0o600 if it is private, 0o640 if it admits some other users, and 0o644 if it
+/// admits all.
 pub fn mode(path: &Path) -> io::Result<u32> {
     let user = user_sid()?;
     let admitted = AccessList::of(&open(path, READ_CONTROL)?)?.admitted;
@@ -173,7 +176,7 @@ pub fn mode(path: &Path) -> io::Result<u32> {
     Ok(others.fold(0o600, |mode, sid| mode | if ALL_USERS.contains(&sid) { 0o044 } else { 0o040 }))
 }
 
-/// Lets only this user use a file, or an empty directory and all that is made in it.
+/// Makes a file, or an empty directory and everything later created in it, accessible only to this user.
 pub fn restrict(path: &Path) -> io::Result<()> {
     set_list(&open(path, READ_CONTROL | WRITE_DAC)?, &OwnerOnly::new()?.0)
 }
@@ -183,7 +186,8 @@ pub fn restrict_hint(path: &Path) -> String {
     format!("keep {} on an NTFS disk, and remove other users under Properties, Security", path.display())
 }
 
-/// Restricts an existing data directory if it is empty. Otherwise it may hold other users' files.
+/// Restricts an existing data directory if it is empty. A non-empty directory is left alone, because it may contain
+/// other users' files.
 pub fn adopt_directory(path: &Path) -> io::Result<()> {
     let is_empty = fs::read_dir(path)?.next().is_none();
     if is_empty { restrict(path) } else { Ok(()) }
@@ -196,14 +200,14 @@ pub fn check_data_directory(_path: &Path) -> crate::error::Result<()> {
 
 /// Creates a new file that only this user can read. Close it before renaming it.
 pub fn create_secret(path: &Path) -> io::Result<File> {
-    // Without sharing, it cannot be opened for reading while it still has the directory's DACL.
+    // Disable sharing, so that nobody can open the file while it still has the DACL inherited from its directory.
     let access = GENERIC_WRITE | READ_CONTROL | WRITE_DAC;
     let file = File::options().write(true).create_new(true).access_mode(access).share_mode(0).open(path)?;
     set_list(&file, &OwnerOnly::new()?.0)?;
     Ok(file)
 }
 
-/// Returns the umask that gives the modes which all files show here.
+/// Returns the umask that matches the fixed modes that are reported for all files on Windows.
 pub fn umask() -> u32 {
     0o022
 }

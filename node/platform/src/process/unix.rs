@@ -1,4 +1,4 @@
-//! Signals and proc(5).
+//! Process management on Unix: signals, resource limits, and statistics from proc(5).
 
 use std::{io, process::ExitCode, time::Duration};
 
@@ -10,7 +10,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::ProcessStats;
 
-/// Runs `main` with the usual 8 MiB of stack, which the main thread has, and with enough open files.
+/// Raises the limit on open files, and runs `main` on the main thread, which has the usual 8 MiB of stack.
 pub fn run_main(main: fn() -> ExitCode) -> ExitCode {
     if let Some(raised) = raised_file_limit(getrlimit(Resource::Nofile)) {
         let _stays_low = setrlimit(Resource::Nofile, raised);
@@ -18,7 +18,8 @@ pub fn run_main(main: fn() -> ExitCode) -> ExitCode {
     main()
 }
 
-/// macOS begins with 256 open files, for the store, the connections and the folders together.
+/// Returns a higher limit on open files, if one is needed and allowed. The default on macOS is only 256, for the store,
+/// the connections and the folders together.
 fn raised_file_limit(limit: Rlimit) -> Option<Rlimit> {
     /// `OPEN_MAX` of macOS, which may refuse more even without a hard limit (setrlimit(2)).
     const WANTED: u64 = 10_240;
@@ -26,7 +27,7 @@ fn raised_file_limit(limit: Rlimit) -> Option<Rlimit> {
     (limit.current? < allowed).then_some(Rlimit { current: Some(allowed), ..limit })
 }
 
-/// The requests to stop: SIGINT, SIGTERM, and the closing of the controlling terminal.
+/// Receives requests to stop the process: SIGINT, SIGTERM, and the closing of the controlling terminal.
 ///
 /// SIGHUP alone is not such a request. restic sends it to the process named in a repository lock, to test whether that
 /// process is alive.
@@ -58,14 +59,16 @@ impl StopSignals {
             _ = self.terminate.recv() => {}
             Some(()) = async { terminal_closed(self.hangup.as_mut()?).await } => {}
         }
-        // Both the shell and the kernel send SIGHUP, which must not count as an impatient user's second request.
+        // Stop listening for SIGHUP. Both the shell and the kernel send it, and the duplicate must not count as the
+        // user's second request to stop.
         self.hangup = None;
     }
 }
 
 /// Waits for a SIGHUP after which the terminal is gone. Returns `None` if the runtime is shutting down.
 async fn terminal_closed(hangup: &mut Signal) -> Option<()> {
-    /// A shell that exits signals its jobs first, and releases the terminal a moment later.
+    /// How long to wait for the terminal to go away. An exiting shell signals its jobs first, and releases the terminal
+    /// a moment later.
     const SHELL_EXIT_TIME: Duration = Duration::from_secs(2);
     loop {
         hangup.recv().await?;

@@ -1,4 +1,4 @@
-//! Console events, the end of the session, and process counters.
+//! Process management on Windows: console events, logoff and shutdown, and process counters.
 
 #![allow(unsafe_code)]
 
@@ -22,7 +22,7 @@ use windows_sys::Win32::{
 use super::ProcessStats;
 use crate::win32::{check, hidden_window};
 
-/// Requests to stop that came as window messages.
+/// Notified when a request to stop arrives as a window message.
 static WINDOW_STOP: Notify = Notify::const_new();
 
 /// Runs `main` with the 8 MiB of stack that it has on Unix. The main thread has 1 or 2 MiB, depending on the linker.
@@ -33,7 +33,7 @@ pub fn run_main(main: fn() -> ExitCode) -> ExitCode {
     }
 }
 
-/// The requests to stop: Ctrl-C, Ctrl-Break, a closed console, logoff and shutdown.
+/// Receives requests to stop the process: Ctrl-C, Ctrl-Break, a closed console, logoff and shutdown.
 pub struct StopSignals {
     interrupt: CtrlC,
     break_key: CtrlBreak,
@@ -58,7 +58,8 @@ impl StopSignals {
     }
 }
 
-/// A program that has loaded user32.dll learns of logoff and shutdown only through a window (`SetConsoleCtrlHandler`).
+/// Runs the message loop of a hidden window. A program that has loaded user32.dll learns of logoff and shutdown only
+/// through a window (see `SetConsoleCtrlHandler`).
 fn watch_session() {
     let window = match hidden_window() {
         Ok(window) => window,
@@ -78,7 +79,7 @@ unsafe extern "system" fn on_message(window: HWND, message: u32, word: usize, lo
     match message {
         WM_ENDSESSION if word != 0 => {
             WINDOW_STOP.notify_one();
-            // Windows may end the process as soon as this returns.
+            // Never return, because Windows may end the process as soon as this handler does.
             loop {
                 thread::park();
             }

@@ -1,4 +1,5 @@
-//! What a daemon does itself under launchd, which neither cuts a log nor tells one failure from another.
+//! Log rotation and exit codes for a daemon under launchd, which neither rotates logs nor distinguishes between kinds
+//! of failure.
 
 use std::{
     env,
@@ -11,24 +12,24 @@ use std::{
 
 use super::{MAX_LOG_BYTES, OLD_LOG_FILE};
 
-/// The property list sets it to the file that standard error goes to.
+/// The environment variable that the property list sets to the path of the daemon's standard error log.
 pub(super) const LOG_VARIABLE: &str = "P2P_LAUNCHD_LOG";
 const LOG_CHECK_INTERVAL: Duration = Duration::from_secs(600);
 
-/// This daemon as a job of launchd.
+/// A handle for a daemon that runs as a launchd job.
 pub struct LaunchdJob {
     log: PathBuf,
 }
 
 impl LaunchdJob {
-    /// Returns `None` if the daemon was started in another way.
+    /// Returns the current job, or `None` if launchd did not start the daemon.
     pub fn current() -> Option<Self> {
         env::var_os(LOG_VARIABLE).map(|log| Self { log: log.into() })
     }
 
     /// Limits the log's size until the process ends.
     pub fn limit_log(&self) {
-        // A daemon that fails at each start may end before the thread has run.
+        // Rotate once immediately, because a daemon that fails at every start may exit before the thread has run.
         let _tried_again = cut_log(&self.log);
         let log = self.log.clone();
         let _cut_at_next_start = thread::Builder::new().spawn(move || {
@@ -39,19 +40,21 @@ impl LaunchdJob {
         });
     }
 
-    /// launchd restarts the daemon after every exit code but 0, and no restart mends a bad setting.
+    /// Maps the exit code for a bad setting to 0. launchd restarts the daemon after any other code, and a restart
+    /// cannot fix a bad setting.
     pub fn exit_code(&self, code: u8) -> u8 {
         const BAD_SETTING: u8 = 2;
         if code == BAD_SETTING { 0 } else { code }
     }
 }
 
-/// Standard error would follow a renamed file. launchd has opened it for appending, so it can be emptied instead.
+/// Rotates an oversized log by copying and truncating it. Renaming would not work, because standard error would follow
+/// the renamed file. Truncating does, because launchd opened the file for appending.
 fn cut_log(log: &Path) -> io::Result<()> {
     if log.metadata()?.len() <= MAX_LOG_BYTES {
         return Ok(());
     }
-    // A disk without room for the copy needs the cut all the more.
+    // Truncate even if the copy fails, since a full disk needs that all the more.
     let _no_space = fs::copy(log, log.with_file_name(OLD_LOG_FILE));
     File::options().write(true).open(log)?.set_len(0)
 }

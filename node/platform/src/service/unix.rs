@@ -1,6 +1,7 @@
-//! The user's service manager: systemd (systemd.service(5)), or launchd on macOS (launchd.plist(5)).
+//! Registers the daemon with the user's service manager: systemd (systemd.service(5)), or launchd on macOS
+//! (launchd.plist(5)).
 //!
-//! Both restart a daemon that fails, and leave one alone that `stop` has ended.
+//! Both restart a daemon that fails, but not one that the `stop` command has ended.
 
 use std::{
     fs::{self, File},
@@ -37,13 +38,13 @@ pub fn report_state(state: ServiceState<'_>) {
 
 /// Installs, starts and removes the service.
 pub struct ServiceManager {
-    /// The unit, or the property list.
+    /// The path of the systemd unit or the launchd property list.
     file: PathBuf,
     pub(super) markers: PathBuf,
 }
 
 impl ServiceManager {
-    /// Takes this user's home and settings directories.
+    /// Creates a manager from this user's home and settings directories.
     pub fn new(home: &Path, config: &Path) -> Self {
         let file = match IS_LAUNCHD {
             true => home.join(format!("Library/LaunchAgents/{NAME}.plist")),
@@ -57,12 +58,13 @@ impl ServiceManager {
         self.file.display().to_string()
     }
 
-    /// Whether it is defined.
+    /// Returns whether the service is installed.
     pub fn is_installed(&self) -> bool {
         self.file.exists()
     }
 
-    /// Returns the data directory of a daemon that the caller has to stop. These managers stop theirs themselves.
+    /// Returns the data directory of a daemon that the caller must stop itself. This is always `None`, because systemd
+    /// and launchd stop their daemons.
     pub fn unsupervised_dir(&self) -> Option<PathBuf> {
         None
     }
@@ -77,15 +79,15 @@ impl ServiceManager {
         })
     }
 
-    /// Whether it is defined for `data_dir`.
+    /// Returns whether the service is installed for `data_dir`.
     pub fn serves(&self, data_dir: &Path) -> bool {
-        // The marker's name stands for the directory, and needs no escaping in either format.
+        // Search for the marker's name, which identifies the directory and needs no escaping in either file format.
         let marker = self.mount_marker(data_dir);
         let name = marker.file_name().unwrap_or_default().to_string_lossy();
         fs::read_to_string(&self.file).is_ok_and(|definition| definition.contains(&*name))
     }
 
-    /// Has this program started on `data_dir` at each login.
+    /// Installs the service, so that this program starts on `data_dir` at each login.
     pub fn register(&self, data_dir: &Path) -> Result<()> {
         let program = this_program()?;
         let marker = self.mount_marker(data_dir);
@@ -98,11 +100,11 @@ impl ServiceManager {
         let written =
             self.file.parent().map_or(Ok(()), fs::create_dir_all).and_then(|()| fs::write(&self.file, definition));
         written.map_err(|why| PlatformError::failed(format!("{} cannot be written: {why}", self.file.display())))?;
-        // Unlike `enable`, it also replaces a link to the package's unit.
+        // Unlike `enable`, `reenable` also replaces an existing link to the package's unit.
         if IS_LAUNCHD { Ok(()) } else { systemctl(&["reenable", NAME]) }
     }
 
-    /// Starts the daemon anew.
+    /// Starts or restarts the daemon.
     pub fn restart(&self) -> Result<StartedService> {
         if IS_LAUNCHD {
             unload();
@@ -129,7 +131,7 @@ impl ServiceManager {
 
 #[allow(unsafe_code)] // `CommandExt::setsid` is not stable.
 pub(super) fn start_detached(mut daemon: Command, log: File) -> io::Result<Child> {
-    // In a session of its own, it outlasts the terminal.
+    // A new session lets the daemon outlive the terminal.
     // SAFETY: setsid(2) is async-signal-safe, and the closure allocates nothing.
     unsafe { daemon.pre_exec(|| Ok(rustix::process::setsid().map(drop)?)) };
     daemon.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).spawn()
@@ -156,11 +158,12 @@ fn manage(program: &str, arguments: &[&str]) -> Result<()> {
     Err(PlatformError::failed(format!("`{program} {}` failed: {why}", arguments.join(" "))))
 }
 
-/// It has no sandbox, which the program of `--on-alert` would inherit.
+/// Returns the systemd unit. It has no sandbox, because the `--on-alert` program would inherit that.
 fn unit(program: &str, data_dir: &str, marker: &str) -> String {
     let [program, data_dir, marker] =
         [program, data_dir, marker].map(|path| path.replace('\\', r"\\").replace('"', "\\\"").replace('%', "%%"));
-    // The colon turns variables off. Exit code 2 is a bad setting, which no restart mends.
+    // The colon in `ExecStart` disables variable expansion. Exit code 2 means a bad setting, which a restart cannot
+    // fix.
     format!(
         r#"[Unit]
 Description=p2p-node, a peer-to-peer store

@@ -1,7 +1,8 @@
-//! The user's `Run` key, whose commands Windows runs at login. It needs no administrator, and restarts nothing.
+//! Registers the daemon in the user's `Run` registry key, whose commands Windows runs at login. This needs no
+//! administrator rights, but a daemon that fails is not restarted.
 //!
-//! Such a command has a console window for as long as it runs. So it is `service launch`, which starts the daemon
-//! without a console and ends.
+//! Such a command has a console window for as long as it runs. The registered command is therefore `service launch`,
+//! which starts the daemon without a console and exits.
 
 #![allow(unsafe_code)]
 
@@ -24,7 +25,8 @@ use super::{MARKERS, NAME, ServiceState, StartedService, as_text, this_program};
 use crate::error::{PlatformError, Result};
 
 const RUN_KEY: &str = r"Software\Microsoft\Windows\CurrentVersion\Run";
-/// The longest command of a `Run` key, in UTF-16 units. The data directory might not fit, so it has its own key.
+/// The maximum length of a command in a `Run` key, in UTF-16 units. The data directory's path might not fit, so it is
+/// stored in a separate key.
 const MAX_COMMAND_UNITS: usize = 260;
 const OWN_KEY: &str = r"Software\p2p-node";
 const DATA_DIR_VALUE: &str = "DataDir";
@@ -34,13 +36,14 @@ pub fn report_state(_state: ServiceState<'_>) {}
 
 /// Installs, starts and removes the service.
 pub struct ServiceManager {
-    /// The daemon's working directory. The caller's could not be deleted while the daemon runs.
+    /// The daemon's working directory. If it inherited the caller's, that directory could not be deleted while the
+    /// daemon runs.
     home: PathBuf,
     pub(super) markers: PathBuf,
 }
 
 impl ServiceManager {
-    /// Takes this user's home and settings directories.
+    /// Creates a manager from this user's home and settings directories.
     pub fn new(home: &Path, config: &Path) -> Self {
         Self { home: home.to_owned(), markers: config.join(MARKERS) }
     }
@@ -50,7 +53,7 @@ impl ServiceManager {
         format!(r"HKEY_CURRENT_USER\{RUN_KEY}\{NAME}")
     }
 
-    /// Whether it is defined.
+    /// Returns whether the service is installed.
     pub fn is_installed(&self) -> bool {
         read_value(RUN_KEY, NAME).is_some()
     }
@@ -65,12 +68,12 @@ impl ServiceManager {
         Ok(())
     }
 
-    /// Whether it is defined for `data_dir`.
+    /// Returns whether the service is installed for `data_dir`.
     pub fn serves(&self, data_dir: &Path) -> bool {
         self.is_installed() && self.unsupervised_dir().is_some_and(|own| own == data_dir)
     }
 
-    /// Has this program started on `data_dir` at each login.
+    /// Installs the service, so that this program starts on `data_dir` at each login.
     pub fn register(&self, data_dir: &Path) -> Result<()> {
         let command = format!("\"{}\" service launch", as_text(&this_program()?)?);
         if command.encode_utf16().count() >= MAX_COMMAND_UNITS {
@@ -87,7 +90,7 @@ impl ServiceManager {
         let mut daemon = Command::new(this_program()?);
         daemon.args(["daemon", "--data-dir"]).arg(&data_dir).current_dir(&self.home).env_remove("RUST_LOG");
         daemon.arg("--mount-check").arg(self.mount_marker(&data_dir));
-        // The service takes its settings from its file alone.
+        // Remove `P2P_NODE_*` variables, so that the service takes its settings only from its settings file.
         for (name, _) in env::vars_os() {
             if name.to_ascii_uppercase().as_encoded_bytes().starts_with(b"P2P_NODE_") {
                 daemon.env_remove(name);
@@ -116,13 +119,15 @@ fn write_value(key: &str, name: &str, value: &str) -> Result<()> {
 }
 
 pub(super) fn start_detached(mut daemon: Command, log: File) -> io::Result<Child> {
-    // The daemon would inherit these besides its own, and a script that reads this command's output would wait for it.
+    // Keep the daemon from inheriting this process's standard handles, or a script that reads this command's output
+    // would wait for the daemon to exit.
     for handle in [io::stdin().as_raw_handle(), io::stdout().as_raw_handle(), io::stderr().as_raw_handle()] {
         // SAFETY: the call changes only a flag, and fails if the stream is missing.
         unsafe { SetHandleInformation(handle, HANDLE_FLAG_INHERIT, 0) };
     }
     daemon.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
-    // An SSH session ends all processes of its job. Not every job may be left.
+    // Try to leave the current job object, because an SSH session ends all processes in its job. Some jobs do not allow
+    // that.
     let outside_job = daemon.creation_flags(DETACHED_PROCESS | CREATE_BREAKAWAY_FROM_JOB).spawn();
     outside_job.or_else(|_| daemon.creation_flags(DETACHED_PROCESS).spawn())
 }

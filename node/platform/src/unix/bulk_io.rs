@@ -1,4 +1,4 @@
-//! Calls that speed up the reading and writing of large files.
+//! Unix system calls that speed up reading and writing large files.
 
 use std::{
     fs::File,
@@ -6,12 +6,12 @@ use std::{
     ops::Range,
 };
 
-/// Writes the start of `slices` at `offset`, and returns the number of bytes.
+/// Writes a prefix of `slices` at `offset`, and returns the number of bytes written.
 pub fn write_vectored_at(file: &File, slices: &[IoSlice<'_>], offset: u64) -> io::Result<usize> {
     Ok(rustix::io::pwritev(file, slices, offset)?)
 }
 
-/// Fills `bytes` from the page cache. Returns `false` unless that is known to have all of them.
+/// Fills `bytes` from the page cache without blocking. Returns `false` unless all of them could be read from the cache.
 #[cfg(target_os = "linux")]
 pub fn read_cached(file: &File, bytes: &mut [u8], offset: u64) -> bool {
     let length = bytes.len();
@@ -19,19 +19,19 @@ pub fn read_cached(file: &File, bytes: &mut [u8], offset: u64) -> bool {
         == Ok(length)
 }
 
-/// Only Linux can.
+/// Always returns `false`, because only Linux can read from the page cache without blocking.
 #[cfg(not(target_os = "linux"))]
 pub fn read_cached(_file: &File, _bytes: &mut [u8], _offset: u64) -> bool {
     false
 }
 
-/// Has the next reads of a synced file come from the disk.
+/// Evicts an fsynced file from the page cache, so that the next reads come from the disk.
 #[cfg(target_os = "linux")]
 pub fn evict_from_cache(file: &File) -> io::Result<()> {
     Ok(rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed)?)
 }
 
-/// Only Linux can.
+/// Does nothing, because evicting a file from the page cache is supported only on Linux.
 #[cfg(not(target_os = "linux"))]
 pub fn evict_from_cache(_file: &File) -> io::Result<()> {
     Ok(())
@@ -50,7 +50,7 @@ pub fn start_writeback(file: &File, range: Range<u64>) {
     }
 }
 
-/// Only Linux can.
+/// Does nothing, because starting write-back early is supported only on Linux.
 #[cfg(not(target_os = "linux"))]
 pub fn start_writeback(_file: &File, _range: Range<u64>) {}
 
@@ -70,6 +70,6 @@ pub fn preallocate(file: &File, range: Range<u64>) {
     }
 }
 
-/// Only Linux can.
+/// Does nothing, because preallocation is supported only on Linux.
 #[cfg(not(target_os = "linux"))]
 pub fn preallocate(_file: &File, _range: Range<u64>) {}

@@ -1,4 +1,4 @@
-//! An open directory, and the calls on its entries.
+//! `Dir` on Unix: an open directory handle, with operations on its entries.
 
 use std::{
     ffi::{OsStr, OsString},
@@ -33,10 +33,10 @@ impl AsFd for Dir {
 impl FileHandle for Dir {}
 
 impl Dir {
-    /// Ancestors that a walk keeps open; far below the usual limit of 1024 files per process.
+    /// How many ancestor directories a walk keeps open. This is far below the usual limit of 1024 files per process.
     pub const MAX_OPEN_ANCESTORS: usize = 64;
 
-    /// Opens the directory that `path` leads to.
+    /// Opens the directory at `path`, following symbolic links.
     pub fn open(path: &Path) -> io::Result<Self> {
         Ok(Self(rustix::fs::open(path, DIRECTORY, Mode::empty()).map_err(directory_error)?))
     }
@@ -47,7 +47,7 @@ impl Dir {
         Ok(Self(opened.map_err(directory_error)?))
     }
 
-    /// Opens the directory that an entry leads to.
+    /// Opens the subdirectory `name`, following a symbolic link.
     pub fn follow(&self, name: impl AsRef<OsStr>) -> io::Result<Self> {
         Ok(Self(rustix::fs::openat(self, name.as_ref(), DIRECTORY, Mode::empty())?))
     }
@@ -57,7 +57,7 @@ impl Dir {
         open_past_lease(|| rustix::fs::openat(self, name.as_ref(), READ | OFlags::NOFOLLOW, Mode::empty()))
     }
 
-    /// Opens the file that an entry leads to for reading.
+    /// Opens the file `name` for reading, following a symbolic link.
     pub fn follow_to_file(&self, name: impl AsRef<OsStr>) -> io::Result<File> {
         open_past_lease(|| rustix::fs::openat(self, name.as_ref(), READ, Mode::empty()))
     }
@@ -87,12 +87,12 @@ impl Dir {
         Ok(rustix::fs::readlinkat(self, name.as_ref(), Vec::new())?.into_bytes())
     }
 
-    /// Gives an entry a further name in `into`.
+    /// Creates a hard link called `new` in `into` to the entry `name`.
     pub fn hard_link(&self, name: impl AsRef<OsStr>, into: &Self, new: impl AsRef<OsStr>) -> io::Result<()> {
         Ok(rustix::fs::linkat(self, name.as_ref(), into, new.as_ref(), AtFlags::empty())?)
     }
 
-    /// Removes an entry that is no directory.
+    /// Removes an entry that is not a directory.
     pub fn remove_file(&self, name: impl AsRef<OsStr>) -> io::Result<()> {
         Ok(rustix::fs::unlinkat(self, name.as_ref(), AtFlags::empty())?)
     }
@@ -102,7 +102,7 @@ impl Dir {
         Ok(rustix::fs::unlinkat(self, name.as_ref(), AtFlags::REMOVEDIR)?)
     }
 
-    /// Moves an entry, in place of any file at its new name.
+    /// Moves an entry, replacing any file that has the new name.
     pub fn rename(&self, name: impl AsRef<OsStr>, into: &Self, new: impl AsRef<OsStr>) -> io::Result<()> {
         Ok(rustix::fs::renameat(self, name.as_ref(), into, new.as_ref())?)
     }
@@ -121,7 +121,7 @@ impl Dir {
         }
     }
 
-    /// Swaps two entries in one step, which not every file system can.
+    /// Swaps two entries atomically. Not every file system supports this.
     pub fn exchange(&self, one: &str, other: &str) -> io::Result<()> {
         self.exchange_with(one, self, other)
     }
@@ -131,7 +131,7 @@ impl Dir {
         Ok(rustix::fs::renameat_with(self, one, directory, other, RenameFlags::EXCHANGE)?)
     }
 
-    /// Returns the Unix time at which it was made, if the file system keeps that.
+    /// Returns the Unix time at which the directory was created, if the file system stores it.
     pub fn birth_time(&self) -> Option<Duration> {
         #[cfg(target_os = "linux")]
         let born = super::birth_time_at(self, Path::new(""));
@@ -146,7 +146,8 @@ impl Dir {
         born.filter(|time| !time.is_zero())
     }
 
-    /// Returns a number that it keeps when it is moved and that no other gets. An inode is none, because it is reused.
+    /// Returns an id that the directory keeps when it is moved and that is never reused. Unix has no such id, because
+    /// inode numbers are reused.
     pub fn unique_id(&self) -> Option<u64> {
         None
     }
@@ -161,13 +162,13 @@ impl Dir {
         Ok(rustix::fs::utimensat(self, name, &timestamps(time), AtFlags::SYMLINK_NOFOLLOW)?)
     }
 
-    /// Sets the user and group of such an entry.
+    /// Sets the user and group of an entry that cannot be opened, such as a symbolic link.
     pub fn set_owner_of(&self, name: &str, (user, group): (u32, u32)) -> io::Result<()> {
         let (user, group) = (Uid::from_raw_unchecked(user), Gid::from_raw_unchecked(group));
         Ok(rustix::fs::chownat(self, name, Some(user), Some(group), AtFlags::SYMLINK_NOFOLLOW)?)
     }
 
-    /// Returns up to `limit` entries in no order, each with its type if the listing has that.
+    /// Returns up to `limit` entries in arbitrary order, each with its type if the listing provides it.
     pub fn entries(&self, limit: usize) -> io::Result<Vec<(OsString, Option<FileKind>)>> {
         let mut entries = Vec::new();
         for entry in rustix::fs::Dir::read_from(self)? {
@@ -183,12 +184,13 @@ impl Dir {
         Ok(entries)
     }
 
-    /// Returns the names of all entries, in no order.
+    /// Returns the names of all entries, in arbitrary order.
     pub fn names(&self) -> io::Result<Vec<OsString>> {
         Ok(self.entries(usize::MAX)?.into_iter().map(|(name, _)| name).collect())
     }
 
-    /// Returns whether something is mounted here. A bind mount has its parent's device, and needs Linux 5.8.
+    /// Returns whether this directory is a mount point. A bind mount can have the same device as its parent, so
+    /// detecting it needs Linux 5.8.
     pub fn is_mount_point(&self) -> io::Result<bool> {
         #[cfg(target_os = "linux")]
         if rustix::fs::statx(self, "", AtFlags::EMPTY_PATH, rustix::fs::StatxFlags::empty())
@@ -204,18 +206,18 @@ impl Dir {
         Ok(())
     }
 
-    /// Returns the room on its disk.
+    /// Returns the capacity and free space of the directory's file system.
     pub fn disk_space(&self) -> io::Result<FileSystemSpace> {
         Ok(space_from(&rustix::fs::fstatvfs(self)?))
     }
 
-    /// Makes its names durable, as far as the file system can.
+    /// Makes the directory's entries durable, as far as the file system supports that.
     pub fn sync(&self) -> io::Result<()> {
         super::handle::if_supported(rustix::fs::fsync(self))
     }
 
-    /// As [`sync`](Self::sync), and also for all below it if the system [can](super::SYNCS_TREES). It always
-    /// covers the files of a [batch](super::sync_file_in_batch).
+    /// Like [`sync`](Self::sync), but also syncs everything below the directory if the system [supports
+    /// that](super::SYNCS_TREES). It always covers the files of a [batch](super::sync_file_in_batch).
     pub fn sync_tree(&self) -> io::Result<()> {
         #[cfg(target_os = "linux")]
         return super::handle::if_supported(rustix::fs::syncfs(self));

@@ -1,10 +1,11 @@
-//! Names the file system of a path, for messages (`proc_pid_mountinfo(5)`, statfs(2)).
+//! Determines the type of a path's file system, for error messages (`proc_pid_mountinfo(5)`, statfs(2)).
 
 use std::path::Path;
 
 use crate::error::PlatformError;
 
-/// Returns the error for a data directory whose file system `lacks` something.
+/// Returns the error for a data directory on an unsuitable file system. `lacks` describes what the file system cannot
+/// do.
 pub(crate) fn unsuitable(data_dir: &Path, lacks: &str) -> PlatformError {
     let name = name_of(data_dir).map(|name| format!(" ({name})")).unwrap_or_default();
     PlatformError::failed(format!("The data directory {} is on a file system{name} that {lacks}", data_dir.display()))
@@ -22,7 +23,8 @@ fn name_of(path: &Path) -> Option<String> {
     let line = mounts.lines().find(|line| line.split(' ').nth(2) == Some(&device))?;
     let mut fields = line.split_once(" - ")?.1.split(' ');
     let kind = fields.next()?;
-    // The drivers of NTFS and exFAT do not say what they serve. The boot sector does, if this user may read it.
+    // The FUSE drivers for NTFS and exFAT do not report the file system type. The boot sector shows it, if this user
+    // may read the device.
     let mut signature = [0; 5];
     if let ("fuse" | "fuseblk", Some(source)) = (kind, fields.next().filter(|source| source.starts_with('/'))) {
         let _unknown = super::open_file(source.as_ref()).and_then(|disk| disk.read_exact_at(&mut signature, 3));

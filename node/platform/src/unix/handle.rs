@@ -1,4 +1,4 @@
-//! The calls that open files and open directories share.
+//! Operations on Unix that apply to both open files and open directories.
 
 use std::{fs::File, io, os::fd::AsFd};
 
@@ -10,30 +10,31 @@ use rustix::{
 use super::{is_unsupported, raw_mode, status_from, timestamps};
 use crate::{ExtendedAttributes, FileStatus, FileTime};
 
-/// Whether [`Dir::sync_tree`](super::Dir::sync_tree) covers the files, which costs far less than syncing each.
+/// Whether [`Dir::sync_tree`](super::Dir::sync_tree) also syncs the files below the directory, which costs far less
+/// than syncing each file.
 pub const SYNCS_TREES: bool = cfg!(target_os = "linux");
 
-/// A security label belongs to the place of a file, and the system gives each file one.
+/// The SELinux label, which is not stored: it depends on a file's location, and the system assigns one to every file.
 const SECURITY_LABEL: &[u8] = b"security.selinux";
 
 /// An open file or directory.
 pub trait FileHandle: AsFd {
-    /// Returns its status.
+    /// Returns the status of the file or directory.
     fn status(&self) -> io::Result<FileStatus> {
         Ok(status_from(&rustix::fs::fstat(self)?))
     }
 
-    /// Sets its permission, set-id and sticky bits.
+    /// Sets the permission, set-id and sticky bits.
     fn set_mode(&self, mode: u32) -> io::Result<()> {
         Ok(rustix::fs::fchmod(self, raw_mode(mode))?)
     }
 
-    /// Sets its user and group, which clears its set-id bits and capabilities.
+    /// Sets the user and group, which clears the set-id bits and capabilities.
     fn set_owner(&self, (user, group): (u32, u32)) -> io::Result<()> {
         Ok(rustix::fs::fchown(self, Some(Uid::from_raw_unchecked(user)), Some(Gid::from_raw_unchecked(group)))?)
     }
 
-    /// Sets its modification time.
+    /// Sets the modification time.
     fn set_time(&self, time: FileTime) -> io::Result<()> {
         Ok(rustix::fs::futimens(self, &timestamps(time))?)
     }
@@ -47,7 +48,8 @@ pub trait FileHandle: AsFd {
             };
         let mut attributes = ExtendedAttributes::new();
         for name in names.split(|byte| *byte == 0).filter(|name| !name.is_empty() && *name != SECURITY_LABEL) {
-            // One that cannot be read was removed since the listing, or is not for this user.
+            // Skip an attribute that cannot be read: it was removed since the listing, or this user has no access to
+            // it.
             let length = || rustix::fs::fgetxattr_query(self, name);
             if let Ok(value) = read_growing(length, |buffer| rustix::fs::fgetxattr(self, name, buffer)) {
                 attributes.insert(name.to_vec(), value);
@@ -64,13 +66,13 @@ pub trait FileHandle: AsFd {
         }
     }
 
-    /// Locks it against other handles that ask too, until the process ends. Returns `false` if one has the lock. A file
-    /// system without locks grants all.
+    /// Tries to take an exclusive advisory lock, which lasts at most until the process ends. Returns `false` if another
+    /// handle holds the lock. Always succeeds on a file system without locks.
     fn claim(&self) -> bool {
         rustix::fs::flock(self, FlockOperation::NonBlockingLockExclusive) != Err(Errno::WOULDBLOCK)
     }
 
-    /// Ends a [`claim`](Self::claim).
+    /// Releases the lock taken by [`claim`](Self::claim).
     fn release_claim(&self) {
         let _unsupported = rustix::fs::flock(self, FlockOperation::Unlock);
     }
@@ -78,12 +80,12 @@ pub trait FileHandle: AsFd {
 
 impl FileHandle for File {}
 
-/// Calls `read` with a buffer of the `length` that it needs.
+/// Calls `read` with a buffer of the size that `length` returns, and retries if the value has grown.
 fn read_growing(
     length: impl Fn() -> rustix::io::Result<usize>,
     read: impl Fn(&mut [u8]) -> rustix::io::Result<usize>,
 ) -> io::Result<Vec<u8>> {
-    /// Another program may lengthen the value between the two calls.
+    /// Maximum number of attempts. Another program may lengthen the value between the two calls.
     const ATTEMPTS: usize = 4;
     for _ in 0..ATTEMPTS {
         let mut buffer = vec![0; length()?];
@@ -98,7 +100,8 @@ fn read_growing(
     Err(Errno::RANGE.into())
 }
 
-/// Makes a file durable. Network shares and FUSE drivers lack some kinds of `fsync`, which is no error.
+/// Makes a file durable. Network shares and FUSE drivers do not support some kinds of `fsync`, which is not treated as
+/// an error.
 pub fn sync_file(file: &File) -> io::Result<()> {
     match file.sync_all() {
         // On macOS `sync_all` uses F_FULLFSYNC, which network shares reject.

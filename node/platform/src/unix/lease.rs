@@ -1,4 +1,4 @@
-//! Asks whether a file is open for writing (fcntl(2), "Leases").
+//! Uses file leases to detect whether a file is open for writing (fcntl(2), "Leases").
 
 use std::{
     fs::File,
@@ -10,11 +10,12 @@ use std::{
 
 use rustix::io::Errno;
 
-/// Linux takes a lease away after `fs.lease-break-time`, which is 45 s by default.
+/// How long to wait for another program's lease. Linux revokes a lease after `fs.lease-break-time`, which is 45 s by
+/// default.
 const LEASE_PATIENCE: Duration = Duration::from_secs(50);
 const LEASE_POLL: Duration = Duration::from_millis(10);
 
-/// Repeats a non-blocking `open` while another program, such as Samba, gives its lease back (fcntl(2), "Leases").
+/// Retries a non-blocking `open` until another program, such as Samba, has released its lease (fcntl(2), "Leases").
 pub(super) fn open_past_lease(open: impl Fn() -> Result<OwnedFd, Errno>) -> io::Result<File> {
     let began = Instant::now();
     loop {
@@ -44,7 +45,8 @@ pub fn has_writer(file: &File) -> Option<bool> {
             Err(io::Error::last_os_error())
         }
     };
-    // A writer that comes during the lease raises a signal. SIGIO would end the process; this one is ignored.
+    // A writer that opens the file during the lease raises a signal. The default, SIGIO, would end the process, whereas
+    // SIGURG is ignored.
     control(F_SETSIG, libc::SIGURG).ok()?;
     match control(libc::F_SETLEASE, libc::F_RDLCK) {
         Ok(()) => control(libc::F_SETLEASE, libc::F_UNLCK).ok().map(|()| false),
@@ -52,13 +54,14 @@ pub fn has_writer(file: &File) -> Option<bool> {
     }
 }
 
-/// NFS, CIFS and SMB2 also refuse a lease that their server has not granted.
+/// Returns whether the file is on NFS, CIFS or SMB2. These also refuse a lease that their server has not granted, so a
+/// refusal does not prove that there is a writer.
 #[cfg(target_os = "linux")]
 fn is_share(file: &File) -> bool {
     rustix::fs::fstatfs(file).is_ok_and(|disk| [0x6969, 0xff53_4d42, 0xfe53_4d42].contains(&(disk.f_type as u32)))
 }
 
-/// Only Linux has leases.
+/// Always returns `None`, because only Linux has leases.
 #[cfg(not(target_os = "linux"))]
 pub fn has_writer(_: &File) -> Option<bool> {
     None

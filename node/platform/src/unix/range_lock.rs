@@ -1,6 +1,7 @@
-//! Advisory locks on bytes of a file, with which databases keep their readers and writers apart.
+//! Advisory byte-range locks, which databases use to coordinate their readers and writers.
 //!
-//! A lock ends when the file is closed. On Linux it belongs to the handle, and so outlasts other handles of the file.
+//! A lock is released when the file is closed. On Linux it belongs to the handle, so closing another handle of the same
+//! file does not release it.
 
 use std::{fs::File, ops::Range};
 
@@ -27,12 +28,13 @@ fn set(file: &File, request: &libc::flock) -> bool {
     fcntl(file, command).is_ok()
 }
 
-/// Keeps writers from locking `bytes`. Returns `false` at once if one has, or if the file system has no locks.
+/// Takes a shared lock on `bytes`, which keeps writers from locking them. Returns `false` at once if a writer holds a
+/// lock, or if the file system has no locks.
 pub fn lock_for_reading(file: &File, bytes: &Range<u32>) -> bool {
     set(file, &request(libc::F_RDLCK as libc::c_short, bytes))
 }
 
-/// Ends a lock.
+/// Releases the lock on `bytes`.
 pub fn unlock_range(file: &File, bytes: &Range<u32>) {
     set(file, &request(libc::F_UNLCK as libc::c_short, bytes));
 }

@@ -1,5 +1,5 @@
-//! Recognises a mounted store (`proc_pid_mountinfo(5)`). Its process is never asked, because that may be dead or
-//! belong to another user.
+//! Detects FUSE mounts of the store (`proc_pid_mountinfo(5)`). No request is ever sent to the mount's process, because
+//! it may be dead or belong to another user.
 
 use std::{
     ffi::OsStr,
@@ -12,7 +12,7 @@ use rustix::fs::CWD;
 
 use super::Dir;
 
-/// The source of a mounted store, and its subtype of FUSE.
+/// The source name and the FUSE subtype of a mounted store.
 pub const MOUNT_SUBTYPE: &str = "p2p-node";
 
 /// Returns whether the absolute `path`, which need not exist, is in a mounted store or is its mount point.
@@ -31,7 +31,7 @@ impl Dir {
 fn is_store(directory: BorrowedFd, path: &Path, only_mount_point: bool) -> io::Result<bool> {
     use rustix::fs::{AtFlags, StatxAttributes, StatxFlags, statx};
 
-    // The kernel answers for the device itself if no field is asked for.
+    // If no field is requested, the kernel reports the device without asking the FUSE process.
     let status = |path: &Path| {
         let flags = AtFlags::STATX_DONT_SYNC | AtFlags::NO_AUTOMOUNT | AtFlags::EMPTY_PATH;
         statx(directory, path, flags, StatxFlags::empty())
@@ -51,7 +51,7 @@ fn is_store(directory: BorrowedFd, path: &Path, only_mount_point: bool) -> io::R
     let device = format!("{}:{}", device.0, device.1);
     // `fuser` sets no subtype if root mounts.
     let kinds = [format!(" - fuse.{MOUNT_SUBTYPE} "), format!(" - fuse {MOUNT_SUBTYPE} ")];
-    // Spaces in paths are escaped.
+    // Splitting at spaces is safe, because mountinfo escapes spaces in paths.
     let is_it = |line: &str| line.split(' ').nth(2) == Some(&device) && kinds.iter().any(|kind| line.contains(kind));
     Ok(String::from_utf8_lossy(&std::fs::read("/proc/self/mountinfo")?).lines().any(is_it))
 }

@@ -1,4 +1,4 @@
-//! User and group ids.
+//! Group membership, switching users and changing owners on Unix.
 
 use std::{
     fs::DirBuilder,
@@ -23,7 +23,7 @@ pub fn exec_as(command: &mut Command, user: u32, group: u32) -> io::Error {
     command.uid(user).gid(group).exec()
 }
 
-/// Gives a directory to another user, after creating it with `mode` if it is missing.
+/// Changes the owner of a directory, after creating it with `mode` if it is missing.
 pub fn give_directory(path: &Path, mode: u32, user: u32, group: u32) -> io::Result<()> {
     match DirBuilder::new().mode(mode).create(path) {
         Err(why) if why.kind() != io::ErrorKind::AlreadyExists => Err(why),

@@ -1,8 +1,9 @@
-//! Windows has no user and group ids, and a node belongs to the user who runs it.
+//! Stubs of the Unix user functions. Windows has no numeric user and group ids, and a node belongs to the user who runs
+//! it.
 
 use std::{io, path::Path, process::Command};
 
-/// Whether this process has the rights of a Unix group: never.
+/// Always returns `false`, because Windows has no Unix groups.
 pub fn is_in_group(_group: u32) -> bool {
     false
 }

@@ -1,4 +1,4 @@
-//! Reads and writes at an offset. The hints with which Linux speeds them up do nothing here.
+//! Positional reads and writes on Windows. The hints that speed them up on Linux do nothing here.
 
 use std::{
     fs::File,
@@ -7,7 +7,7 @@ use std::{
     os::windows::fs::FileExt as _,
 };
 
-/// Reads and writes that leave a file's position as it is, unless several threads make them at once.
+/// Reads and writes at an offset. They preserve the file's cursor, unless several threads make them at once.
 pub trait PositionedIo {
     /// Reads from `offset`, and returns the number of bytes.
     fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<usize>;
@@ -45,7 +45,8 @@ impl PositionedIo for File {
     }
 }
 
-/// Windows moves the position with every read. A file whose header was examined would be stored without it.
+/// Runs `call`, and restores the file's cursor, which Windows moves with every read. Otherwise a file whose header was
+/// inspected would be stored without that header.
 fn keeping_position(mut file: &File, call: impl FnOnce() -> io::Result<usize>) -> io::Result<usize> {
     let position = file.stream_position()?;
     let done = call();
@@ -53,23 +54,23 @@ fn keeping_position(mut file: &File, call: impl FnOnce() -> io::Result<usize>) -
     done
 }
 
-/// Writes the start of `slices` at `offset`, and returns the number of bytes.
+/// Writes a prefix of `slices` at `offset`, and returns the number of bytes written.
 pub fn write_vectored_at(file: &File, slices: &[IoSlice<'_>], offset: u64) -> io::Result<usize> {
     slices.first().map_or(Ok(0), |first| keeping_position(file, || file.seek_write(first, offset)))
 }
 
-/// Only Linux can.
+/// Always returns `false`, because only Linux can read from the page cache without blocking.
 pub fn read_cached(_file: &File, _bytes: &mut [u8], _offset: u64) -> bool {
     false
 }
 
-/// Only Linux can.
+/// Does nothing, because evicting a file from the page cache is supported only on Linux.
 pub fn evict_from_cache(_file: &File) -> io::Result<()> {
     Ok(())
 }
 
-/// Only Linux can.
+/// Does nothing, because starting write-back early is supported only on Linux.
 pub fn start_writeback(_file: &File, _range: Range<u64>) {}
 
-/// Only Linux can.
+/// Does nothing, because preallocation is supported only on Linux.
 pub fn preallocate(_file: &File, _range: Range<u64>) {}

@@ -1,4 +1,4 @@
-//! An open directory, and the calls on its entries.
+//! `Dir` on Windows: an open directory handle, with operations on its entries.
 
 use std::{
     ffi::{OsStr, OsString},
@@ -38,7 +38,8 @@ use crate::{FileKind, FileStatus, FileSystemSpace, FileTime, marks::WindowsAttri
 #[derive(Debug)]
 pub struct Dir {
     handle: File,
-    /// A directory has no bytes to lock, so its claim is an event that is named after it.
+    /// The lock taken by `claim`. A directory has no bytes to lock, so the lock is an event object that is named after
+    /// the directory's id.
     claim: Mutex<Option<OwnedHandle>>,
 }
 
@@ -51,12 +52,12 @@ impl FileHandle for Dir {
         let mut claim = self.claim.lock().unwrap_or_else(PoisonError::into_inner);
         let (None, Ok(FileStatus { id, .. })) = (&*claim, self.status()) else { return true };
         let name = format!("Global\\p2p-node-claim-{:x}-{:x}\0", id.device, id.inode);
-        // SAFETY: the name ends with a zero.
+        // SAFETY: the name ends in NUL.
         let event = unsafe { CreateEventA(ptr::null(), 0, 0, name.as_ptr()) };
-        // The event of another user cannot be opened.
+        // `PermissionDenied` means that another user has created the event.
         let is_taken =
             matches!(io::Error::last_os_error().kind(), ErrorKind::AlreadyExists | ErrorKind::PermissionDenied);
-        // SAFETY: the handle is new.
+        // SAFETY: the handle was just created, and nothing else owns it.
         let event = (!event.is_null()).then(|| unsafe { OwnedHandle::from_raw_handle(event) });
         *claim = event.filter(|_| !is_taken);
         !is_taken
@@ -76,20 +77,21 @@ fn as_writable() -> NativeOpen<'static> {
 }
 
 impl Dir {
-    /// Ancestors that a walk keeps open. No handle leads to its parent, and a process can have millions.
+    /// How many ancestor directories a walk keeps open: all of them, because a handle cannot open its parent, and a
+    /// process can have millions of handles.
     pub const MAX_OPEN_ANCESTORS: usize = usize::MAX;
 
     fn new(handle: File) -> Self {
         Self { handle, claim: Mutex::default() }
     }
 
-    /// Opens the directory that `path` leads to.
+    /// Opens the directory at `path`, following junctions and symbolic links.
     pub fn open(path: &Path) -> io::Result<Self> {
         let handle = open_path(path, FILE_LIST_DIRECTORY | FILE_READ_ATTRIBUTES, 0)?;
         if handle.metadata()?.is_dir() { Ok(Self::new(handle)) } else { Err(ErrorKind::NotADirectory.into()) }
     }
 
-    /// Opens an entry as it is on the disk, even a junction.
+    /// Opens an entry itself, without following a junction.
     fn open_entry(&self, name: &OsStr, open: NativeOpen<'_>) -> io::Result<File> {
         if name == "." {
             open.again(&self.handle)
@@ -98,7 +100,7 @@ impl Dir {
         }
     }
 
-    /// Opens an entry for its content, unless it is a junction.
+    /// Opens an entry to access its content. Fails if it is a junction.
     fn open_content(&self, name: &OsStr, open: NativeOpen<'_>) -> io::Result<File> {
         let entry = self.open_entry(name, open)?;
         if entry.metadata()?.file_attributes() & FILE_ATTRIBUTE_REPARSE_POINT == 0 {
@@ -108,7 +110,8 @@ impl Dir {
         if status.kind == FileKind::Junction {
             return Err(io::Error::new(ErrorKind::NotADirectory, "it is a junction or a link"));
         }
-        // The content of a deduplicated or cloud file comes from a driver that the first handle bypasses.
+        // Open the entry again: the content of a deduplicated or cloud file comes from a driver that the first handle
+        // bypasses.
         let content = open.entry(&self.handle, name)?;
         if content.status()?.id == status.id { Ok(content) } else { Err(ErrorKind::NotFound.into()) }
     }
@@ -118,7 +121,7 @@ impl Dir {
         self.open_content(name.as_ref(), as_directory()).map(Self::new)
     }
 
-    /// Opens the directory that an entry leads to.
+    /// Opens the subdirectory `name`, following a junction or symbolic link.
     pub fn follow(&self, name: impl AsRef<OsStr>) -> io::Result<Self> {
         as_directory().entry(&self.handle, name.as_ref()).map(Self::new)
     }
@@ -128,7 +131,7 @@ impl Dir {
         self.open_content(name.as_ref(), NativeOpen::new(GENERIC_READ))
     }
 
-    /// Opens the file that an entry leads to for reading.
+    /// Opens the file `name` for reading, following a symbolic link.
     pub fn follow_to_file(&self, name: impl AsRef<OsStr>) -> io::Result<File> {
         NativeOpen::new(GENERIC_READ).entry(&self.handle, name.as_ref())
     }
@@ -151,7 +154,8 @@ impl Dir {
         nt::create_directory(&self.handle, name.as_ref(), None)
     }
 
-    /// Fails: a link needs a privilege here, and must say whether its target is a directory.
+    /// Always fails. On Windows, creating a symbolic link needs a privilege, and the link must state whether its target
+    /// is a directory.
     pub fn create_symlink(&self, _name: impl AsRef<OsStr>, _target: &[u8]) -> io::Result<()> {
         unsupported()
     }
@@ -161,17 +165,18 @@ impl Dir {
         unsupported()
     }
 
-    /// Gives an entry a further name in `into`.
+    /// Creates a hard link called `new` in `into` to the entry `name`.
     pub fn hard_link(&self, name: impl AsRef<OsStr>, into: &Self, new: impl AsRef<OsStr>) -> io::Result<()> {
         nt::link(&self.open_entry(name.as_ref(), NativeOpen::new(FILE_WRITE_ATTRIBUTES))?, &into.handle, new.as_ref())
     }
 
-    /// Moves or removes an entry. That fails while a program has it open, unless that one allows it.
+    /// Opens an entry, and moves or removes it with `change`. This fails while another program has the entry open,
+    /// unless that program allows deletion.
     fn take(&self, name: &OsStr, change: impl Fn(&File) -> io::Result<()>) -> io::Result<()> {
         retry_while_open(|| change(&self.open_entry(name, NativeOpen::new(DELETE))?))
     }
 
-    /// Removes an entry that is no directory.
+    /// Removes an entry that is not a directory.
     pub fn remove_file(&self, name: impl AsRef<OsStr>) -> io::Result<()> {
         self.take(name.as_ref(), |entry| match entry.status()?.kind {
             FileKind::Directory => Err(ErrorKind::IsADirectory.into()),
@@ -187,7 +192,7 @@ impl Dir {
         })
     }
 
-    /// Moves an entry. A file takes the place of any file at its new name.
+    /// Moves an entry. A file replaces any file that has the new name.
     pub fn rename(&self, name: impl AsRef<OsStr>, into: &Self, new: impl AsRef<OsStr>) -> io::Result<()> {
         self.take(name.as_ref(), |entry| match entry.status()?.kind {
             // Unlike Unix, Windows would let a directory replace a file.
@@ -206,22 +211,23 @@ impl Dir {
         self.take(name.as_ref(), |entry| nt::move_new(entry, &into.handle, new.as_ref()))
     }
 
-    /// Fails, because no call swaps two entries in one step. `ReplaceFileW` takes several.
+    /// Always fails, because Windows cannot swap two entries atomically. `ReplaceFileW` takes several steps.
     pub fn exchange(&self, _one: &str, _other: &str) -> io::Result<()> {
         unsupported()
     }
 
-    /// As [`exchange`](Self::exchange).
+    /// Always fails, like [`exchange`](Self::exchange).
     pub fn exchange_with(&self, _one: &str, _directory: &Self, _other: &str) -> io::Result<()> {
         unsupported()
     }
 
-    /// Returns the Unix time at which it was made.
+    /// Returns the Unix time at which the directory was created.
     pub fn birth_time(&self) -> Option<Duration> {
         super::birth_time_from(&self.handle.metadata().ok()?)
     }
 
-    /// Returns a number that it keeps when it is moved and that no other gets. NTFS has one, and FAT does not.
+    /// Returns an id that the directory keeps when it is moved and that is never reused. NTFS has such ids, and FAT
+    /// does not.
     pub fn unique_id(&self) -> Option<u64> {
         let number = self.status().ok()?.id.inode;
         // ReFS reports all ones for an id that needs more than 64 bits.
@@ -238,44 +244,47 @@ impl Dir {
         self.open_entry(name.as_ref(), NativeOpen::new(FILE_WRITE_ATTRIBUTES))?.set_time(time)
     }
 
-    /// Fails, because users have no numbers.
+    /// Always fails, because Windows has no numeric user ids.
     pub fn set_owner_of(&self, _name: &str, _owner: (u32, u32)) -> io::Result<()> {
         unsupported()
     }
 
-    /// Returns up to `limit` entries in no order, each with its type. Windows' own hidden junctions are left out.
+    /// Returns up to `limit` entries in arbitrary order, each with its type. Windows' own hidden junctions are omitted.
     pub fn entries(&self, limit: usize) -> io::Result<Vec<(OsString, Option<FileKind>)>> {
         information::entries(&as_directory().again(&self.handle)?, limit)
     }
 
-    /// Returns the names of all entries, in no order.
+    /// Returns the names of all entries, in arbitrary order.
     pub fn names(&self) -> io::Result<Vec<OsString>> {
         Ok(self.entries(usize::MAX)?.into_iter().map(|(name, _)| name).collect())
     }
 
-    /// Returns `false`: a volume is mounted on a junction, and leaves no empty directory behind when it goes.
+    /// Always returns `false`. On Windows a volume is mounted on a junction, and leaves no empty directory behind when
+    /// it is unmounted.
     pub fn is_mount_point(&self) -> io::Result<bool> {
         Ok(false)
     }
 
-    /// Returns whether a store is mounted on an entry. Only Linux mounts one.
+    /// Returns whether a store is mounted on an entry. This is always `false`, because the store can be mounted only on
+    /// Linux.
     pub fn has_store_mounted_on(&self, _name: impl AsRef<OsStr>) -> bool {
         false
     }
 
-    /// Hides it in Explorer, which shows names that begin with a dot. What is moved out of it is not hidden.
+    /// Sets the directory's hidden attribute, because Explorer shows names that begin with a dot. Entries that are
+    /// moved out of the directory are not hidden.
     pub fn hide(&self) -> io::Result<()> {
         let Some(hidden) = WindowsAttributes(self.handle.metadata()?.file_attributes()).hidden() else { return Ok(()) };
         let fields = FILE_BASIC_INFORMATION { FileAttributes: hidden, ..Default::default() };
         nt::set_basic_information(&self.handle, &fields)
     }
 
-    /// Returns the room on its disk.
+    /// Returns the capacity and free space of the directory's file system.
     pub fn disk_space(&self) -> io::Result<FileSystemSpace> {
         information::disk_space(&self.handle)
     }
 
-    /// Makes its names durable, if this user may add files to it and the file system can.
+    /// Makes the directory's entries durable, if this user may add files to it and the file system supports that.
     pub fn sync(&self) -> io::Result<()> {
         match sync_file(&self.handle) {
             Err(why) if why.kind() == ErrorKind::PermissionDenied || is_in_use(&why) => Ok(()),
@@ -283,7 +292,7 @@ impl Dir {
         }
     }
 
-    /// As [`sync`](Self::sync). Only an administrator could sync the whole volume.
+    /// Does the same as [`sync`](Self::sync), because only an administrator could sync the whole volume.
     pub fn sync_tree(&self) -> io::Result<()> {
         self.sync()
     }

@@ -1,4 +1,4 @@
-//! The calls that open files and open directories share.
+//! Operations on Windows that apply to both open files and open directories.
 
 use std::{fs::File, io, ops::Range};
 
@@ -14,10 +14,11 @@ use super::{
 };
 use crate::{ExtendedAttributes, FileStatus, FileTime};
 
-/// Whether [`Dir::sync_tree`](super::Dir::sync_tree) covers the files.
+/// Whether [`Dir::sync_tree`](super::Dir::sync_tree) also syncs the files below the directory.
 pub const SYNCS_TREES: bool = false;
 
-/// A lock keeps other handles from reading, so that of a claim lies beyond any content.
+/// The byte that `claim` locks. It lies beyond any content, because a Windows lock prevents other handles from reading
+/// the locked bytes.
 const CLAIMED_BYTE: Range<u64> = 1 << 62..(1 << 62) + 1;
 
 /// An open file or directory.
@@ -26,22 +27,22 @@ pub trait FileHandle {
     #[doc(hidden)]
     fn as_system_file(&self) -> &File;
 
-    /// Returns its status.
+    /// Returns the status of the file or directory.
     fn status(&self) -> io::Result<FileStatus> {
         information::status(self.as_system_file())
     }
 
-    /// Fails, because there are no modes.
+    /// Always fails, because Windows has no file modes.
     fn set_mode(&self, _mode: u32) -> io::Result<()> {
         unsupported()
     }
 
-    /// Fails, because users have no numbers.
+    /// Always fails, because Windows has no numeric user ids.
     fn set_owner(&self, _owner: (u32, u32)) -> io::Result<()> {
         unsupported()
     }
 
-    /// Sets its modification time.
+    /// Sets the modification time.
     fn set_time(&self, time: FileTime) -> io::Result<()> {
         let Some(ticks) = information::ticks_from(time) else { return unsupported() };
         nt::set_basic_information(
@@ -50,21 +51,21 @@ pub trait FileHandle {
         )
     }
 
-    /// Returns none. Access control lists and alternate data streams are not stored.
+    /// Always returns an empty map. Access control lists and alternate data streams are not stored.
     fn extended_attributes(&self) -> io::Result<ExtendedAttributes> {
         Ok(ExtendedAttributes::new())
     }
 
-    /// Fails, because there are none.
+    /// Always fails, because extended attributes are not supported on Windows.
     fn set_extended_attribute(&self, _name: &[u8], _value: Option<&[u8]>) -> io::Result<()> {
         unsupported()
     }
 
-    /// Locks it against other handles that ask too, until it is closed. Returns `false` if one has the lock. A file
-    /// system without locks grants all.
+    /// Tries to take an exclusive advisory lock, which lasts until the handle is closed. Returns `false` if another
+    /// handle holds the lock. Always succeeds on a file system without locks.
     fn claim(&self) -> bool;
 
-    /// Ends a [`claim`](Self::claim).
+    /// Releases the lock taken by [`claim`](Self::claim).
     fn release_claim(&self);
 }
 
@@ -82,7 +83,8 @@ impl FileHandle for File {
     }
 }
 
-/// Makes a file durable. That takes the right to write, and some network shares cannot, which is no error.
+/// Makes a file durable, reopening it with write access if necessary. Some network shares do not support flushing,
+/// which is not treated as an error.
 pub fn sync_file(file: &File) -> io::Result<()> {
     let synced = match file.sync_all() {
         Err(why) if why.kind() == io::ErrorKind::PermissionDenied => {
@@ -93,7 +95,7 @@ pub fn sync_file(file: &File) -> io::Result<()> {
     synced.or_else(|why| if is_unsupported(&why) { Ok(()) } else { Err(why) })
 }
 
-/// Prepares a file to be made durable by [`Dir::sync_tree`](super::Dir::sync_tree), which does nothing for it here.
+/// Syncs a file immediately, because [`Dir::sync_tree`](super::Dir::sync_tree) does not make files durable on Windows.
 pub fn sync_file_in_batch(file: &File) -> io::Result<()> {
     sync_file(file)
 }
@@ -107,7 +109,7 @@ pub fn has_writer(file: &File) -> Option<bool> {
     }
 }
 
-/// Returns whether another program keeps a file from being moved, as most do while they have it open.
+/// Returns whether another program prevents a file from being moved, as most programs do while they have it open.
 pub fn is_held_open(file: &File) -> bool {
     NativeOpen::new(DELETE).again(file).is_err_and(|why| is_in_use(&why))
 }

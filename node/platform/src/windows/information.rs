@@ -1,4 +1,4 @@
-//! What Windows says of an open file, directory or disk.
+//! Queries Windows for information about an open file, directory or volume.
 
 use std::{
     ffi::OsString,
@@ -21,11 +21,11 @@ use windows_sys::{
 use super::{TIME_STEP_NANOSECONDS, check, is_one_of, nt::check_status};
 use crate::{FileId, FileKind, FileStatus, FileSystemSpace, FileTime, marks::WindowsAttributes};
 
-/// From 1601, when Windows' file times begin, to 1970.
+/// The number of seconds from 1601, the epoch of Windows file times, to 1970.
 const EPOCH_SECONDS: i64 = 11_644_473_600;
 const TICKS_PER_SECOND: i64 = 10_000_000;
 
-/// One page of a listing: at least 28 entries.
+/// A buffer for one page of a directory listing. It holds at least 28 entries.
 #[repr(C, align(8))]
 struct ListingBuffer([u8; 16 << 10]);
 
@@ -52,7 +52,7 @@ fn time_from(ticks: i64) -> FileTime {
     (ticks.div_euclid(TICKS_PER_SECOND) - EPOCH_SECONDS, nanoseconds)
 }
 
-/// Returns `None` if Windows has no such time.
+/// Converts a time into Windows ticks. Returns `None` if Windows cannot represent it.
 pub(super) fn ticks_from((seconds, nanoseconds): FileTime) -> Option<i64> {
     let whole = seconds.checked_add(EPOCH_SECONDS)?.checked_mul(TICKS_PER_SECOND)?;
     whole.checked_add((nanoseconds / TIME_STEP_NANOSECONDS).into()).filter(|ticks| *ticks > 0)
@@ -62,7 +62,7 @@ pub(super) fn status(file: &File) -> io::Result<FileStatus> {
     let mut found = BY_HANDLE_FILE_INFORMATION::default();
     let mut times = FILE_BASIC_INFO::default();
     let mut reparse = FILE_ATTRIBUTE_TAG_INFO::default();
-    // SAFETY: the handle is open, and the three structures have only integers.
+    // SAFETY: the handle is open, and the three structures contain only integers.
     unsafe {
         check(GetFileInformationByHandle(file.as_raw_handle(), &mut found))?;
         query(file, FileBasicInfo, &mut times)?;
@@ -81,26 +81,26 @@ pub(super) fn status(file: &File) -> io::Result<FileStatus> {
             inode: join(found.nFileIndexHigh, found.nFileIndexLow),
         },
         size,
-        // A file has holes only if its writer has asked for that.
+        // Assume that the file is not sparse, since on Windows it has holes only if its writer has requested them.
         allocated: size,
         mode: if kind == FileKind::Directory { 0o755 } else { 0o644 },
         owner: (0, 0),
         links: found.nNumberOfLinks.into(),
         modified: time_from(times.LastWriteTime),
-        // FAT has no time of change.
+        // FAT has no change time, so use the modification time.
         changed: time_from(if times.ChangeTime == 0 { times.LastWriteTime } else { times.ChangeTime }),
         is_placeholder: attributes.is_placeholder(),
     })
 }
 
-/// Lists a directory whose handle has not listed before.
+/// Lists a directory. The handle must not have been used for a listing before.
 pub(super) fn entries(directory: &File, limit: usize) -> io::Result<Vec<(OsString, Option<FileKind>)>> {
     let mut entries = Vec::new();
     let mut page = ListingBuffer([0; _]);
     while entries.len() < limit {
-        // SAFETY: the page has only bytes.
+        // SAFETY: the page is a plain byte array, so any content is valid.
         match unsafe { query(directory, FileFullDirectoryInfo, &mut page) } {
-            // The second is the answer for the top of an empty disk, which lacks `.` and `..`.
+            // `ERROR_FILE_NOT_FOUND` is returned for the root of an empty volume, which has no `.` and `..`.
             Err(why) if is_one_of(&why, &[ERROR_NO_MORE_FILES, ERROR_FILE_NOT_FOUND]) => break,
             listed => listed?,
         }
@@ -110,7 +110,7 @@ pub(super) fn entries(directory: &File, limit: usize) -> io::Result<Vec<(OsStrin
     Ok(entries)
 }
 
-/// Reads bytes, because some drivers do not align their entries.
+/// Parses one page of a listing. Fields are read from bytes, because some drivers do not align their entries.
 fn parse_page(mut page: &[u8], entries: &mut Vec<(OsString, Option<FileKind>)>) -> Option<()> {
     loop {
         let field = |at: usize| page.get(at..)?.first_chunk().copied().map(u32::from_le_bytes);

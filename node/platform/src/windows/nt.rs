@@ -1,4 +1,5 @@
-//! The native calls that take a directory's handle and one name. They have no limit on the length of the whole path.
+//! Wraps the native NT calls that take a directory handle and a single name. They have no limit on the length of the
+//! whole path.
 
 use std::{
     ffi::OsStr,
@@ -43,7 +44,7 @@ pub(super) struct NativeOpen<'a> {
 }
 
 impl NativeOpen<'_> {
-    /// Opens what exists, and forbids other programs nothing.
+    /// Returns arguments that open an existing entry, and share all access with other programs.
     pub(super) fn new(access: u32) -> Self {
         let sharing = FILE_SHARE_READ | FILE_SHARE_WRITE | FILE_SHARE_DELETE;
         Self { access, sharing, disposition: native::FILE_OPEN, options: 0, security: None }
@@ -62,13 +63,13 @@ impl NativeOpen<'_> {
         self.call(directory, &existing_name(name)?)
     }
 
-    /// Creates an entry. A link that leads nowhere takes its name too.
+    /// Creates an entry. Fails if the name is taken, even by a dangling link.
     pub(super) fn create(self, directory: &File, name: &OsStr) -> io::Result<File> {
         let open = Self { disposition: native::FILE_CREATE, ..self.with(native::FILE_OPEN_REPARSE_POINT) };
         open.call(directory, &new_name(name)?)
     }
 
-    /// Opens an open file or directory once more, with its own rights and position.
+    /// Reopens an open file or directory, with separate access rights and a separate cursor.
     pub(super) fn again(self, open: &File) -> io::Result<File> {
         self.call(open, &[])
     }
@@ -105,19 +106,21 @@ impl NativeOpen<'_> {
     }
 }
 
-/// Without `security` it inherits the access control list of `above`.
+/// Creates a directory in `above`. Without `security`, it inherits the access control list of `above`.
 pub(super) fn create_directory(above: &File, name: &OsStr, security: Option<&OwnerOnly>) -> io::Result<()> {
     NativeOpen { security, ..NativeOpen::new(0) }.with(native::FILE_DIRECTORY_FILE).create(above, name).map(drop)
 }
 
-/// Encodes one name. With a backslash it could lead through a junction, and with a colon into another file's stream.
+/// Encodes a single path component, and rejects anything else. A backslash could lead through a junction, and a colon
+/// into another file's data stream.
 fn existing_name(name: &OsStr) -> io::Result<Vec<u16>> {
     let units = Vec::from_iter(name.encode_wide());
     let is_one_name = name != ".." && !name.to_string_lossy().contains(is_reserved_character);
     if is_one_name && (1..=MAX_NAME_UNITS).contains(&units.len()) { Ok(units) } else { Err(refused_name()) }
 }
 
-/// These calls would make `CON` or `a.`, but most programs could then neither open nor delete them.
+/// Encodes the name of a new entry, and also rejects names such as `CON` or `a.`. The native calls would create them,
+/// but most programs could then neither open nor delete them.
 fn new_name(name: &OsStr) -> io::Result<Vec<u16>> {
     let text = name.to_string_lossy();
     if is_device_name(&text) || text.ends_with(['.', ' ']) { Err(refused_name()) } else { existing_name(name) }
@@ -127,7 +130,7 @@ fn refused_name() -> io::Error {
     io::Error::new(ErrorKind::InvalidFilename, "that name is not allowed on Windows")
 }
 
-/// `FILE_RENAME_INFORMATION` or `FILE_LINK_INFORMATION`, with room for any name.
+/// `FILE_RENAME_INFORMATION` or `FILE_LINK_INFORMATION`, with space for the longest name.
 #[repr(C)]
 struct NewPlace {
     flags: u32,
@@ -148,12 +151,13 @@ pub(super) fn link(entry: &File, directory: &File, name: &OsStr) -> io::Result<(
     place(entry, native::FileLinkInformation, 0, directory, name)
 }
 
-/// Fails in the same step if the name is taken.
+/// Moves an entry atomically, and fails if the new name is taken.
 pub(super) fn move_new(entry: &File, directory: &File, name: &OsStr) -> io::Result<()> {
     place(entry, native::FileRenameInformation, 0, directory, name)
 }
 
-/// FAT, network shares and Wine lack the newer call, and so cannot replace a file that is open.
+/// Moves an entry, replacing any file that has the new name. FAT, network shares and Wine lack
+/// `FileRenameInformationEx`, and so cannot replace a file that is open.
 pub(super) fn move_over(entry: &File, directory: &File, name: &OsStr) -> io::Result<()> {
     let replace = native::FILE_RENAME_REPLACE_IF_EXISTS;
     let flags = replace | native::FILE_RENAME_POSIX_SEMANTICS | native::FILE_RENAME_IGNORE_READONLY_ATTRIBUTE;
@@ -163,7 +167,8 @@ pub(super) fn move_over(entry: &File, directory: &File, name: &OsStr) -> io::Res
     }
 }
 
-/// Also removes what is read-only, as git's objects are. Without the newer call, the name goes with the last handle.
+/// Removes an entry, even if it is read-only, as git's objects are. Without `FileDispositionInformationEx`, the name
+/// disappears only when the last handle is closed.
 pub(super) fn remove(entry: &File) -> io::Result<()> {
     let flags = native::FILE_DISPOSITION_DELETE
         | native::FILE_DISPOSITION_POSIX_SEMANTICS
@@ -179,7 +184,8 @@ pub(super) fn remove(entry: &File) -> io::Result<()> {
     set_information(entry, native::FileDispositionInformation, &true)
 }
 
-/// Sets the fields that are not zero. A handle that has written must do that itself, or closing it would set the time.
+/// Sets the non-zero `fields`. If the file was written, `entry` must be the handle that wrote it, or closing that
+/// handle would set the time again.
 pub(super) fn set_basic_information(entry: &File, fields: &native::FILE_BASIC_INFORMATION) -> io::Result<()> {
     set_information(entry, native::FileBasicInformation, fields).or_else(|_| {
         let open = NativeOpen::new(FILE_WRITE_ATTRIBUTES).with(native::FILE_OPEN_REPARSE_POINT);
@@ -199,7 +205,7 @@ fn set_information<T>(entry: &File, class: FILE_INFORMATION_CLASS, value: &T) ->
 pub(super) fn check_status(status: NTSTATUS) -> io::Result<()> {
     match status {
         0.. => Ok(()),
-        // The system would translate these two to "access is denied".
+        // `RtlNtStatusToDosError` would translate the next two statuses to "access is denied".
         STATUS_DELETE_PENDING => Err(ErrorKind::NotFound.into()),
         STATUS_FILE_IS_A_DIRECTORY => Err(ErrorKind::IsADirectory.into()),
         STATUS_SHARING_VIOLATION => Err(io::Error::new(ErrorKind::ResourceBusy, "another program has it open")),

@@ -1,4 +1,5 @@
-//! Locks on bytes of a file, with which databases keep their readers and writers apart. A lock ends with its handle.
+//! Byte-range locks, which databases use to coordinate their readers and writers. A lock is released when its handle is
+//! closed.
 
 use std::{fs::File, io, ops::Range, os::windows::io::AsRawHandle as _};
 
@@ -36,12 +37,13 @@ pub(super) fn unlock(file: &File, bytes: Range<u64>) {
     let _not_locked = unsafe { UnlockFile(file.as_raw_handle(), start.0, start.1, length.0, length.1) };
 }
 
-/// Keeps writers from locking `bytes`. Returns `false` at once if one has, or if the file system has no locks.
+/// Takes a shared lock on `bytes`, which keeps writers from locking them. Returns `false` at once if a writer holds a
+/// lock, or if the file system has no locks.
 pub fn lock_for_reading(file: &File, bytes: &Range<u32>) -> bool {
     lock(file, wide(bytes), SHARED).is_ok()
 }
 
-/// Ends a lock of exactly these bytes.
+/// Releases a lock. `bytes` must be exactly the range that was locked.
 pub fn unlock_range(file: &File, bytes: &Range<u32>) {
     unlock(file, wide(bytes));
 }
@@ -56,7 +58,8 @@ pub fn is_locked(file: &File, bytes: &Range<u32>) -> bool {
     is_refused(file, bytes, LOCKFILE_EXCLUSIVE_LOCK)
 }
 
-/// The only way to ask is to take the lock for a moment.
+/// Returns whether a lock of this `kind` would be refused. Windows has no query for that, so the lock is taken for a
+/// moment.
 fn is_refused(file: &File, bytes: &Range<u32>, kind: u32) -> bool {
     lock(file, wide(bytes), kind).inspect(|()| unlock_range(file, bytes)).is_err_and(|why| is_in_use(&why))
 }

@@ -1,6 +1,8 @@
-//! Law 20: the one loop behind all background work that goes in rounds (`docs/dev/workers.md`).
+//! The shared loop that runs all background work that consists of repeated rounds, so that a crash, a hang or repeated
+//! failure is always reported (`docs/dev/monitor.md`).
 //!
-//! A [`Worker`] says what a round is. The driver owns the pauses, the back-off and the log, and survives a panic.
+//! A [`Worker`] implements one round. The driver handles the pauses, the back-off and the logging, and survives a
+//! panic.
 
 use std::{
     future::{pending, poll_fn},
@@ -18,66 +20,70 @@ use tokio::{
 
 use super::{HANG_LIMIT, Setback, SetbackKind, TaskGroup, WorkerHandle, changed};
 
-/// How often the gauge of a long round is read.
+/// How often the progress gauge is read during a long round.
 const GAUGE_INTERVAL: Duration = Duration::from_secs(60);
-/// How long a round may last on the evidence of a [shared](ProgressGauge::Shared) gauge.
+/// The longest that changes of a [shared](ProgressGauge::Shared) gauge can keep a round from counting as hung.
 const MAX_SHARED_PROGRESS: Duration = Duration::from_secs(86_400);
 
-/// What follows a round without a setback. [`Worker::woken`] ends each of the pauses early.
+/// When the next round runs after a successful one. [`Worker::woken`] ends any of these pauses early.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum NextRound {
-    /// Work is left, and is due after this pause.
+    /// Work remains, and the next round runs after this pause.
     Pending(Duration),
-    /// Nothing is left. The worker looks again after this pause.
+    /// No work remains. The worker checks again after this pause.
     After(Duration),
-    /// Nothing is left until the worker is woken.
+    /// No work remains until the worker is woken.
     WhenWoken,
     /// The worker has ended.
     Never,
 }
 
-/// How a round ends. After a setback it is repeated.
+/// The result of a round. A round that fails is retried.
 pub type RoundOutcome = Result<NextRound, Setback>;
 
-/// Background work that goes in rounds.
+/// Background work that runs in repeated rounds.
 pub trait Worker: Send + 'static {
-    /// Does what is due. Only the node's stop cancels it, even if it hangs, so that no work is left half done.
+    /// Does the work that is due. A round is cancelled only when the node stops, even if it hangs, so that no work is
+    /// left half done.
     fn round(&mut self) -> impl Future<Output = RoundOutcome> + Send;
 
-    /// Waits for an event after which a round is worth a try. Must be cancel-safe.
+    /// Waits for an event that makes another round worthwhile. Must be cancel-safe.
     fn woken(&mut self) -> impl Future<Output = ()> + Send {
         pending()
     }
 }
 
-/// A number that changes while a long round gets on.
+/// A counter that changes while a long round makes progress.
 pub enum ProgressGauge {
-    /// Only this worker moves it.
+    /// A counter that only this worker changes.
     Own(Box<dyn Fn() -> u64 + Send + Sync>),
-    /// Other work moves it too, as it does the node's traffic. It could hide a hang, and so counts for a day.
+    /// A counter that other work changes too, such as the node's traffic. It could hide a hang, so it counts as
+    /// progress for only one day.
     Shared(Box<dyn Fn() -> u64 + Send + Sync>),
 }
 
 /// How a [`Worker`] is run.
 pub struct WorkerPlan {
-    /// Fixed, because scripts and metrics use it.
+    /// The worker's name. It must stay stable, because scripts and metrics use it.
     pub name: &'static str,
-    /// What tells it from others of that name.
+    /// Distinguishes this worker from others with the same name.
     pub subject: Option<String>,
     /// When the first round is due.
     pub first: NextRound,
-    /// Bounds of the doubling pause after a setback. Not even an event shortens the lower.
+    /// The bounds of the exponential back-off after a failed round. Even a wake-up does not shorten the pause below the
+    /// lower bound.
     pub retry: RangeInclusive<Duration>,
-    /// A change of this ends that pause, and no other. The machines that a round needs may be on for minutes only.
+    /// A change of this value ends the back-off after a failed round, but no other pause. It exists because the
+    /// machines that a round needs may be online for only minutes.
     pub retry_on: Option<watch::Receiver<u64>>,
     /// How long a round may last without progress.
     pub hang_limit: Duration,
-    /// Without one, only the end of a round is progress.
+    /// Shows progress during a round. Without a gauge, only the end of a round counts as progress.
     pub gauge: Option<ProgressGauge>,
 }
 
 impl WorkerPlan {
-    /// Returns the plan of a worker that begins at once, and is tried again within five minutes.
+    /// Returns the plan for a worker that starts at once, and is retried within five minutes after a failure.
     pub fn new(name: &'static str) -> Self {
         Self {
             name,
@@ -90,7 +96,8 @@ impl WorkerPlan {
         }
     }
 
-    /// Returns the plan of a worker that looks at this `interval` anyway, and is in no hurry after a setback.
+    /// Returns the plan for a worker that runs at this `interval` anyway, and so need not be retried quickly after a
+    /// failure.
     pub fn periodic(name: &'static str, interval: Duration) -> Self {
         Self { retry: interval.min(Duration::from_secs(60))..=interval, ..Self::new(name) }
     }
@@ -105,7 +112,7 @@ impl WorkerPlan {
 
 type BoxedStep<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// A [`Worker`] without its type, so that the driver is compiled once.
+/// A type-erased [`Worker`], so that the driver is compiled only once.
 trait ErasedWorker: Send {
     fn round(&mut self) -> BoxedStep<'_, RoundOutcome>;
     fn woken(&mut self) -> BoxedStep<'_, ()>;
@@ -129,7 +136,7 @@ impl TaskGroup {
 
     fn drive_erased(&self, plan: WorkerPlan, worker: Box<dyn ErasedWorker>) {
         self.spawn(plan.name, |handle| {
-            // Before the task runs, so that the caller's next look at the status finds the work.
+            // Update the status before the task runs, so that the caller sees the pending work as soon as this returns.
             handle.update(|status| {
                 status.subject.clone_from(&plan.subject);
                 status.is_driven = true;
@@ -170,7 +177,7 @@ impl WorkerDriver {
 
     async fn pause(&mut self, pause: Duration) {
         if pause.is_zero() {
-            // Rounds that never wait must not keep other tasks from their thread.
+            // Yield, so that rounds that never wait do not starve other tasks on their thread.
             return tokio::task::coop::consume_budget().await;
         }
         self.handle.waiting(Instant::now() + pause);
@@ -190,7 +197,7 @@ impl WorkerDriver {
             }
             self.handle.waiting(Instant::now() + pause);
             sleep(shortest).await;
-            // A machine that has just connected may need a second try, so an event begins the back-off anew.
+            // An event resets the back-off, because a machine that has just connected may need a second attempt.
             let is_woken = timeout(pause - shortest, self.reason_to_retry()).await.is_ok();
             pause = if is_woken { shortest } else { (2 * pause).min(longest) };
         }
@@ -226,7 +233,7 @@ impl WorkerDriver {
     }
 }
 
-/// The panic hook has logged the place by the time that this returns.
+/// Runs a round, and converts a panic into a failure. The panic hook has already logged the location by then.
 async fn catch_panic(round: impl Future<Output = RoundOutcome>) -> RoundOutcome {
     let mut round = pin!(round);
     poll_fn(|context| match catch_unwind(AssertUnwindSafe(|| round.as_mut().poll(context))) {

@@ -1,4 +1,4 @@
-//! The driver's pauses, and what counts as progress.
+//! Tests the worker driver's pauses, and what it counts as progress.
 
 use std::{
     sync::{Arc, Mutex},
@@ -15,7 +15,7 @@ use crate::lock;
 
 const HOUR: Duration = Duration::from_secs(3600);
 
-/// Notes the time of each round.
+/// A test worker that records the time of each round.
 struct LackingQuorum(Arc<Mutex<Vec<Instant>>>);
 
 impl Worker for LackingQuorum {

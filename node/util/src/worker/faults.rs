@@ -1,4 +1,4 @@
-//! Faults that a test puts into the rounds of a node's workers.
+//! Fault injection for tests: makes the rounds of a node's workers hang, fail or panic.
 
 use std::collections::BTreeMap;
 
@@ -6,18 +6,18 @@ use tokio::sync::watch;
 
 use super::{Setback, SetbackKind, Workers};
 
-/// What each round does in place of its work.
+/// What each round does instead of its work.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum WorkerFault {
-    /// It waits until the fault is taken away.
+    /// The round waits until the fault is removed.
     Hang,
-    /// It returns an error.
+    /// The round returns an error.
     Fail,
-    /// It panics.
+    /// The round panics.
     Panic,
 }
 
-/// By the name of the worker. Clones share them.
+/// The injected faults, by worker name. Clones share the same map.
 #[derive(Clone, Default)]
 pub(super) struct InjectedFaults(watch::Sender<BTreeMap<&'static str, WorkerFault>>);
 
@@ -35,7 +35,7 @@ impl InjectedFaults {
 }
 
 impl Workers {
-    /// Gives the workers called `name` a fault from their next round on, or takes it away.
+    /// Injects a fault into the workers called `name` from their next round on. `None` removes the fault.
     pub fn set_fault(&self, name: &'static str, fault: Option<WorkerFault>) {
         self.faults.0.send_modify(|all| {
             match fault {

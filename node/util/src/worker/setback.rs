@@ -1,26 +1,27 @@
-//! Why a round has left work undone.
+//! Classifies the transient failures (*setbacks*) that keep a worker's round from finishing its work.
 
 use std::{error::Error, fmt};
 
-/// The kinds of [`Setback`], from the least serious on.
+/// The kinds of [`Setback`], from least to most serious.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum SetbackKind {
-    /// The service shows it in a finding of its own, which has better advice.
+    /// The service reports the problem in its own finding, which has better advice.
     Reported,
-    /// The work needs machines that are away. That is no failure.
+    /// The work needs machines that are offline. This is not an error.
     Absence,
-    /// An error.
+    /// The round returned an error.
     Fault,
-    /// A bug.
+    /// The round panicked, which indicates a bug.
     Panic,
 }
 
-/// Why a round has left work undone. Every error converts into a [fault](SetbackKind::Fault).
+/// A transient failure: the reason why a round left work unfinished. Every error converts into a
+/// [fault](SetbackKind::Fault).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Setback {
-    /// Decides when a person hears of it.
+    /// The severity, which determines when the user is notified.
     pub kind: SetbackKind,
-    /// In the user's words. It may name files.
+    /// A description for the user. It may contain file names.
     pub cause: String,
 }
 
@@ -30,7 +31,8 @@ impl Setback {
         Self { kind, cause: cause.to_string() }
     }
 
-    /// Says that the work is due, and waits until enough machines confirm that this one is up to date.
+    /// Returns the setback for work that is due, but must wait until enough machines confirm that this machine is up to
+    /// date.
     pub fn no_quorum() -> Self {
         Self::new(SetbackKind::Absence, "too few of the other machines are responding")
     }
@@ -42,13 +44,13 @@ impl<E: Error> From<E> for Setback {
     }
 }
 
-/// The most serious setback of a round whose items must not hold each other up.
+/// Collects the most serious setback of a round in which one failing item must not hold up the others.
 #[derive(Default, Debug)]
 #[must_use]
 pub struct WorstSetback(Option<Setback>);
 
 impl WorstSetback {
-    /// Takes the outcome of one item.
+    /// Records the outcome of one item.
     pub fn note<T>(&mut self, outcome: Result<T, impl Into<Setback>>) {
         if let Err(setback) = outcome.map_err(Into::into)
             && self.0.as_ref().is_none_or(|worst| worst.kind < setback.kind)
@@ -57,7 +59,7 @@ impl WorstSetback {
         }
     }
 
-    /// Fails if any item did.
+    /// Returns the most serious setback if any item has failed.
     pub fn into_result(self) -> Result<(), Setback> {
         self.0.map_or(Ok(()), Err)
     }

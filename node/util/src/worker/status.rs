@@ -1,4 +1,4 @@
-//! What is known of a worker, and when that is a stall.
+//! Tracks the status of a worker, and decides when it counts as stalled.
 
 use std::time::Duration;
 
@@ -6,7 +6,8 @@ use tokio::time::Instant;
 
 use super::{Setback, SetbackKind};
 
-/// A worker keeps failing once so many rounds in a row have failed, over at least this time.
+/// A worker counts as failing once this many consecutive rounds have failed, over a period of at least
+/// `FAILURE_PATIENCE`.
 const MIN_FAILURES: u32 = 3;
 const FAILURE_PATIENCE: Duration = Duration::from_secs(600);
 
@@ -29,23 +30,23 @@ pub enum WorkerActivity {
     },
 }
 
-/// Why a worker's work does not get done.
+/// Why a worker is stalled.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Stall {
-    /// It has panicked, and has not got through a round since.
+    /// The worker has panicked, and has not completed a round since.
     Crashed,
-    /// It is long overdue with its next report.
+    /// The worker's next status report is long overdue.
     Hung,
-    /// Its rounds keep failing.
+    /// The worker's rounds keep failing.
     Failing,
-    /// It has waited for other machines for longer than they usually sleep.
+    /// The worker has waited for other machines for longer than they are usually asleep.
     Blocked,
 }
 
-/// Rounds in a row that ended with the same kind of setback.
+/// Consecutive rounds that failed with the same kind of setback.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SetbackStreak {
-    /// The latest.
+    /// The most recent setback.
     pub last: Setback,
     since: Instant,
     rounds: u32,
@@ -56,21 +57,22 @@ pub struct SetbackStreak {
 pub struct WorkerSnapshot {
     /// The worker's name.
     pub name: &'static str,
-    /// What tells it from others of that name, such as its folder.
+    /// Distinguishes this worker from others with the same name, for example by its folder.
     pub subject: Option<String>,
     /// The current activity.
     pub state: WorkerActivity,
     /// Time at which `state` last changed to another variant.
     pub since: Instant,
-    /// The end of the last round without a setback.
+    /// When the last successful round ended.
     pub last_success: Option<Instant>,
-    /// Since when work is left to do.
+    /// Since when the worker has had unfinished work.
     pub pending_since: Option<Instant>,
-    /// The setbacks since the last success.
+    /// The current run of failed rounds, if there has been no success since.
     pub setbacks: Option<SetbackStreak>,
-    /// Whether its rounds are run by the driver. Any other worker only reports.
+    /// Whether the shared driver runs the worker's rounds. Any other worker has its own loop, and only reports its
+    /// status.
     pub is_driven: bool,
-    /// It hangs unless it reports again before this time.
+    /// The worker counts as hung unless it reports again before this time.
     pub(super) deadline: Option<Instant>,
 }
 
@@ -96,14 +98,15 @@ impl WorkerSnapshot {
         (done > 0 && seconds > 0.0).then(|| done as f64 / seconds)
     }
 
-    /// Returns whether its last round ended in this way.
+    /// Returns whether the worker's last round failed with this `kind` of setback.
     pub fn has_setback(&self, kind: SetbackKind) -> bool {
         self.setbacks.as_ref().is_some_and(|streak| streak.last.kind == kind)
     }
 
-    /// Returns why a person must hear of this worker. It may wait for other machines for `max_absence`.
+    /// Returns why the worker is stalled, if the user must be told. A worker may wait for offline machines for
+    /// `max_absence`.
     ///
-    /// The caller judges, and not the worker's own task, whose thread may be stuck in a read from the disk.
+    /// The caller evaluates this, and not the worker's own task, whose thread may be stuck in a disk read.
     pub fn stall(&self, max_absence: Duration) -> Option<Stall> {
         if self.has_setback(SetbackKind::Panic) {
             return Some(Stall::Crashed);
@@ -113,7 +116,8 @@ impl WorkerSnapshot {
         }
         let streak = self.setbacks.as_ref()?;
         let is_lasting = streak.rounds >= MIN_FAILURES && streak.since.elapsed() >= FAILURE_PATIENCE;
-        // Faults and absences in turn end each other's streak, while the work goes on waiting.
+        // Also check the total wait: alternating faults and absences reset each other's streak while the work stays
+        // undone.
         let is_overdue = self.pending_since?.elapsed() >= max_absence;
         match streak.last.kind {
             SetbackKind::Fault if is_lasting || is_overdue => Some(Stall::Failing),
@@ -135,7 +139,7 @@ impl WorkerSnapshot {
         self.setbacks = None;
     }
 
-    /// Returns whether the setback begins a streak.
+    /// Records a setback, and returns whether it starts a new streak.
     pub(super) fn note_setback(&mut self, setback: Setback) -> bool {
         self.pending_since.get_or_insert_with(Instant::now);
         match &mut self.setbacks {

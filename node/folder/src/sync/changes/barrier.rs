@@ -21,7 +21,7 @@ use super::FolderWatcher;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 const MAX_TRIES: usize = 180;
 
-/// The watchers of all tests in this process. Each test has its own runtime.
+/// The watchers of all tests in this process, each with the id of its test's runtime.
 static WATCHERS: Mutex<Vec<(runtime::Id, Weak<FolderWatcher>)>> = Mutex::new(Vec::new());
 
 /// Blocks until every synced folder on the current runtime has been told of the file changes made so far. On a paused
@@ -45,7 +45,7 @@ pub(super) fn register(folder: &Arc<FolderWatcher>) {
     watchers.push((runtime.id(), Arc::downgrade(folder)));
 }
 
-/// The markers of one watcher. They are empty files, named by rising numbers, in a directory of their own.
+/// The marker files of one watcher. They are empty, have increasing numbers as names, and are in a separate directory.
 #[derive(Default, Debug)]
 struct WatchMarkers {
     directory: OnceLock<(PathBuf, TempDir)>,
@@ -72,7 +72,8 @@ impl WatchMarkers {
 pub(super) struct WatchBarrier(Arc<WatchMarkers>);
 
 impl WatchBarrier {
-    /// Wraps a watcher's event handler, which then sees no markers, and reads the clock of the calling runtime.
+    /// Wraps a watcher's event handler so that it does not see events for markers, and so that it uses the clock of the
+    /// calling runtime.
     pub(super) fn around(
         handler: impl Fn(notify::Result<Event>) + Send,
     ) -> (Self, impl Fn(notify::Result<Event>) + Send) {

@@ -1,4 +1,4 @@
-//! Reads what releases 0.3 and 0.4 have kept of stopped folders. Nothing here is written any more.
+//! Reads the records of stopped folders that releases 0.3 and 0.4 wrote. This format is read-only.
 
 use bytes::Bytes;
 use p2p_node_content::scanner::{HoldCause, PatternMemory};
@@ -9,14 +9,15 @@ use crate::sync::{SyncDeps, SyncOptions, memory_file::PatternMemoryFile};
 
 /// Exclude patterns, by the hash of a path, of a name or of an identity.
 pub(super) const STOPPED: RecordTable<Vec<String>> = RecordTable::json(RecordKind::StoppedFolder);
-/// Older than any record of this release, which therefore replaces these.
+/// The stop time assigned to legacy records. It is earlier than that of any current record, so current records take
+/// precedence.
 pub(super) const STOPPED_AT: Option<u64> = Some(0);
 
 fn key(text: &[u8]) -> Bytes {
     [STOPPED.prefix(), &blake3::hash(text).as_bytes()[..16]].concat().into()
 }
 
-/// Returns one record for each of the path, the name and the identity of `folder`.
+/// Returns the legacy records stored under the path, the name and the identity of `folder`, one for each.
 pub(super) fn find(store: &Store, folder: &KnownFolder) -> Result<Vec<KnownFolder>, StoreError> {
     let under = |text: &[u8]| {
         let exclude = STOPPED.get(store, &key(text))?.unwrap_or_default();
@@ -39,15 +40,17 @@ pub(super) fn find(store: &Store, folder: &KnownFolder) -> Result<Vec<KnownFolde
     Ok(found)
 }
 
-/// Holds the patterns of every folder that release 0.3 has stopped, if this machine has written `name` before.
+/// Returns the patterns of every folder that was stopped under release 0.3 as held patterns, if this machine has
+/// written `name` before.
 ///
-/// That release kept them by the hash of the path alone, so any of them may be those of a folder that has moved.
+/// That release keyed patterns only by the hash of the path, so any of them may belong to a folder that has since
+/// moved.
 pub(super) fn unplaced_patterns(deps: &SyncDeps, name: &str) -> Result<PatternMemory, StoreError> {
     let mut memory = PatternMemory::default();
     if deps.fs.named(name).timeline_by(&deps.fs.local()).is_none() {
         return Ok(memory);
     }
-    // Release 0.4 has collected them in this record before it added any of its own.
+    // Release 0.4 collected the patterns of 0.3 in this record before it added records of its own.
     let texts = match STOPPED.get_readable(&deps.store, &key(b"0/unplaced"))? {
         Some(texts) => texts,
         None => {

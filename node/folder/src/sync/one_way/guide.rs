@@ -1,4 +1,4 @@
-//! Tells the walk of a synced folder where to look, and which of the changed files to read.
+//! Directs the walk of a one-way folder: which directories to visit, and which of the changed files to read.
 
 use std::{
     collections::{BTreeSet, HashMap, HashSet},
@@ -25,36 +25,38 @@ use crate::sync::{
     space::NO_SPACE,
 };
 
-/// A file whose time is this near counts as being written.
+/// A file whose modification time is this close to the current time counts as being written.
 const BUSY: Duration = Duration::from_millis(1500);
-/// Bytes of the paths of mount points that are remembered, which must fit into the folder's record.
+/// Maximum total size of the remembered mount point paths, in bytes. They must fit into the folder's record.
 const MAX_MOUNT_BYTES: usize = 16 << 10;
 
 pub(super) const UNMOUNTED: &str = "its disk is not mounted";
 const MOUNTED_OVER: &str = "another disk is mounted over it";
 
-/// The guide of one walk.
+/// The `WalkGuide` for one walk of a folder.
 #[derive(Debug)]
 pub(super) struct RoundGuide {
     pub(super) changed: ChangedPaths,
     pub(super) watcher: Arc<FolderWatcher>,
     pub(super) save_watch: Arc<Mutex<SaveWatch>>,
     pub(super) resends_directories: bool,
-    /// Whether mount points may come and go.
+    /// Whether the walk accepts that mount points have appeared or disappeared.
     pub(super) accepts_mounts: bool,
-    /// Whether new ones may come, because the record is from a release that saw only some kinds.
+    /// Whether the walk accepts new mount points, because the record was written by a release that detected only some
+    /// kinds of mount.
     pub(super) accepts_new_mounts: bool,
     pub(super) mounts: Mutex<BTreeSet<TreePath>>,
     pub(super) filter: FolderFilter,
     pub(super) writers: Arc<OpenWriters>,
     /// [`PendingChanges::closed`](crate::sync::changes::PendingChanges::closed).
     pub(super) closed: HashSet<TreePath>,
-    /// Until when files may be postponed, or `None` if a user waits for this walk.
+    /// The files that the previous round postponed, with their deadlines. `None` if a user is waiting for this walk, in
+    /// which case busy files are not postponed.
     pub(super) postponed_before: Option<BusyFiles>,
     pub(super) intake: Arc<Mutex<FileIntake>>,
     pub(super) scope: WalkScope,
     pub(super) pace: Arc<UploadPace>,
-    /// Listing all processes' descriptors takes long, so it is done once.
+    /// The files that processes have open. Listing all their descriptors is slow, so it is done once per walk.
     pub(super) open_files: Mutex<OpenFiles>,
     pub(super) found: Mutex<GuideFindings>,
 }
@@ -63,31 +65,31 @@ pub(super) struct RoundGuide {
 #[derive(Debug)]
 pub(super) enum WalkScope {
     All,
-    /// The large ones are left to the next round.
+    /// Only small files. Large files are deferred to the next round.
     Small,
-    /// It passes another walk, which has locked the folder's record. So only the reported paths count as changed, and
-    /// these are their sizes in the previous version.
+    /// The walk runs alongside a longer walk, which has locked the folder's scan cache. Only the reported paths
+    /// therefore count as changed, and the map gives their sizes in the previous version.
     Overtaking(HashMap<TreePath, u64>),
 }
 
-/// What a walk has told its guide.
+/// The information that a guide collects during a walk.
 #[derive(Default, Debug)]
 pub(super) struct GuideFindings {
     /// The files that the next round must look at, and until when they may be postponed.
     pub(super) postponed: BusyFiles,
     pub(super) repositories: BTreeSet<TreePath>,
-    /// Whether a file with several names has changed.
+    /// Whether a hard-linked file has changed.
     pub(super) has_changed_link: bool,
-    /// Whether it has read a changed file.
+    /// Whether the walk has read a changed file.
     pub(super) has_read: bool,
-    /// The changed files that it has left to the next round.
+    /// The changed files that the walk has deferred to the next round.
     pub(super) later: ChangedPaths,
-    /// The files of which [`SaveWatch`] was told, and that stay unsaved.
+    /// The files that were reported to [`SaveWatch`] and that this walk does not save.
     pub(super) unsaved: HashSet<TreePath>,
-    /// What a small round has taken on.
+    /// The budget that a round for small files has used.
     pub(super) allowance: SmallAllowance,
     pub(super) read_in_passing: Vec<TreePath>,
-    /// The paths that [renamed](crate::sync::renames) files have had, the newest first.
+    /// The earlier paths of each [renamed](crate::sync::renames) file, newest first.
     pub(super) former_paths: HashMap<TreePath, Vec<TreePath>>,
 }
 
@@ -116,7 +118,7 @@ impl RoundGuide {
         (UNIX_EPOCH.elapsed().unwrap_or_default().abs_diff(modified) < BUSY).then_some(BusySign::Written)
     }
 
-    /// Has `advise` judge an entry by the size of its saved version, which may have another path.
+    /// Calls `advise` with the size of an entry's saved version, which is under another path if the entry was renamed.
     fn follow_rename(
         &self,
         path: &[String],
@@ -248,7 +250,7 @@ impl WalkGuide for RoundGuide {
         if matches!(self.scope, WalkScope::Overtaking(_)) {
             return FileAdvice::Keep;
         }
-        // The folder itself cannot be left out.
+        // The top folder itself cannot be skipped, even if it is a repository.
         if path.is_empty() {
             return FileAdvice::Read;
         }
@@ -257,7 +259,8 @@ impl WalkGuide for RoundGuide {
             return FileAdvice::Read;
         }
         self.follow_rename(&owned(path), found.inode, found.saved_size, |saved_size| {
-            // It never waits for small files, or a version would have its work tree without it.
+            // A repository is never deferred in favour of small files, or a version would contain its work tree without
+            // the repository.
             let verdict = lock(&self.intake).admit(ChangedFile::new(path, size, saved_size, 0), false);
             self.note_verdict(owned(path), verdict)
         })

@@ -1,4 +1,5 @@
-//! Decides what a command answers, and explains to the plan what the previous version has and a walk lacks. Pure.
+//! Decides what happens to entries that the previous version has and a walk did not find, and what a user's
+//! confirmation permits. Does no I/O.
 
 use std::collections::BTreeSet;
 
@@ -14,15 +15,16 @@ use crate::sync::{
 /// What the user has allowed a round to do.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct RoundRights {
-    /// Whether the folder becomes the current version in place of one that did not come from it.
+    /// Whether the folder may replace a current version that did not come from it.
     pub(super) takes_over: bool,
-    /// Whether all that the folder lacks is deleted.
+    /// Whether everything that is missing from the folder is deleted from the store without asking.
     pub(super) deletes: bool,
-    /// Whether mount points may have come and gone.
+    /// Whether mount points that have appeared or disappeared are accepted.
     pub(super) accepts_mounts: bool,
 }
 
-/// A confirmation answers the one question that the folder's state shows.
+/// Returns what `decision` allows a round to do. A confirmation applies only to the question that the folder's status
+/// currently shows.
 pub(super) fn rights(decision: Option<SyncDecision>, record: &SyncRecord, is_disputed: bool) -> RoundRights {
     let (takes_over, deletes, accepts_mounts) = match decision {
         Some(SyncDecision::Replace) => (true, true, true),
@@ -37,32 +39,34 @@ pub(super) fn rights(decision: Option<SyncDecision>, record: &SyncRecord, is_dis
 /// What a walk found on the disk.
 #[derive(Clone, Default, Debug)]
 pub(super) struct LocalChanges {
-    /// What the previous version has and the folder lacks.
+    /// The entries of the previous version that are missing from the folder.
     pub(super) lost: Vec<LostEntry>,
-    /// The number of files, if the walk visited all.
+    /// The number of files in the folder, if the walk visited all of them.
     pub(super) files: Option<u64>,
-    /// The git repositories that it read.
+    /// The git repositories that the walk read.
     pub(super) repositories: BTreeSet<TreePath>,
-    /// The files that rounds of the last hour have deleted.
+    /// The number of files that rounds have deleted in the last hour.
     pub(super) deleted_lately: u64,
-    /// Whether it has left changed files unread. A lost one may have moved there, so all wait, without a question.
+    /// Whether the walk left changed files unread. A missing file may have been moved to one of those paths, so all
+    /// deletions are deferred, without asking the user.
     pub(super) has_unread: bool,
 }
 
-/// What the next version keeps of the previous one.
+/// The entries that are missing from the folder, but that the next version keeps from the previous one.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub(super) struct RetainedEntries {
-    /// The entries that stay until the user confirms.
+    /// The entries that are kept until the user confirms their deletion.
     pub(super) waiting: Vec<LostEntry>,
-    /// The entries that stay because a disk is away.
+    /// The entries that are kept because their disk is not mounted.
     pub(super) unmounted: Vec<LostEntry>,
-    /// The files that wait, or else that are deleted.
+    /// The files whose deletion awaits confirmation or, if there are none, the files that are deleted.
     pub(super) vanished: VanishedFiles,
-    /// The number of files that were there an hour ago, or came since.
+    /// The number of files that existed an hour ago or were added since.
     pub(super) files: u64,
 }
 
-/// Returns `None` if only a walk of the whole folder can tell whether anything is left in it.
+/// Decides which missing entries the next version keeps. Returns `None` if the folder may now be empty, which only a
+/// full walk can determine.
 pub(super) fn decide(record: &SyncRecord, changes: LocalChanges) -> Option<RetainedEntries> {
     let LocalChanges { lost, files: counted, repositories, deleted_lately, has_unread } = changes;
     let paths: BTreeSet<_> = lost.iter().map(|entry| entry.path.clone()).collect();
@@ -190,7 +194,7 @@ mod tests {
             prop_assert!(waiting == plan.vanished.count || waiting == 0 && !was_waiting && left > 0);
         }
 
-        /// However the deletions of an hour are spread over rounds, few go through without a question.
+        /// However the deletions of one hour are spread over rounds, only a few are committed without confirmation.
         #[test]
         fn slow_deletion_is_stopped_too(files in 1..2000_u64, steps in prop::collection::vec(1..30_u64, 1..60)) {
             let (record, mut deleted_lately) = (record(files, false), 0);

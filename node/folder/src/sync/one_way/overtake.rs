@@ -1,7 +1,7 @@
-//! Small saves overtake a long upload.
+//! Saves small changes of a one-way folder while a long upload is running, so that the upload does not delay them.
 //!
-//! A walk only stores chunks, so small rounds can publish meanwhile. The long round then takes over what they have
-//! saved, and publishes its own reads with that.
+//! The long round's walk only stores chunks, so rounds for small files can publish versions in the meantime. The long
+//! round then merges what they have saved into its own tree before it publishes.
 
 use std::{collections::HashMap, future::pending, pin::pin, time::Duration};
 
@@ -25,11 +25,13 @@ use crate::sync::{
     worker::{AwaitedWork, FolderWorker},
 };
 
-/// A round without a version may have waited for the line, which says nothing about what a look costs.
+/// The longest pause after a small round that made no version. The pause is proportional to that round's duration, but
+/// the round may have been waiting for the network, which says nothing about the cost of a scan.
 const MAX_PAUSE: Duration = Duration::from_secs(5);
 
 impl FolderWorker<OneWayRounds> {
-    /// Waits for a `walk` with this `pace`, and runs small rounds meanwhile. Also returns whether one made a version.
+    /// Waits for `walk`, whose upload `pace` controls, and runs rounds for small files in the meantime. Returns the
+    /// walk's output and whether any of those rounds made a version.
     pub(super) async fn let_others_pass<T>(&mut self, walk: BoxFuture<'static, T>, pace: &UploadPace) -> (T, bool) {
         let mut walk = pin!(maybe_done(walk));
         let mut pause = head_start(Duration::ZERO);
@@ -45,7 +47,7 @@ impl FolderWorker<OneWayRounds> {
                 () = &mut walk => break,
                 _ = news => {}
             }
-            // The small round may need permits that the walk holds.
+            // Keep polling the walk, because the small round may need semaphore permits that the walk holds.
             let began = Instant::now();
             let has_saved = tokio::select! {
                 biased;
@@ -53,7 +55,7 @@ impl FolderWorker<OneWayRounds> {
                 has_saved = walk.as_mut().then(|()| pending()) => has_saved,
             };
             has_version |= has_saved;
-            // After a version, the schedule has a pause of its own.
+            // No pause is needed after a version, because the schedule then adds its own.
             pause = if has_saved { Duration::ZERO } else { pause_after(began.elapsed()).min(MAX_PAUSE) };
         }
         (walk.take_output().expect("the loop ends with it"), has_version)
@@ -63,17 +65,17 @@ impl FolderWorker<OneWayRounds> {
     fn overtake<'a>(&'a mut self, pace: &'a UploadPace) -> BoxFuture<'a, bool> {
         async move {
             let due = self.take_new_changes();
-            // A whole round sees to all that this one leaves out, and reports its failures.
+            // The next regular round handles everything that this round skips, and reports any failures.
             self.revisit.merge(due.paths.clone());
             lock(&self.inbox.pending).closed.extend(due.closed);
-            // Without the folder's record, it would read every file.
+            // The long walk has locked the scan cache, so a full scan would have to read every file.
             if due.paths.is_everything() {
                 return false;
             }
             let _upload_rests = pace.hold().await;
             let last_step = lock(&self.save_watch).last_step();
             let outcome = self.round(RoundOrder { changed: due.paths, overtakes: true, ..RoundOrder::default() }).await;
-            // Small saves must not hide that the walk hangs.
+            // Restore the time of the last progress, so that small saves do not hide a long walk that hangs.
             lock(&self.save_watch).set_last_step(last_step);
             match outcome {
                 Ok(Some(_)) => self.schedule.count_version(Instant::now()),
@@ -97,8 +99,8 @@ impl FolderWorker<OneWayRounds> {
         sizes
     }
 
-    /// Gives the tree of a walk that began at `before` what small rounds have saved up to `now`. Otherwise those files
-    /// would go back in time for one version.
+    /// Applies the changes that small rounds made between the versions `before` and `now` to the tree of a walk that
+    /// began at `before`. Otherwise those files would revert to their old content for one version.
     pub(super) async fn take_over(
         &self,
         before: &EditableTree,

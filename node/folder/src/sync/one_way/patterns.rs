@@ -1,4 +1,5 @@
-//! Loads and saves a one-way folder's memory of its patterns, and finds out what the held ones hide.
+//! Loads and saves the remembered exclude patterns of a one-way folder, and finds the entries that are hidden only by
+//! held patterns (patterns that the folder no longer has, but that still apply).
 
 use std::{io, mem};
 
@@ -11,7 +12,7 @@ use crate::sync::{
 };
 
 impl FolderWorker<OneWayRounds> {
-    /// Gives the filter its memory, once for each worker.
+    /// Loads the remembered patterns into the filter, once per worker.
     pub(super) async fn recall_patterns(&mut self) -> Result<()> {
         if self.direction.has_patterns {
             return Ok(());
@@ -32,13 +33,13 @@ impl FolderWorker<OneWayRounds> {
         Ok(())
     }
 
-    /// Makes the changes of the memory durable.
+    /// Writes changes to the remembered patterns durably to disk.
     pub(super) async fn save_patterns(&mut self) -> Result<()> {
         let filter = self.inbox.filter.clone();
         let file = PatternMemoryFile::of(&self.deps, &self.record);
         let unsaved = self.direction.unsaved_patterns.clone();
         let saving = tokio::task::spawn_blocking(move || {
-            // The lock keeps the save of a round that was ended from coming after the next.
+            // Holding the lock prevents the save of an interrupted round from overwriting that of the next round.
             let unsaved = &mut *p2p_node_util::lock(&unsaved);
             *unsaved = filter.take_changed_memory().or(unsaved.take());
             unsaved.as_ref().map(|memory| file.save(memory)).transpose()?;
@@ -48,7 +49,8 @@ impl FolderWorker<OneWayRounds> {
         Ok(saving.await.map_err(io::Error::from)??)
     }
 
-    /// Finds what held patterns hide, after a walk of the `changed` parts that could not enter the `unlisted` ones.
+    /// Determines which entries the held patterns hide, after a walk of the `changed` paths that could not list the
+    /// `unlisted` directories.
     pub(super) fn settle_patterns(&mut self, changed: &ChangedPaths, unlisted: &[Vec<String>]) {
         let filter = &self.inbox.filter;
         self.direction.must_walk_again = if changed.is_everything() {
@@ -59,17 +61,18 @@ impl FolderWorker<OneWayRounds> {
         };
     }
 
-    /// Walks the whole folder after a round that has begun or ended a hold, so that its state has the right question.
-    /// Returns the last version, which may be the round's own `receipt`.
+    /// Walks the whole folder if the last round has added or released held patterns, so that the folder's status asks
+    /// the user about the right entries. Returns the latest version, which may be the given `receipt`.
     pub(super) async fn walk_for_patterns(
         &mut self,
         mut receipt: Option<Receipt>,
         is_command: bool,
     ) -> Result<Option<Receipt>> {
-        // The first walk may end a hold, which leaves the filter with the second.
+        // The first walk may itself release held patterns, which makes a second walk necessary.
         for _ in 0..2 {
             if mem::take(&mut self.direction.must_walk_again) {
-                // A command postpones no busy file, and its answer was for the round before.
+                // For a command, pass `Scan`: busy files must still not be postponed, but the user's decision applied
+                // only to the previous round.
                 let decision = is_command.then_some(SyncDecision::Scan);
                 let order = RoundOrder { changed: ChangedPaths::everything(), decision, ..RoundOrder::default() };
                 receipt = self.round(order).await?.or(receipt);

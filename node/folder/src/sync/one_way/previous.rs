@@ -1,4 +1,4 @@
-//! Gives the walk of a synced folder the previous version of what it does not read.
+//! Supplies entries from the previous version for the parts of a one-way folder that a walk does not read.
 
 use std::sync::{Arc, Mutex};
 
@@ -42,7 +42,7 @@ impl PreviousLinks {
         uncrowded(&self.content, |tree| Some(View::of(&self.fs, tree))).link(path).await
     }
 
-    /// Returns the bytes of the file at `path`, if there is one.
+    /// Returns the size in bytes of the file at `path`, or `None` if no file is there.
     pub(super) async fn size(&self, path: &[String]) -> Result<Option<u64>, FsError> {
         let view = uncrowded(&self.content, |tree| Some(View::of(&self.fs, tree)));
         Ok(view.lookup(path).await?.filter(|entry| entry.kind == ContentKind::File).map(|entry| entry.content.size))
@@ -74,7 +74,8 @@ pub(super) struct PreviousOfWalk {
 }
 
 impl PreviousOfWalk {
-    /// Returns where the file at `path` was saved, if it was renamed and is not read now.
+    /// Returns the path under which a renamed, unread file was saved in the previous version. `path` is its current
+    /// path.
     async fn former_path(&self, path: TreePath) -> Result<Option<TreePath>, FsError> {
         let mut former = lock(&self.guide.found).former_paths.get(&path).cloned().unwrap_or_default();
         former.extend(self.renames.former_path(&path));
@@ -89,7 +90,8 @@ impl PreviousOfWalk {
         Ok(None)
     }
 
-    /// A log is taken from beside its database, since any other would damage that.
+    /// Returns the path in the previous version from which `path` is taken. A database's log is taken from next to that
+    /// database, because any other log would corrupt it.
     async fn saved_path(&self, path: TreePath) -> Result<TreePath, FsError> {
         if let Some((name, above)) = path.split_last()
             && let Some(database) = database_of(name)

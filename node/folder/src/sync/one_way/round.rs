@@ -1,4 +1,4 @@
-//! One round of a synced folder: walks what changed, decides which deletions count, and publishes.
+//! Runs one round of one-way sync: walks the changed paths, decides which deletions to commit, and publishes a version.
 
 use std::{
     collections::{BTreeSet, HashSet},
@@ -41,19 +41,19 @@ use crate::sync::{
     worker::FolderWorker,
 };
 
-/// What a round is to do.
+/// The parameters of a sync round.
 #[derive(Clone, Default, Debug)]
 pub(super) struct RoundOrder {
     pub(super) changed: ChangedPaths,
-    /// The files that may have changed although their stamps have not.
+    /// The files that may have changed even though their size and times have not.
     pub(super) closed: HashSet<TreePath>,
     /// What the user decided, if a command asked for the round.
     pub(super) decision: Option<SyncDecision>,
-    /// Whether the user lets an empty folder replace content.
+    /// Whether the user allows an empty folder to replace a version that has content.
     pub(super) allow_empty: bool,
-    /// Whether every file is read, because chunks that the folder record names are gone.
+    /// Whether to read every file, because chunks that the scan cache refers to are gone.
     pub(super) reread: bool,
-    /// Whether it passes the upload of another round, with small changes only.
+    /// Whether this round saves only small changes, alongside the upload of another round.
     pub(super) overtakes: bool,
     pub(super) progress: watch::Sender<JobProgress>,
 }
@@ -64,7 +64,7 @@ impl RoundOrder {
     }
 }
 
-/// The version that a round is to make, and what that continues.
+/// The open transaction for a round's version, with the earlier versions that it builds on.
 struct BegunVersion {
     transaction: Transaction,
     standing: FolderStanding,
@@ -80,7 +80,7 @@ struct BegunVersion {
 struct FinishedWalk {
     staged: StagedFolder,
     found: GuideFindings,
-    /// Whether small rounds have made versions meanwhile.
+    /// Whether rounds for small files published versions during the walk.
     is_overtaken: bool,
 }
 
@@ -91,7 +91,8 @@ impl BegunVersion {
         self.standing.is_exact && self.previous.as_ref().is_some_and(has_attributes)
     }
 
-    /// Returns whether a version may have only some of the changes. What a user has decided holds for one whole tree.
+    /// Returns whether the version may contain only some of the changes. It may not if the user has made a decision,
+    /// because that applies to one complete tree.
     fn may_be_partial(&self, order: &RoundOrder) -> bool {
         let is_plain = matches!(order.decision, None | Some(SyncDecision::Scan)) && !order.reread;
         is_plain && (self.standing.previous.is_none() || self.is_continuation() && !self.is_first)
@@ -132,7 +133,8 @@ impl FolderWorker<OneWayRounds> {
             }
             _ => {}
         }
-        // The date keeps a data directory from a backup from using a mark again.
+        // Using the current time prevents a data directory that was restored from a backup from reusing a sequence
+        // number.
         let sequence = now_milliseconds().max(standing.sequence + 1);
         let options = &self.record.options;
         let request = TreeRequest {
@@ -142,7 +144,7 @@ impl FolderWorker<OneWayRounds> {
             replicas: self.record.copies_to_ask_for(standing.previous.is_none()),
             key: if options.encrypt { KeyChoice::Random } else { KeyChoice::Inherited },
             preserve: (options.preserve || options.no_preserve).then_some(options.preserve),
-            // A folder that was emptied has had its own question.
+            // If an existing folder was emptied, the deletion guard has already asked the user about that.
             allow_empty: order.allow_empty || !is_first && !takes_over,
             is_resumed: !is_first,
             wait: order.copy_wait(),
@@ -153,7 +155,8 @@ impl FolderWorker<OneWayRounds> {
         Ok(Some(BegunVersion { transaction, standing, previous, heads_before, rights, sequence, is_first }))
     }
 
-    /// Begins the version again above those of the small rounds, with what they have saved.
+    /// Restarts the transaction on top of the versions that small rounds published during the walk, and includes their
+    /// changes.
     async fn begin_above_small_rounds(&mut self, begun: &BegunVersion) -> Result<BegunVersion> {
         let changed = FsError::Changed(self.record.name.clone());
         let again = self.begin_version(&RoundOrder::default()).await?;
@@ -181,12 +184,14 @@ impl FolderWorker<OneWayRounds> {
         let changed = if is_whole { ChangedPaths::everything() } else { order.changed.clone() };
         let order = RoundOrder { changed, ..order };
         let FinishedWalk { staged, found, is_overtaken } = self.walk(&order, &begun).await?;
-        // Only what the walk has seen vanish is lost, and not what small rounds have added since.
+        // Compare with the version that the walk started from, so that files which small rounds have added since do not
+        // count as deleted.
         let previous = begun.previous.clone();
         let has_unread = order.overtakes || !found.later.is_empty();
         self.direction.has_more = has_unread && !order.overtakes;
         if has_unread && !found.has_read && !is_overtaken {
-            // Nothing is worth a version yet, and the directories of this walk are in none.
+            // There is nothing to publish yet. The directory nodes built by this walk are then in no version, so the
+            // next walk must resend them.
             self.record.has_put_back = true;
             self.revisit.merge(order.changed.clone());
             self.end_intake(&order, &found);
@@ -199,7 +204,8 @@ impl FolderWorker<OneWayRounds> {
         let BegunVersion { mut transaction, standing, previous: base, heads_before, rights, sequence, is_first } =
             begun;
         let RoundRights { takes_over, deletes, .. } = rights;
-        // A long walk, or a start before the peers were reached, must not publish over a version that it did not see.
+        // After a long walk, or a start before peers were reachable, there may be a newer version. Do not publish over
+        // it.
         transaction.refresh().await;
         if FolderStanding::of(&fs, &self.record, None).heads != heads_before {
             return Err(FsError::Changed(name).into());
@@ -217,7 +223,7 @@ impl FolderWorker<OneWayRounds> {
             },
             None => None,
         };
-        // Without the previous version, only the count of files shows that some have vanished.
+        // If the previous version is unavailable, only a drop in the file count shows that files were deleted.
         let had_folder = standing.previous.as_ref().is_some_and(|old| old.kind != ContentKind::File);
         let has_shrunk = is_unusual(self.record.files.saturating_sub(files), self.record.files);
         if lost.is_none() && had_folder && (!skipped.is_empty() || has_unread || has_shrunk) {
@@ -226,7 +232,8 @@ impl FolderWorker<OneWayRounds> {
         if deletes {
             self.guard.confirm();
         }
-        // Uploads and edits were never in a new folder, so it has not deleted them.
+        // Files from uploads and in-place edits were never in a new folder, so their absence needs confirmation before
+        // it counts as a deletion.
         if is_first && previous.as_ref().is_some_and(|old| super::standing::is_edited(&old.head)) {
             self.record.deletions_wait |= lost.as_ref().is_some_and(|lost| !lost.is_empty());
         }
@@ -238,7 +245,7 @@ impl FolderWorker<OneWayRounds> {
             deleted_lately: self.guard.deleted_lately(),
         };
         let Some(deletions) = losses::decide(&self.record, changes) else {
-            // The directories of this walk are in no version.
+            // The directory nodes built by this walk are in no version, so the next walk must resend them.
             self.record.has_put_back = true;
             return Box::pin(self.round(RoundOrder { changed: ChangedPaths::everything(), ..order })).await;
         };
@@ -266,7 +273,7 @@ impl FolderWorker<OneWayRounds> {
         }
         self.record.sequence = sequence;
         self.save().await?;
-        // After a loss, every chunk is confirmed.
+        // After data loss (`reread`), no base is trusted, so every chunk is confirmed.
         match sent.filter(|_| previous.is_none()) {
             Some(sent) => transaction.set_sent_root(link.cid, attributes, sent),
             None => transaction.set_root(link.cid, attributes, base.filter(|_| !order.reread)),
@@ -275,7 +282,7 @@ impl FolderWorker<OneWayRounds> {
         self.end_intake(&order, &found);
         let publication = &version.publication;
         self.record.base = Some(BaseVersion::of(publication).to_bytes());
-        // A tree that is sent again unchanged makes no version.
+        // Resending an unchanged tree makes no new version, so take the sequence number from the publication.
         self.record.base_sequence = publication.lineage.writer.map_or(sequence, |writer| writer.sequence);
         self.direction.base_began = Some(began);
         (self.record.version, self.record.time_milliseconds) =
@@ -284,7 +291,7 @@ impl FolderWorker<OneWayRounds> {
         Ok(Some(version))
     }
 
-    /// Notes that all is saved which the walk has read.
+    /// Records that every file which the walk has read is now saved.
     fn end_intake(&mut self, order: &RoundOrder, found: &GuideFindings) {
         let watch = &mut *lock(&self.save_watch);
         if order.overtakes {
@@ -302,8 +309,9 @@ impl FolderWorker<OneWayRounds> {
         watch.note_busy(&self.busy);
     }
 
-    /// Returns the `previous` version if it is a folder with the key of the next, and can be read. Fails if a part of it
-    /// must be sent again. A whole scan checks that if a user waits for it, or if there are new [`LossSigns`].
+    /// Returns the `previous` version if it is a readable folder with the same key as the next version. Fails if part
+    /// of it is lost and must be sent again. That check runs if a user is waiting for the round, or on a full scan if
+    /// there are new [`LossSigns`].
     async fn usable(
         &mut self,
         previous: Option<Publication>,
@@ -330,13 +338,14 @@ impl FolderWorker<OneWayRounds> {
         Ok(Some(tree))
     }
 
-    /// Returns whether an error means that a chunk is on none of the machines, and not just that this one is offline.
+    /// Returns whether an error means that no machine has a chunk, as opposed to this machine being offline.
     fn is_beyond_reach(&self, why: &FsError) -> bool {
         let is_offline = self.deps.locate.reachable() == 0 && !self.deps.locate.missing().is_empty();
         matches!(why, FsError::Read(ReadError::Missing { .. })) && !is_offline
     }
 
-    /// Tells the tracker of the files of the `previous` version that the watches have seen renamed.
+    /// Passes the renames that the watches have reported to the rename tracker, for files that are in the `previous`
+    /// version.
     async fn track_renames(&mut self, previous: &EditableTree) -> std::io::Result<()> {
         let reported = std::mem::take(&mut *lock(&self.inbox.renames));
         if reported.is_empty() {
@@ -344,7 +353,7 @@ impl FolderWorker<OneWayRounds> {
         }
         self.direction.renames.extend(&reported);
         let top = self.watcher.root.clone();
-        // Disks round their times.
+        // Allow 2 s of slack, because file systems round timestamps.
         let since = self.direction.base_began.unwrap_or_default().saturating_sub(Duration::from_secs(2));
         let reported = tokio::task::spawn_blocking(move || reported.with_changed_files(&top, since)).await?;
         let old_paths = ChangedPaths::exactly(reported.old_paths());
@@ -358,7 +367,7 @@ impl FolderWorker<OneWayRounds> {
         Ok(())
     }
 
-    /// Stores what is new in the changed directories.
+    /// Walks the changed directories, and stores their new content.
     async fn walk(&mut self, order: &RoundOrder, begun: &BegunVersion) -> Result<FinishedWalk> {
         let BegunVersion { transaction, rights: RoundRights { accepts_mounts, .. }, .. } = begun;
         let accepts_mounts = *accepts_mounts;
@@ -454,7 +463,7 @@ impl FolderWorker<OneWayRounds> {
         Ok(FinishedWalk { staged, found, is_overtaken })
     }
 
-    /// Tells the guard what goes, or else has the folder ask about it.
+    /// Counts committed deletions in the deletion guard, or marks the folder as waiting for the user to confirm them.
     fn count_deletions(&mut self, deletions: &RetainedEntries) {
         if deletions.waiting.is_empty() {
             self.guard.count_deleted(deletions.vanished.count);
@@ -463,7 +472,7 @@ impl FolderWorker<OneWayRounds> {
         self.guard.vanished = deletions.vanished.clone();
     }
 
-    /// Puts the entries of the `previous` version back that must not count as deleted yet.
+    /// Copies the entries that must not count as deleted yet from the `previous` version into the transaction.
     async fn put_back(
         &mut self,
         RetainedEntries { waiting, unmounted, files, .. }: RetainedEntries,

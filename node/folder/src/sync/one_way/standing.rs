@@ -1,45 +1,46 @@
-//! Relates a synced folder to the versions of its name.
+//! Determines how a one-way folder relates to the existing versions of its name.
 //!
-//! A folder never replaces a version that did not come from it, whether another machine made that, or `restore`, or
-//! this machine before it was restored from a backup. The folder is then saved beside that version, and yields to it.
+//! A folder never replaces a version that did not come from it, whether that version was made by another machine, by
+//! `restore`, or by this machine before it was restored from a backup. The folder is then saved as a concurrent
+//! version, and the other version stays current.
 
 use p2p_node_vfs::Fs;
 use p2p_protocol::catalogue::{BaseVersion, Publication, VersionParent, WriterKind};
 
 use crate::sync::record::SyncRecord;
 
-/// Why a name does not give what its folder has.
+/// Why a folder's name does not resolve to the folder's content.
 #[derive(Debug)]
 pub(in crate::sync) enum NameDispute {
-    /// It was removed at this time.
+    /// The name was removed at this time, in Unix milliseconds.
     Removed(u64),
-    /// It gives this version.
+    /// The name resolves to this other version.
     Apart(Box<Publication>),
 }
 
 #[derive(Debug)]
 pub(in crate::sync) struct FolderStanding {
-    /// What the next version continues.
+    /// The parent of the next version.
     pub(super) parent: VersionParent,
     /// The live version that is nearest to the folder's last state.
     pub(super) previous: Option<Publication>,
-    /// Whether that version is the folder's last state, apart from edits in place.
+    /// Whether `previous` is exactly the folder's last state, apart from in-place edits.
     pub(super) is_exact: bool,
-    /// The heads of its timeline, the current one first.
+    /// The heads of the folder's timeline, the current one first.
     pub(super) heads: Vec<Publication>,
     pub(in crate::sync) dispute: Option<NameDispute>,
     /// The highest sequence number of this node's versions.
     pub(super) sequence: u64,
 }
 
-/// Returns whether a version comes from an upload or an edit in place, and so from no folder.
+/// Returns whether a version was made by an upload or an in-place edit, and not from a folder on disk.
 pub(super) fn is_edited(version: &Publication) -> bool {
     version.writer_kind().map_or(version.terms().is_edit, |kind| kind == WriterKind::Drive)
 }
 
 impl FolderStanding {
-    /// Keeps the next version from replacing what this machine has added since the folder's base. Only a user's command
-    /// may do that, and a first round that is resumed after a restart has none.
+    /// Prevents the next version from replacing versions that this machine has added since the folder's base. Only a
+    /// user's command may replace them, and a first round that resumes after a restart runs without a command.
     pub(super) fn spare_own_adds(&mut self, fs: &Fs) {
         let (mut base, own_root) = match (&self.parent, self.heads.first()) {
             (VersionParent::Folder(base), _) => (base.clone(), Some(base.root)),
@@ -54,7 +55,8 @@ impl FolderStanding {
         }
     }
 
-    /// `recalled` is the version that an `add`, a `get` or a round last left the folder in step with.
+    /// Determines the standing of the folder with this `record`. `recalled` is the version that the folder matched
+    /// after the last `add`, `get` or sync round.
     pub(in crate::sync) fn of(fs: &Fs, record: &SyncRecord, recalled: Option<BaseVersion>) -> Self {
         let local = fs.local();
         let (shared, saved) = (fs.writable(&record.name), record.base.as_deref().and_then(BaseVersion::from_bytes));
@@ -79,7 +81,8 @@ impl FolderStanding {
         {
             heads.iter().filter(|head| head.publisher == local && !is_known(head)).for_each(|head| base.spare(head));
         }
-        // A first round replaces these too, also if an `add` has left the folder at an earlier version.
+        // A first round also replaces this machine's uploads and edits, even if an `add` left the folder at an earlier
+        // version.
         let edited = heads.iter().find(|head| !is_started && head.publisher == local && is_edited(head));
         let previous = heads.iter().find(|head| is_from_round(head)).or(edited).or(nearest).cloned();
         let dispute = match heads.first().filter(|_| is_started) {

@@ -1,5 +1,5 @@
-//! Takes the changed files out of a round that are [busy](crate::sync::busy), or that the [intake](crate::sync::intake)
-//! leaves for later.
+//! Removes from a two-way round the changed files that are [still being written](crate::sync::busy), or that the
+//! [intake](crate::sync::intake) defers to a later round.
 
 use std::{collections::HashSet, mem};
 
@@ -24,9 +24,9 @@ use crate::sync::{
     space::NO_SPACE,
 };
 
-/// Tells the changed entries that may be saved before the others.
+/// Identifies the small changed entries, which may be saved before the others.
 pub(super) struct SmallEntries {
-    /// The work trees of changed repositories, which go with those.
+    /// The work trees of changed git repositories. Their files must be saved together with the repository.
     checkouts: HashSet<TreePath>,
 }
 
@@ -36,7 +36,7 @@ impl SmallEntries {
         Self { checkouts: repositories.map(|(index, _)| scan.directories[*index].path.clone()).collect() }
     }
 
-    /// A repository is never small, because its size is unknown.
+    /// Returns whether an entry counts as small. A repository never does, because its size is unknown.
     pub(super) fn has(&self, scanned: &DirectoryOnDisk, name: &str) -> bool {
         let file = &scanned.files[name];
         let is_checked_out = (0..=scanned.path.len()).any(|end| self.checkouts.contains(&scanned.path[..end]));
@@ -73,8 +73,8 @@ impl OpenFolder {
         found.changed.iter().filter(is_half_written).cloned().collect()
     }
 
-    /// Gives each waiting file that was [renamed](crate::sync::renames) its saved content, as if that had been read.
-    /// Returns their paths.
+    /// Assigns to each deferred file that was [renamed](crate::sync::renames) its saved content, as if that content had
+    /// just been read. Returns the paths of those files.
     pub(super) fn follow_renames(
         &self,
         found: &mut FoundChanges,
@@ -95,7 +95,7 @@ impl OpenFolder {
             if saved_size.is_none()
                 && let Some(tracked) = tracked
             {
-                // Another machine's file may have arrived at an old path.
+                // Compare the size, because another machine's file may have been written at one of the old paths.
                 let mut notes = tracked.paths.iter().filter_map(|path| self.note_at(path));
                 let noted = notes.find(|(_, note)| note.size == tracked.saved_size);
                 file.read = noted.and_then(|(name, note)| as_saved(name, note, layout)).map(Box::new);
@@ -105,7 +105,7 @@ impl OpenFolder {
         renamed
     }
 
-    /// Tells the tracker of the recorded files among the `reported` renames.
+    /// Passes the `reported` renames of files that are in the record to the rename tracker.
     pub(super) fn track_renames(&self, reported: ReportedRenames, renames: &RenameTracker) {
         reported.track(&self.watcher.root, renames, |from| Some(self.note_at(from)?.1.size));
     }
@@ -124,7 +124,7 @@ fn as_saved(disk_name: &str, note: &FileNote, layout: &StateLayout) -> Option<Re
         id_as_cut: content.id,
         content: EntryContent { mode: note.disk_mode, ..content },
         digest: note.digest?,
-        // So the next scan finds that the disk has other bytes.
+        // Without a stamp, the next scan notices that the file on disk has different content.
         stamp: None,
         is_stored: true,
     })
@@ -136,7 +136,8 @@ fn is_stored_too(scanned: &DirectoryOnDisk, name: &str, layout: &StateLayout) ->
 }
 
 impl TwoWayRound<'_> {
-    /// Leaves the files that are being written for a later round, for a while. Returns those of the last round.
+    /// Postpones the files that are being written to a later round, up to a deadline. Returns the files that the
+    /// previous round postponed.
     pub(super) fn postpone_busy(&mut self, found: &mut FoundChanges) -> BusyFiles {
         if found.scan.directories.is_empty() {
             return BusyFiles::default();
@@ -162,7 +163,7 @@ impl TwoWayRound<'_> {
         before
     }
 
-    /// Leaves the files that have changed while the round was overtaken to the next one.
+    /// Defers to the next round the files that changed while small rounds were overtaking this one.
     pub(super) fn leave_unread(&mut self, found: &mut FoundChanges, were_busy: &BusyFiles) {
         self.judge(found, were_busy, |intake, file, _| match intake.space.verdict(&file) {
             IntakeVerdict::Read => IntakeVerdict::Later,
@@ -171,7 +172,8 @@ impl TwoWayRound<'_> {
         found.has_more |= !found.changed_slots.is_empty();
     }
 
-    /// Leaves the files in `found` that the round is to read. `were_busy` are those that the last round has postponed.
+    /// Keeps only those changed files in `found` that this round should read. `were_busy` holds the files that the
+    /// previous round postponed.
     pub(super) fn admit(&mut self, found: &mut FoundChanges, were_busy: &BusyFiles) {
         if self.order.overtakes.is_some() {
             return self.judge(found, were_busy, |intake, file, _| intake.space.verdict(&file));
@@ -181,7 +183,8 @@ impl TwoWayRound<'_> {
         }
         let directories = &found.scan.directories;
         let small = SmallEntries::among(&found.scan, &found.changed);
-        // A user's answer is about the whole folder as this round has found it.
+        // Do not split the round if the user has answered a question: the answer applies to the whole folder as this
+        // round found it.
         let splits = lock(&self.worker.intake).prefers_small()
             && self.order.answer.is_none()
             && found.changed.iter().any(|(index, name)| directories[*index].files[name].size >= SMALL_BYTES)
@@ -192,7 +195,7 @@ impl TwoWayRound<'_> {
         });
     }
 
-    /// Takes the files out of `found` whose verdict is not to read them.
+    /// Removes from `found` every changed file for which `verdict_of` does not return `Read`.
     fn judge(
         &mut self,
         found: &mut FoundChanges,

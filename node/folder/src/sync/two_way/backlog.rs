@@ -1,8 +1,8 @@
-//! The changed files that a scan has found beyond one version's worth. The next rounds look only at their own batch of
-//! them, or a first sync would scan the whole folder for each version.
+//! Queues the changed files that a scan found in excess of what one version can take. Each following round examines
+//! only its own batch of them; otherwise a first sync would scan the whole folder for every version.
 //!
-//! It only says where to look, and deletions wait meanwhile. If a round meets or leaves anything else, the last batch is
-//! left to an ordinary round, which finds all that the others have missed.
+//! The backlog only tells rounds where to look, and deletions are deferred while it exists. If a round finds or defers
+//! anything else, the last batch is left to an ordinary round, which finds everything that the batch rounds missed.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -14,17 +14,18 @@ use p2p_node_vfs::tree::TreePath;
 use super::{RoundFindings, child_path, record::TwoWayRecord, scan::FolderScan};
 use crate::sync::changes::ChangedPaths;
 
-/// Files for one version, each of which takes 4 KiB of memory until it is committed.
+/// The number of files per version. Each takes 4 KiB of memory until it is committed.
 const BATCH_FILES: usize = 43_000;
-/// Each version writes the whole manifest, so their number must not grow with the folder.
+/// Maximum number of versions for one backlog. Each version writes the whole manifest, so their number must not grow
+/// with the folder.
 const MAX_BATCHES: usize = 8;
 
-/// The files of a two-way folder that one version takes. Clones share it.
+/// The limit on the number of files that a two-way folder commits in one version. Clones share the limit.
 #[derive(Clone, Default, Debug)]
 pub struct BatchLimit(Arc<OnceLock<usize>>);
 
 impl BatchLimit {
-    /// Lets a test have a backlog with few files. The first call counts.
+    /// Overrides the limit, so that a test can create a backlog with few files. Only the first call has an effect.
     pub fn set(&self, files: usize) {
         self.0.get_or_init(|| files);
     }
@@ -45,15 +46,16 @@ struct BacklogFile {
 pub(super) struct SendBacklog {
     directories: Vec<TreePath>,
     files: VecDeque<BacklogFile>,
-    /// What the scan has missed. Each round looks there too, or it would not recognise the files that have moved.
+    /// The paths that the scan found to be missing. Each round checks them too, or it would not recognise files that
+    /// were moved.
     vanished: Vec<TreePath>,
-    /// 0 if there is no backlog.
+    /// The number of files per batch, or 0 if there is no backlog.
     batch_files: usize,
-    /// Whether its files are all that is unsent.
+    /// Whether `files` contains all unsent changes.
     is_complete: bool,
 }
 
-/// What one round takes of a backlog.
+/// The part of a backlog that one round processes.
 #[derive(Debug)]
 pub(super) struct BacklogBatch {
     pub(super) paths: ChangedPaths,
@@ -62,7 +64,7 @@ pub(super) struct BacklogBatch {
 }
 
 impl SendBacklog {
-    /// Takes the `changed` files of a scan that its own round has left.
+    /// Creates a backlog from the `changed` files of a scan that did not fit into the scan's own round.
     pub(super) fn new(
         record: &TwoWayRecord,
         scan: &FolderScan,
@@ -92,12 +94,12 @@ impl SendBacklog {
         self.batch_files == 0
     }
 
-    /// Notes that the folder may have work beyond it.
+    /// Records that the folder may have unsent changes that are not in the backlog.
     pub(super) fn mark_incomplete(&mut self) {
         self.is_complete = false;
     }
 
-    /// Ends a round with these `findings`.
+    /// Updates the backlog at the end of a round with these `findings`.
     pub(super) fn end_round(&mut self, findings: &RoundFindings) {
         self.is_complete &= findings.unsent == self.files.len() as u64 && findings.revisit.is_empty();
         if self.files.is_empty() {

@@ -1,7 +1,8 @@
-//! Tells an SQLite checkpoint from a write (sqlite.org/fileformat2.html, "The Write-Ahead Log").
+//! Distinguishes an SQLite checkpoint from a real write (sqlite.org/fileformat2.html, "The Write-Ahead Log").
 //!
-//! A program that only reads a database still moves the log's pages into it when it closes. So the digest of a database
-//! with a log has a mark, a part of the plain digest, and a part of the digest that it will have after a checkpoint.
+//! Even a program that only reads a database moves the log's pages into it on closing. The digest of a database with a
+//! log therefore consists of a marker, part of the plain digest, and part of the digest that the database will have
+//! after a checkpoint.
 
 use std::{
     collections::BTreeMap,
@@ -16,11 +17,11 @@ use super::entry::EntryDigest;
 
 const MARK: &[u8; 4] = b"wal1";
 const CHECKPOINTED: RangeFrom<usize> = 18..;
-/// Its lowest bit is set if the checksums read their words as big-endian.
+/// The magic number of a write-ahead log. Its lowest bit is set if the checksums are computed over big-endian words.
 const LOG_MAGIC: u32 = 0x377f_0682;
 const LOG_HEADER_BYTES: usize = 32;
 const FRAME_HEADER_BYTES: usize = 24;
-/// A multiple of every page size.
+/// The size of one read. It is a multiple of every possible page size.
 const READ_BYTES: u64 = 1 << 20;
 
 pub(super) fn is_marked(digest: &EntryDigest) -> bool {
@@ -32,7 +33,7 @@ pub(super) fn has_same_pages(old: &EntryDigest, new: &EntryDigest) -> bool {
     old[CHECKPOINTED] == new[CHECKPOINTED]
 }
 
-/// Returns the digest of an entry, from its `plain` one and from what [`hash_checkpointed`] has said.
+/// Returns the digest of an entry, combined from its `plain` digest and the result of [`hash_checkpointed`].
 pub(super) fn marked(mut plain: EntryDigest, checkpointed: Option<EntryDigest>) -> EntryDigest {
     if let Some(checkpointed) = checkpointed {
         plain[..MARK.len()].copy_from_slice(MARK);
@@ -41,13 +42,14 @@ pub(super) fn marked(mut plain: EntryDigest, checkpointed: Option<EntryDigest>) 
     plain
 }
 
-/// Hashes the bytes that a checkpoint would leave in a database, or returns `None` if `log` is none of its. Blocks.
+/// Hashes the content that `database` would have after a checkpoint. Returns `None` if `log` is not a valid write-ahead
+/// log for it. Blocks.
 pub(super) fn hash_checkpointed(mut database: &File, mut log: &File) -> io::Result<Option<EntryDigest>> {
     let hash = match CommittedFrames::read(log) {
         Ok(Some(frames)) => frames.hash(database, log),
         other => other.map(|_| None),
     };
-    // Windows has moved the positions.
+    // On Windows, positional reads move the file cursors.
     database.rewind()?;
     log.rewind()?;
     match hash {
@@ -56,12 +58,12 @@ pub(super) fn hash_checkpointed(mut database: &File, mut log: &File) -> io::Resu
     }
 }
 
-/// The finished transactions of a log.
+/// The committed transactions in a write-ahead log.
 struct CommittedFrames {
     page_bytes: usize,
-    /// The size of the database after the last one.
+    /// The size of the database in bytes after the last committed transaction.
     size: Option<u64>,
-    /// For each changed offset of the database, where the log has the newest page.
+    /// Maps the offset of each changed database page to the offset of its newest copy in the log.
     pages: BTreeMap<u64, u64>,
 }
 
@@ -95,7 +97,7 @@ impl CommittedFrames {
             log.read_exact_at(&mut frame, start)?;
             checksum = add(add(checksum, &frame[..8]), &frame[FRAME_HEADER_BYTES..]);
             let [number, pages_after_commit] = [0, 1].map(|index| u64::from(word(&frame, index)));
-            // A log that has started over has new salts, and old frames at its end.
+            // A log that was restarted has new salts, and stale frames with the old salts at its end.
             let has_salts = frame[8..16] == header[16..24];
             if number == 0 || !has_salts || checksum != [word(&frame, 4), word(&frame, 5)] {
                 break;
@@ -112,7 +114,7 @@ impl CommittedFrames {
     fn hash(&self, database: &File, log: &File) -> io::Result<Option<EntryDigest>> {
         let old_size = database.status()?.size;
         let size = self.size.unwrap_or(old_size);
-        // A log could state terabytes.
+        // Bound the work, because a damaged log could declare a size of terabytes.
         if size > old_size + log.status()?.size + READ_BYTES {
             return Ok(None);
         }

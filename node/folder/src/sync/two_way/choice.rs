@@ -1,4 +1,5 @@
-//! Changes of what this machine has chosen to sync: by its user, or because another machine has moved a chosen path.
+//! Handles changes to the set of paths that this machine syncs (the *chosen* paths of `--only`). They change when the
+//! user sets new options, or when another machine moves a chosen directory.
 
 use std::{collections::HashSet, io, sync::Arc};
 
@@ -17,10 +18,10 @@ use super::{
 };
 use crate::sync::{Result, SyncOptions, changes::ChangedPaths};
 
-/// Unsent files that a warning names.
+/// Maximum number of unsent files that a warning lists.
 const MAX_NAMED: usize = 10;
 
-/// A chosen directory that the state has in another place than the disk.
+/// A directory selected by `--only` whose path in the synced state differs from its path on disk.
 struct MovedChoice {
     key: DirectoryKey,
     from: TreePath,
@@ -28,7 +29,7 @@ struct MovedChoice {
 }
 
 impl TwoWayWorker {
-    /// Takes over new options, and returns the notes for the user.
+    /// Applies new options, and returns notes for the user.
     pub(super) async fn set_options(&mut self, given: SyncOptions) -> Result<Vec<String>> {
         let path = self.record.path();
         if !self.record.is_saved() {
@@ -40,7 +41,8 @@ impl TwoWayWorker {
         if options == self.record.options {
             return Ok(Vec::new());
         }
-        // A new pattern may be meant to keep a pending change from leaving.
+        // Send pending changes first only if nothing but `--only` has changed. A new pattern may be meant to stop a
+        // pending change from being sent.
         let is_only_narrowed = !options.only.is_empty()
             && options == SyncOptions { only: options.only.clone(), ..self.record.options.clone() };
         if is_only_narrowed && !self.record.is_paused {
@@ -54,7 +56,8 @@ impl TwoWayWorker {
             let filter = FolderFilter::default();
             filter.set_two_way(&new.only);
             filter.set_given(&new.exclude, &path);
-            // Its scan also hides what the old options left out. That may have been deleted, which must not count.
+            // This scan also marks entries that the old options excluded as hidden. They may have been deleted from
+            // disk, which must not count as a deletion.
             let unsent = folder.unsent_outside(&filter)?;
             folder.settings.set_options(&new, &path);
             folder.flush(HashSet::new())?;
@@ -73,7 +76,7 @@ impl TwoWayWorker {
 }
 
 impl TwoWayRound<'_> {
-    /// Also chooses the places to which other machines have moved chosen directories, and returns the old ones.
+    /// Adds to `--only` the paths to which other machines have moved selected directories, and returns the old paths.
     pub(super) async fn choose_new_places(&mut self) -> Result<Vec<TreePath>> {
         if self.worker.record.options.only.is_empty() {
             return Ok(Vec::new());
@@ -96,11 +99,11 @@ impl TwoWayRound<'_> {
         Ok(old_places)
     }
 
-    /// Ends the choice of those `old_places` whose directories have moved on this disk too.
+    /// Removes from `--only` those `old_places` whose directories have now been moved on this disk too.
     pub(super) async fn leave_old_places(&mut self, old_places: &[TreePath]) -> Result<()> {
         let mut only = lock(&self.folder.0).filter.only();
         only.retain(|path| !old_places.contains(path) || lock(&self.folder.0).visible_directory(path).is_some());
-        // An empty choice would mean everything.
+        // An empty `--only` list would select everything.
         if only.is_empty() { Ok(()) } else { self.choose(only).await }
     }
 
@@ -120,7 +123,8 @@ impl TwoWayRound<'_> {
 }
 
 impl OpenFolder {
-    /// Returns the changes that `filter` would strand. A new file that a pattern matches is meant to stay here.
+    /// Returns the unsent changes that `filter` would exclude, so that they would never be sent. New files that match a
+    /// pattern are omitted, because they are meant to stay local.
     fn unsent_outside(&mut self, filter: &FolderFilter) -> io::Result<Vec<String>> {
         let mut unsent = Vec::new();
         for scanned in self.scan(&ScanScope::whole(Arc::default()))?.directories {
@@ -158,18 +162,19 @@ impl OpenFolder {
         self.filter.only().iter().filter_map(moved).collect()
     }
 
-    /// Returns whether choosing the new place sends nothing that was left out.
+    /// Returns whether the new path is free on disk, so that selecting it sends nothing that was excluded before.
     fn is_vacant(&self, moved: &MovedChoice) -> bool {
         let Some((name, above)) = moved.to.split_last() else { return false };
         match self.disk.open_path(above, None).and_then(|above| status_in(&above, name)) {
             Ok(None) => true,
-            // A disk that ignores case finds the directory itself.
+            // On a case-insensitive file system, the entry found may be the moved directory itself.
             Ok(Some(there)) => self.open(moved.key).and_then(|own| own.status()).is_ok_and(|own| own.id == there.id),
             Err(why) => why.kind() == io::ErrorKind::NotFound,
         }
     }
 
-    /// Reports and returns the chosen directories whose move the choice could not follow. Their files stay.
+    /// Reports and returns the directories in `--only` that were moved to a path that could not be selected. Their
+    /// files stay where they are.
     pub(super) fn strayed_choices(&mut self, layout: &StateLayout) -> Vec<DirectoryKey> {
         let mut strayed = self.moved_choices(layout);
         strayed.retain(|moved| !self.filter.has_chosen(&moved.to, false));

@@ -1,9 +1,11 @@
-//! Moves entries in and out of the private directory where a rename cannot. Every function blocks.
+//! Moves entries into and out of the folder's private directory (`.p2p-sync`) when a plain rename fails. Every function
+//! blocks.
 //!
-//! A pool of disks such as mergerfs looks like one file system, but refuses to rename a file into a directory that is
-//! only on another of its disks. An arriving entry is then copied beside its target, and renamed there. A displaced one
-//! goes to the folder's top, which every disk of the pool has. It is never copied, since a program may still write to
-//! it. In both places the name starts with `.p2p-sync-`, so no scan syncs it.
+//! A disk pool such as mergerfs looks like one file system, but refuses to rename a file into a directory that exists
+//! only on another of its disks. An incoming entry is then copied next to its target, and renamed there. A replaced
+//! (*displaced*) entry is moved to the folder's top directory, which exists on every disk of the pool. It is never
+//! copied, since a program may still be writing to it. In both places the name starts with `.p2p-sync-`, so scans do
+//! not sync it.
 
 use std::io::{self, ErrorKind};
 
@@ -17,7 +19,7 @@ use super::{
     swap::{DISPLACED_ENDING, displaced_name},
 };
 
-/// Returns the name that an entry of the private directory has while it is outside.
+/// Returns the name under which an entry of the private directory is kept outside that directory.
 fn name_outside(name: &str) -> String {
     format!("{TWO_WAY_DIRECTORY}-{name}")
 }
@@ -35,7 +37,8 @@ impl FolderDisk {
         if self.root.status_of(&outside).is_ok() { (&self.root, outside) } else { (&self.private, name) }
     }
 
-    /// Moves `name` out of its `directory`: the entry of a `slot` itself, or its database log with this `ending`.
+    /// Moves the entry `name` out of `directory`, as the displaced entry of `slot`. A non-empty `ending` selects the
+    /// entry's database log with that suffix instead.
     pub(super) fn displace(&self, directory: &Dir, name: &str, slot: u64, ending: &str) -> io::Result<()> {
         let (place, displaced) = self.find_displaced(slot);
         match directory.move_new(&[name, ending].concat(), place, &[&displaced, ending].concat()) {
@@ -52,8 +55,8 @@ impl FolderDisk {
         directory.move_new(&[name, ending].concat(), &self.root, &name_outside(&[&inside, ending].concat()))
     }
 
-    /// Returns whether a `staged` entry has the group that `directory` passes on. Only a member can give a file to a
-    /// group, but the system does so for anyone who creates it there.
+    /// Returns whether the `staged` entry already has the group that new files in `directory` inherit. Only a member of
+    /// a group can assign a file to it, but the system assigns it to any file that is created in the directory.
     pub(super) fn has_group_of(&self, directory: &Dir, staged: &str) -> io::Result<bool> {
         let Some(group) = inherited_group(&directory.status()?) else { return Ok(true) };
         Ok(self.private.status_of(staged)?.owner.1 == group)
@@ -77,7 +80,7 @@ impl FolderDisk {
         remove_all(&self.private, staged.as_ref())
     }
 
-    /// Copies an entry durably, with all that is in it. Only its owner can open the copy before it is complete.
+    /// Copies an entry recursively and durably. Only its owner can open the copy before it is complete.
     fn copy(&self, (from, name): (&Dir, &str), (to, new): (&Dir, &str), inheritance: &Inheritance) -> io::Result<()> {
         let status = from.status_of(name)?;
         match status.kind {

@@ -1,7 +1,8 @@
-//! Syncs a file's date when its user sets that back, as photo tools do. Any other new time is not a change.
+//! Syncs a file's modification time when the user sets it to an earlier date, as photo tools do. Any other change of
+//! the time alone does not trigger a sync.
 //!
-//! Dates only ever move backwards, so machines cannot undo each other's, even if one of them ignores dates. The record
-//! has no times: the stored date is read from the entry's root.
+//! Times only ever move backwards, so machines cannot undo each other's changes, even if one of them ignores times. The
+//! folder's record contains no times: the stored time is read from the entry's root chunk.
 
 use std::io;
 
@@ -12,19 +13,20 @@ use p2p_protocol::dag::ChildLink;
 
 use super::{OpenFolder, entry::EntryDigest, record::DirectoryKey, round::TwoWayRound, send::FoundChanges};
 
-/// A date counts as set back if it is more than this before the stored one. FAT's times shift with the time zone.
+/// A time counts as set back if it is more than this many seconds before the stored time. The margin is needed because
+/// times on FAT shift with the time zone.
 const MIN_CORRECTION_SECONDS: i64 = 86_400;
-/// FAT rounds times to this.
+/// The granularity of modification times on FAT.
 pub(super) const ROUNDING_SECONDS: i64 = 2;
 const CONCURRENT_ROOTS: usize = 32;
 
-/// A scanned file that has its recorded bytes under a new stamp.
+/// A scanned file whose content matches the record, but whose stamp (size, times and inode) has changed.
 pub(super) struct TouchedFile {
     /// The index of its directory in the scan.
     pub(super) index: usize,
     pub(super) name: String,
     pub(super) digest: EntryDigest,
-    /// The root of its stored entry.
+    /// The root chunk of the file's stored entry.
     pub(super) root: ChildLink,
 }
 
@@ -37,7 +39,8 @@ pub(super) struct ResentFile {
 }
 
 impl TwoWayRound<'_> {
-    /// Returns each of the `files` with its stored date, if it has one. A file whose root is unavailable is left out.
+    /// Returns each of the `files` with its stored modification time, if it has one. Files whose root chunk is
+    /// unavailable are omitted.
     async fn with_stored_dates<F>(&self, files: Vec<F>, root_of: fn(&F) -> ChildLink) -> Vec<(F, Option<FileTime>)> {
         let reads = stream::iter(files).map(|file| async move {
             let date = self.snapshot.reader.modified(root_of(&file)).await;
@@ -47,8 +50,8 @@ impl TwoWayRound<'_> {
         reads.buffer_unordered(CONCURRENT_ROOTS).filter_map(std::future::ready).collect().await
     }
 
-    /// Adds the touched files whose dates were set back to the changes, and records the new stamps of the others. One
-    /// that cannot be checked keeps its old stamp, so that the next scan tries again.
+    /// Adds the touched files whose times were set back to the changes, and records the new stamps of the other touched
+    /// files. A file that cannot be checked keeps its old stamp, so that the next scan tries again.
     pub(super) async fn find_corrected_dates(&self, mut found: FoundChanges) -> io::Result<FoundChanges> {
         if found.touched.is_empty() {
             return Ok(found);
@@ -79,7 +82,8 @@ impl TwoWayRound<'_> {
         let dated = self.with_stored_dates(files, |file| file.root).await;
         let applied = self.folder.with(move |folder| {
             for (file, date) in dated {
-                // A date is no reason to hold anything back, and a file of another user refuses it.
+                // Failing to set a time must not hold up the sync. It fails, for example, on a file that another user
+                // owns.
                 if let Some(Err(error)) = date.map(|date| folder.set_earlier_date(&file, date)) {
                     tracing::debug!(%error, "cannot set the date of a file back");
                 }

@@ -1,4 +1,4 @@
-//! Turns commands and changes into the rounds of a two-way folder, and tells the worker how each went.
+//! Turns commands and file changes into rounds of two-way sync, and reports the outcome of each round to the worker.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -35,38 +35,40 @@ use crate::sync::{
     worker::{DueChanges, RoundCause, RoundEnd, SyncDirection},
 };
 
-/// Rounds that a command waits for while the folder or its name keeps changing under them.
+/// How many times a command repeats its round while the folder or its stored name keeps changing concurrently.
 const MAX_REPEATS: usize = 3;
-/// Growth of the name, in chunks, from which the next commit is prepared ahead. Fewer delay a save by under a second.
+/// When the name has grown by this many chunks, the next commit is prepared in the background. Less growth delays a
+/// save by under a second.
 const WARM_UP_CHUNKS: u64 = 20_000;
 
 #[derive(Debug)]
 pub(in crate::sync) struct TwoWayRounds {
     pub(super) name: TwoWayName,
-    /// The folder's own record, unless it must be read again.
+    /// The record from the folder's own disk, cached between rounds. `None` if it must be read again.
     pub(super) loaded: Option<(TwoWayRecord, DiskAbilities)>,
     /// See [`OpenFolder::must_scan`](super::OpenFolder::must_scan).
     pub(super) must_scan: bool,
-    /// Whether a round since the start has come as far as to store its files.
+    /// Whether any round since the worker started has reached the step of storing files.
     pub(super) has_tried_to_save: bool,
     /// What the last scan could not read, and the number of changes that it left unsent.
     pub(super) unread: BTreeMap<TreePath, (SkipCause, String)>,
     unsent: u64,
-    /// The files that equal stored ones, but could not take over their dots.
+    /// The files that are identical to stored files, but could not adopt their dots, and so must be stored.
     pub(super) must_store: HashSet<TreePath>,
-    /// The entries that were fetched in vain, and why. They are not fetched again until the next retry.
+    /// The entries whose download failed, with the reasons. They are not fetched again until the next retry.
     pub(super) failed: HashMap<Dot, String>,
-    /// What the last whole scan found that only held patterns leave out.
+    /// The entries that, in the last full scan, were excluded only by patterns that the folder no longer has.
     pub(super) withheld: Option<WithheldEntries>,
-    /// The entries that it found to be only in a cloud.
+    /// The number of online-only cloud placeholders that the last full scan found.
     pub(super) placeholders: u64,
     pub(super) read_time: Duration,
     pub(super) backlog: SendBacklog,
-    /// The chunks that the name had at the last warm-up.
+    /// The name's chunk count when a commit was last prepared in the background.
     warm_chunks: u64,
     /// See [`FolderDisk::turn`](super::disk::FolderDisk::turn).
     pub(super) turn: Arc<tokio::sync::Mutex<()>>,
-    /// Whether the user has confirmed that the folder leaves another network, until it is marked as this one's.
+    /// Whether the user has confirmed moving the folder from another network. It stays set until the folder is tagged
+    /// with this network.
     pub(super) takes_over: bool,
 }
 
@@ -93,7 +95,7 @@ impl TwoWayRounds {
 }
 
 impl SyncDirection for TwoWayRounds {
-    /// A program that saves in several steps takes less than the quiet time.
+    /// The quiet period is longer than a program takes to save a file in several steps.
     const PACE: RoundPace = RoundPace {
         quiet: Duration::from_millis(500),
         max_wait: Duration::from_secs(2),
@@ -111,7 +113,8 @@ impl SyncDirection for TwoWayRounds {
 
     fn follow(worker: &mut TwoWayWorker, cause: RoundCause) -> BoxFuture<'_, ()> {
         let mut order = match cause {
-            // A version that deletes the vanished files too ends the question about them.
+            // While deletions await confirmation, scan after each new version too: if it deletes the same files, the
+            // question is moot.
             RoundCause::Version if !worker.record.deletions_wait => TwoWayOrder::background(),
             RoundCause::Version | RoundCause::Changes => worker.due_order(),
         };
@@ -120,7 +123,8 @@ impl SyncDirection for TwoWayRounds {
 }
 
 impl TwoWayWorker {
-    /// Takes all that is due. A batch has the new changes too, so that a save does not wait for the whole backlog.
+    /// Takes all due changes, and the next batch of the backlog. The batch includes the new changes, so that a new save
+    /// does not wait for the whole backlog.
     fn take_changes_and_batch(&mut self) -> (DueChanges, Option<BacklogBatch>) {
         let new = self.take_new_changes();
         let mut reported = new.paths.clone();
@@ -129,7 +133,7 @@ impl TwoWayWorker {
         (self.with_older_changes(new), batch)
     }
 
-    /// Returns the order for a round that looks at all that is due.
+    /// Returns the parameters for a round that examines everything that is due.
     fn due_order(&mut self) -> TwoWayOrder {
         let (mut due, batch) = self.take_changes_and_batch();
         due.paths.extend(self.direction.unread.keys().cloned());
@@ -142,12 +146,13 @@ impl TwoWayWorker {
         TwoWayOrder { batch, ..due.into() }
     }
 
-    /// Runs rounds for a command until the folder is in sync, or cannot come nearer.
+    /// Runs rounds for a command until the folder is in sync, or no further progress is possible.
     async fn answer(&mut self, command: SyncCommand, progress: watch::Sender<JobProgress>) -> Result<RoundReport> {
-        // A confirmation is for the question that the user has seen, and new options may bring up another.
+        // Interpret the command before applying its options. A confirmation answers the question that the user saw, and
+        // new options may raise a different one.
         let mut order = TwoWayOrder { progress, ..self.order_of(&command) };
         self.direction.takes_over = self.is_takeover(&command);
-        // Its options may change what a scan finds.
+        // Discard the backlog, because the command's options may change what a scan finds.
         self.direction.backlog = SendBacklog::default();
         let notes = self.set_options(command.options.clone()).await?;
         let has_stranded = !notes.is_empty();
@@ -169,7 +174,7 @@ impl TwoWayWorker {
             report.notes.push(format!("created {}; no connected machine had it", self.record.name));
             report.warnings.extend(self.namesake_warning());
         }
-        // With other files under the name, the folder goes on to ask whether the two are merged.
+        // If the name already exists with other files, the folder instead goes on to ask whether to merge the two.
         if self.direction.takes_over && is_unknown {
             order.wishes.founds = true;
             order.answer = Some(UserAnswer::GoOn);
@@ -182,7 +187,7 @@ impl TwoWayWorker {
             order.closed = due.closed;
             order.batch = batch;
             let outcome = self.run_round(&mut order).await;
-            // The consent does not cover patterns that arrive later.
+            // The user's consent to send withheld files does not cover patterns that arrive later.
             order.answer.take_if(|answer| matches!(answer, UserAnswer::Send(_)));
             let is_overtaken = match &outcome {
                 Ok(outcome) => !self.revisit.is_empty() && !outcome.is_ahead && !self.record.deletions_wait,
@@ -204,22 +209,25 @@ impl TwoWayWorker {
                     1 => report.notes.push("not included: 1 online-only item".to_owned()),
                     count => report.notes.push(format!("not included: {count} online-only items")),
                 }
-                // The folder's state shows a failure too, while an error would swallow the names of the files.
+                // If the report names unsent files that are now excluded, return it even on failure. An error would
+                // lose those names, and the folder's status shows the failure anyway.
                 return if has_stranded { Ok(report) } else { outcome.map(|_| report) };
             }
         }
     }
 
-    /// Returns whether a command confirms that the folder leaves another network. A new folder has no other question.
+    /// Returns whether a command confirms moving the folder from another network. For a new folder, that is the only
+    /// thing a confirmation can mean.
     fn is_takeover(&self, command: &SyncCommand) -> bool {
         let is_foreign =
             matches!(self.view.borrow().condition, FolderCondition::Failed(FolderSyncError::OtherNetwork(_)));
         command.decision == SyncDecision::Confirm && (is_foreign || !self.record.is_saved())
     }
 
-    /// Returns the warning for a name that is begun while machines are away, which may have begun it too.
+    /// Returns a warning if a name is created while some machines are offline, because they may have created the same
+    /// name.
     fn namesake_warning(&self) -> Option<String> {
-        /// Machines that it names.
+        /// Maximum number of machines that the warning lists.
         const MAX_NAMED: usize = 3;
         let fs = &self.deps.fs;
         let absent = fs.absent_members();
@@ -237,7 +245,8 @@ impl TwoWayWorker {
         ))
     }
 
-    /// A confirmation answers the one question that the folder's state shows.
+    /// Returns the round parameters for a command. A confirmation applies only to the question that the folder's status
+    /// currently shows.
     fn order_of(&self, command: &SyncCommand) -> TwoWayOrder {
         let mut order = TwoWayOrder {
             changed: ChangedPaths::everything(),
@@ -246,7 +255,8 @@ impl TwoWayWorker {
             answer: (command.decision == SyncDecision::Undo).then_some(UserAnswer::Undo),
             ..TwoWayOrder::default()
         };
-        // A `--confirm` has led to the question that `--yes` answers.
+        // An earlier `--confirm` raised the question that `--yes` now answers, so its permission to begin still
+        // applies.
         order.may_begin |=
             matches!(self.view.borrow().condition, FolderCondition::Failed(FolderSyncError::Differs { .. }))
                 && command.yes;
@@ -282,7 +292,7 @@ impl TwoWayWorker {
         order
     }
 
-    /// Returns a note for each chosen path that neither side has.
+    /// Returns a note for each `--only` path that exists neither on disk nor in the store.
     async fn missing_choices(&self) -> Vec<String> {
         let mut notes = Vec::new();
         for path in self.record.options.only.iter().map(|path| path.join("/")) {
@@ -293,7 +303,7 @@ impl TwoWayWorker {
         notes
     }
 
-    /// Runs a round, shows its result, and plans the next.
+    /// Runs a round, updates the folder's status, and schedules the next round.
     pub(super) async fn run_round(&mut self, order: &mut TwoWayOrder) -> Result<TwoWayOutcome> {
         let began = Instant::now();
         tracing::debug!(name = self.record.name, scans_all = order.changed.is_everything(), "a round begins");
@@ -308,7 +318,7 @@ impl TwoWayWorker {
             false => Ok(TwoWayOutcome { is_ahead: true, ..TwoWayOutcome::default() }),
         };
 
-        // Its batch may not be saved.
+        // Discard the backlog, because the batch that this round took from it may not have been saved.
         if !outcome.as_ref().is_ok_and(|outcome| !outcome.is_ahead) {
             self.direction.backlog = SendBacklog::default();
         }
@@ -380,7 +390,8 @@ impl TwoWayWorker {
             self.record.is_stranger = false;
             lock(&folder.0).settings.now.network = Some(mark_of(&self.deps));
         }
-        // After an error of the disk, only the file and the disk can tell how far a step has come.
+        // After a disk error, discard the in-memory record: only the record file and the disk can show how far a step
+        // got.
         let is_sound = !matches!(outcome, Err(FolderSyncError::Disk(_)));
         let closed = folder.with(move |folder| {
             if folder.record.is_new() {

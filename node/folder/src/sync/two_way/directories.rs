@@ -1,4 +1,4 @@
-//! Makes and moves the directories of a folder until they are arranged as the state shows them.
+//! Creates, moves and removes the directories of a two-way folder so that they match the merged state.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -18,26 +18,26 @@ use super::{
     scan::check_length,
 };
 
-/// Directories or files up to which each is synced by itself. Syncing the whole disk costs less than syncing more, but
-/// also waits for other programs' writes.
+/// Up to this many directories or files are fsynced individually. For more, syncing the whole file system is cheaper,
+/// although it also waits for other programs' writes.
 pub(super) const MAX_SINGLE_SYNCS: usize = 16;
 
-/// What the recorded directories are to hold. One that is not named here is left alone.
+/// What each recorded directory should contain after the round. Directories that are not listed here are left alone.
 #[derive(Default, Debug)]
 pub(super) struct DirectoryTargets {
-    /// Each with the number of the directory that it shows.
+    /// Maps each recorded directory to the index of the state's directory that it represents.
     pub(super) shown: HashMap<DirectoryKey, usize>,
-    /// Those that are to go, each after its parent.
+    /// The directories to remove, each listed after its parent.
     pub(super) surplus: Vec<DirectoryKey>,
 }
 
-/// How far a directory of the state has come.
+/// The result of placing one directory of the state on disk.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum DirectoryProgress {
     Placed(DirectoryKey),
-    /// This machine leaves it out.
+    /// This machine excludes the directory.
     Unwanted,
-    /// Something is in its way.
+    /// Another entry is in the directory's way.
     Blocked,
 }
 
@@ -90,7 +90,8 @@ impl OpenFolder {
         Ok(targets)
     }
 
-    /// Notes why a change of another machine is not on the disk. What the user has changed there is scanned first.
+    /// Records why a change from another machine could not be written. If the user has changed that path, it is scanned
+    /// again first.
     pub(super) fn note_unwritten(&mut self, directory: &[String], name: &str, why: &io::Error) {
         self.findings.unwritten += 1;
         match why.kind() {
@@ -121,7 +122,8 @@ impl OpenFolder {
         shown.is_some_and(|shown| shown.name == note.name && Some(shown.parent) == above)
     }
 
-    /// A directory without a dot of its own is there only to hold something.
+    /// Returns whether a directory of the state should exist on this disk. A directory without a dot of its own is
+    /// needed only if something inside it is.
     fn wants(&self, layout: &StateLayout, number: usize, above: &[String]) -> bool {
         let mut open = vec![(number, above.to_vec())];
         while let Some((number, above)) = open.pop() {
@@ -141,7 +143,8 @@ impl OpenFolder {
         false
     }
 
-    /// Returns the recorded directory that shows `shown` in `above`: its `holder`, or a new one.
+    /// Puts the state's directory `shown` into `above` on disk, and returns its key in the record. Reuses `holder`, the
+    /// directory that already represents it, or else creates a new one.
     fn place(
         &mut self,
         layout: &StateLayout,
@@ -156,7 +159,7 @@ impl OpenFolder {
             deleted.filter(|key| layout.number_of(note_of(key).id()).is_none() && note_of(key).name == shown.name);
         let key = match holder.or(deleted.copied()) {
             Some(key) if note_of(&key).parent == above && note_of(&key).name == shown.name => key,
-            // What is excluded stays where it is.
+            // An excluded directory is not moved. Detach it from the state, and create a new directory instead.
             Some(key) if note_of(&key).is_hidden => {
                 let note = DirectoryNote { heads: Vec::new(), ..note_of(&key).clone() };
                 self.record.forget_files(key);
@@ -168,7 +171,8 @@ impl OpenFolder {
                 touched.insert(above);
                 let names = [disk_name.clone(), shown.name.clone()];
                 match holder.map(|key| self.move_directory(key, above, names, touched).map(|()| key)) {
-                    // Its files are then moved one by one, and the old directory is surplus.
+                    // The directory cannot be renamed across devices. Its files are moved one by one instead, and the
+                    // old directory is removed afterwards.
                     Some(Err(why)) if why.kind() == io::ErrorKind::CrossesDevices => {
                         self.make_directory(above, disk_name, shown)?
                     }
@@ -183,7 +187,8 @@ impl OpenFolder {
         }
         if !old.heads.iter().eq(shown.heads()) {
             let mut note = DirectoryNote { heads: shown.heads().cloned().collect(), ..old.clone() };
-            // A directory that the user has deleted must not learn of a move, which saves it from that deletion.
+            // This fails if the user has deleted the directory. The record must then not learn of the move, because a
+            // move that the deletion has not seen preserves the directory.
             let directory = self.open(key)?;
             if old.heads.iter().filter_map(|head| head.mode).max().map(|(_, mode)| mode) != shown.mode() {
                 self.disk.set_mode(&directory, shown.mode())?;
@@ -194,7 +199,8 @@ impl OpenFolder {
         Ok(key)
     }
 
-    /// Returns the name on the disk for `shown`. A directory that has it and belongs elsewhere steps aside.
+    /// Returns the name that `shown` gets on disk. If a directory that belongs elsewhere has that name, it is renamed
+    /// out of the way.
     fn clear_name(
         &mut self,
         layout: &StateLayout,
@@ -237,7 +243,8 @@ impl OpenFolder {
         };
         let directory = self.disk.enter(&above, &disk_name)?;
         let identity = self.disk.identity(&directory);
-        // One that exists may hold only ignored files, which no scan records.
+        // The directory may already exist without being in the record, because scans do not record one that contains
+        // only ignored files.
         match made {
             Ok(()) => self.disk.adopt(&directory, shown.mode(), &Inheritance::of(&above)?)?,
             Err(why)
@@ -279,7 +286,8 @@ impl OpenFolder {
         Ok(())
     }
 
-    /// Fails if a move would carry excluded files out from under their pattern, so that they would be sent.
+    /// Fails if moving a directory from `from` to `to` would take excluded files out of the scope of their pattern, so
+    /// that they would be sent.
     fn check_exclusions(&self, from: &[String], to: &[String]) -> io::Result<()> {
         let mut open = Vec::from_iter(self.filter.has_patterns().then(|| from.to_vec()));
         while let Some(path) = open.pop() {
@@ -299,7 +307,7 @@ impl OpenFolder {
         Ok(())
     }
 
-    /// Records a move that a crash has interrupted, if it has happened.
+    /// Recovers from a crash during a directory move: records the move if it took place on disk.
     pub(super) fn settle_move(&mut self, key: DirectoryKey, new: DirectoryNote) {
         let exists = |note: &DirectoryNote| {
             matches!(self.open(note.parent).and_then(|above| status_in(&above, &note.disk_name)), Ok(Some(_)))
@@ -309,8 +317,8 @@ impl OpenFolder {
         }
     }
 
-    /// Removes those of the `surplus` directories that are empty. One with ignored files stays in the record, so that
-    /// no scan takes it for new.
+    /// Removes the `surplus` directories that are empty. A directory that contains ignored files stays in the record,
+    /// so that scans do not mistake it for a new one.
     pub(super) fn remove_directories(&mut self, surplus: &[DirectoryKey]) -> io::Result<()> {
         let mut touched = HashSet::new();
         for key in surplus.iter().rev().copied() {
@@ -324,7 +332,7 @@ impl OpenFolder {
         self.flush(touched)
     }
 
-    /// Fails unless the directory is empty, apart from what a file manager has cached of its view.
+    /// Removes a directory. Fails unless it is empty, apart from a file manager's cache files.
     fn remove_directory(&self, key: DirectoryKey) -> io::Result<()> {
         let directory = self.open(key)?;
         let path = self.record.path(key);

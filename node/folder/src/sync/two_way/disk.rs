@@ -1,6 +1,7 @@
-//! Reaches into a folder without leaving it: every directory is opened through its parent, and no link is followed.
+//! Accesses the files of a two-way folder without escaping from it: every directory is opened relative to its parent,
+//! and symbolic links are never followed.
 //!
-//! Nothing stays open between rounds, so the disk can be unmounted.
+//! No handle stays open between rounds, so the disk can be unmounted.
 
 use std::{
     ffi::OsStr,
@@ -26,7 +27,8 @@ const MOUNTED: &str = "another disk is mounted there; sync it as a separate fold
 #[derive(Clone, Copy, Debug)]
 pub(super) struct DiskAbilities {
     pub(super) names: NameRules,
-    /// One without modes shows the same for all files, and as a rule has no lasting inodes either.
+    /// Whether the file system stores permission bits. One that does not reports the same mode for all files, and
+    /// usually has no stable inode numbers either.
     pub(super) keeps_modes: bool,
     /// Whether a file can be given a modification time.
     pub(super) keeps_times: bool,
@@ -36,17 +38,18 @@ pub(super) struct DiskAbilities {
 #[derive(Debug)]
 pub(super) struct FolderDisk {
     pub(super) root: Dir,
-    /// Has the record, and the files on their way in and out.
+    /// The folder's `.p2p-sync` directory, which contains the record, incoming files and replaced files.
     pub(super) private: Dir,
     pub(super) abilities: DiskAbilities,
-    /// The private directory, the daemon's data directory, and the synced folders that are mounted inside this one,
-    /// under whatever name a disk accepts for them.
+    /// The directories that are never synced: the private directory, the daemon's data directory, and the synced
+    /// folders that are mounted inside this one. They are listed by identity, because a file system may accept several
+    /// names for them.
     pub(super) reserved: Vec<FileId>,
-    /// The folder's owner, if the daemon can give files away.
+    /// The folder's owner, if the daemon has the privilege to change the owner of files.
     pub(super) owner: Option<(u32, u32)>,
-    /// What the private directory passes on to the files that are written there.
+    /// What files inherit when they are created in the private directory.
     pub(super) staging: Inheritance,
-    /// Makes the next round wait for the threads of one that was dropped, which still have the folder claimed.
+    /// Makes the next round wait for the blocking threads of an interrupted round, which still hold the folder's lock.
     pub(super) turn: Option<tokio::sync::OwnedMutexGuard<()>>,
 }
 
@@ -55,7 +58,8 @@ impl FolderDisk {
     pub(super) fn create(path: &Path) -> io::Result<()> {
         if !path.exists() {
             path.parent().map_or(Ok(()), std::fs::create_dir_all)?;
-            // No version has the mode of the top, which may be all that keeps other users out.
+            // Create the folder as private: versions do not store the top directory's mode, and that may be all that
+            // keeps other users out.
             platform::create_private_directory(path)?;
         }
         let root = Dir::open(path)?;
@@ -63,12 +67,12 @@ impl FolderDisk {
             Err(why) if why.kind() == io::ErrorKind::AlreadyExists => return Ok(()),
             created => created?,
         }
-        // `git add` and `git clean` then leave it alone.
+        // This `.gitignore` makes `git add` and `git clean` leave the private directory alone.
         io::Write::write_all(&mut root.open_directory(TWO_WAY_DIRECTORY)?.create_file(".gitignore", 0o644)?, b"*\n")?;
         root.sync()
     }
 
-    /// Opens a folder that has its private directory.
+    /// Opens and locks a folder. Its private directory must exist.
     pub(super) fn open(path: &Path, data_dir: Option<&Path>, known: Option<DiskAbilities>) -> io::Result<Self> {
         let root = Dir::open(path)?;
         let private = root.open_directory(TWO_WAY_DIRECTORY)?;
@@ -81,20 +85,21 @@ impl FolderDisk {
         Ok(Self { root, private, abilities, reserved, owner, staging, turn: None })
     }
 
-    /// Finds the abilities anew, because another disk may be in its place.
+    /// Detects the file system's abilities again, because a different disk may now be mounted there.
     pub(super) fn probe_again(&mut self) -> io::Result<()> {
         self.abilities = probe(&self.private)?;
         Ok(())
     }
 
-    /// Takes back [`create`](Self::create) for a folder that has not begun, unless something else is in there.
+    /// Undoes [`create`](Self::create) for a folder whose sync never started, unless the private directory has other
+    /// content.
     pub(super) fn remove_private(&self) {
         if self.private.names().is_ok_and(|names| names == [".gitignore"]) {
             let _stays = remove_all(&self.root, TWO_WAY_DIRECTORY.as_ref());
         }
     }
 
-    /// Opens the directory at `path`. Fails with `NotFound` if it is not the one with this `identity`.
+    /// Opens the directory at `path`. Fails with `NotFound` if the directory there does not have the given `identity`.
     pub(super) fn open_path(&self, path: &[String], identity: Option<u64>) -> io::Result<Dir> {
         let top = self.root.open_directory(".")?;
         let found = path.iter().try_fold(top, |above, name| self.enter(&above, name))?;
@@ -102,7 +107,7 @@ impl FolderDisk {
         if is_other { Err(io::ErrorKind::NotFound.into()) } else { Ok(found) }
     }
 
-    /// Opens a subdirectory that may be synced. Fails with `NotFound` if there is something else.
+    /// Opens a subdirectory that may be synced. Fails with `NotFound` if `name` is not a directory.
     pub(super) fn enter(&self, above: &Dir, name: &str) -> io::Result<Dir> {
         let directory = match above.open_directory(name) {
             Err(why) if platform::is_other_kind(&why) => return Err(io::ErrorKind::NotFound.into()),
@@ -111,7 +116,7 @@ impl FolderDisk {
         if self.is_reserved(name, &directory.status()?) {
             return Err(io::Error::other(RESERVED));
         }
-        // Files could not be renamed between it and the private directory.
+        // Mount points are refused, because files could not be renamed between them and the private directory.
         if directory.is_mount_point()? { Err(io::Error::other(MOUNTED)) } else { Ok(directory) }
     }
 
@@ -119,8 +124,8 @@ impl FolderDisk {
         is_two_way_directory(name) || self.reserved.contains(&status.id)
     }
 
-    /// Returns a number that a directory keeps when it is moved, if this disk has one. An inode alone is reused at
-    /// once.
+    /// Returns an identifier that a directory keeps when it is moved, if the file system provides one. The inode number
+    /// alone is not enough, because it is reused at once.
     pub(super) fn identity(&self, directory: &Dir) -> Option<u64> {
         if let Some(id) = directory.unique_id() {
             return Some(id);
@@ -129,13 +134,14 @@ impl FolderDisk {
         Some(short_hash(&[directory.status().ok()?.id.inode, born.as_secs(), born.subsec_nanos().into()]))
     }
 
-    /// Returns the permission bits, where they mean something.
+    /// Returns the permission bits, or `None` for a symbolic link or a file system without modes.
     pub(super) fn mode(&self, status: &FileStatus) -> Option<u32> {
         (self.abilities.keeps_modes && status.kind != FileKind::Symlink).then_some(status.mode & 0o777)
     }
 }
 
-/// Keeps a directory open for a run of files in it, since opening costs seven calls for each level of its path.
+/// Keeps a directory open for consecutive files in it, because opening it costs seven system calls per level of its
+/// path.
 #[derive(Default)]
 pub(super) struct DirectoryCursor(Option<(PathBuf, FileId, Arc<Dir>)>);
 
@@ -143,7 +149,8 @@ impl DirectoryCursor {
     /// As [`FolderDisk::open_path`]. A path must have the same `identity` in all calls.
     pub(super) fn open(&mut self, disk: &FolderDisk, path: &[String], identity: Option<u64>) -> io::Result<Arc<Dir>> {
         let joined = PathBuf::from_iter(path);
-        // Otherwise files would follow a directory into the trash, and count as deleted by a user who never saw them.
+        // Check that the cached directory has not been moved. Otherwise files would follow it into the desktop's trash,
+        // and count as deleted by a user who never saw them.
         let is_in_place = |id: &FileId| path.is_empty() || disk.root.status_of(&joined).is_ok_and(|now| now.id == *id);
         if let Some((last, id, directory)) = &self.0
             && *last == joined
@@ -157,7 +164,8 @@ impl DirectoryCursor {
     }
 }
 
-/// A child process that is being started holds the last round's claim for a moment, so this tries for two seconds.
+/// Locks the private directory, retrying for two seconds. A child process that is being spawned can hold the previous
+/// round's lock for a moment.
 fn claim(private: &Dir) -> io::Result<()> {
     for _ in 0..100 {
         if private.claim() {
@@ -198,7 +206,7 @@ pub(super) fn status_in(directory: &Dir, name: &str) -> io::Result<Option<FileSt
     }
 }
 
-/// Removes an entry with all that is in it. It is for the daemon's own files alone.
+/// Removes an entry recursively. Use it only for the daemon's own files.
 pub(super) fn remove_all(directory: &Dir, name: &OsStr) -> io::Result<()> {
     if directory.status_of(name)?.kind != FileKind::Directory {
         return directory.remove_file(name);

@@ -1,4 +1,5 @@
-//! Watches the files that a swap has moved into the private directory, until no program can write to them any more.
+//! Monitors *displaced* files: files that were replaced by an incoming version and moved into `.p2p-sync`. They are
+//! kept until no program can write to them any more, so that a late write is not lost.
 
 use std::{io, time::Duration};
 
@@ -14,14 +15,14 @@ use super::{
     swap::DISPLACED_ENDING,
 };
 
-/// How long a displaced file stays at least, since a program may have been in the middle of opening it; and how long
-/// where the system cannot tell whether it is open.
+/// The minimum time for which a displaced file is kept, since a program may have been in the middle of opening it.
+/// `BLIND_STAY` applies instead if the system cannot tell whether the file is open.
 pub(super) const MIN_STAY: Duration = Duration::from_secs(1);
 const BLIND_STAY: Duration = Duration::from_secs(86_400);
-/// Bytes of displaced files beyond which the oldest go early.
+/// If the displaced files exceed this many bytes in total, the oldest are deleted early.
 const MAX_BYTES: u64 = 1 << 30;
 
-/// What became of a displaced file at a look.
+/// The result of examining a displaced file.
 enum DisplacedFate {
     Stays,
     Changed,
@@ -29,10 +30,10 @@ enum DisplacedFate {
 }
 
 impl OpenFolder {
-    /// Returns the slots of the displaced files that have changed, and removes those that no longer can. To free
-    /// `needed_bytes`, the oldest go early, unless they have changed or are known to be open.
+    /// Returns the slots of the displaced files that have changed, and deletes those that can no longer change. To free
+    /// `needed_bytes`, the oldest are deleted early, unless they have changed or are known to be open.
     pub(super) fn examine_displaced(&mut self, needed_bytes: u64) -> Vec<u64> {
-        // Slots rise with time.
+        // Slot numbers increase over time, so the oldest files come first.
         let sizes: Vec<_> = self.record.displaced.iter().map(|(slot, file)| (*slot, file.note.size)).collect();
         let total_bytes = sizes.iter().map(|(_, size)| *size).fold(0, u64::saturating_add);
         let mut excess = needed_bytes.max(total_bytes.saturating_sub(MAX_BYTES));
@@ -53,8 +54,8 @@ impl OpenFolder {
         changed
     }
 
-    /// Returns whether a changed file has no time of a write since its swap. It had then changed before, under the
-    /// times that were recorded, which may be bit rot.
+    /// Returns whether a changed displaced file has not been written since it was replaced, judging by its modification
+    /// time. Its content then changed earlier without a change of its times, which may be bit rot.
     pub(super) fn has_changed_silently(&self, slot: u64) -> bool {
         let age = Duration::from_millis(now_milliseconds().abs_diff(self.record.displaced[&slot].since));
         let (place, name) = self.disk.find_displaced(slot);
@@ -62,8 +63,8 @@ impl OpenFolder {
         entry.is_some_and(|entry| !entry.was_written_within(age + COARSE_TICK))
     }
 
-    /// Keeps a changed file from being sent if its path is excluded by now. It goes back as `NAME.~SLOT~`, an editor's
-    /// backup, which is left out with `NAME`.
+    /// Prevents a changed displaced file from being sent if its path is now excluded. The file is moved back as
+    /// `NAME.~SLOT~`, the name of an editor's backup, which is excluded together with `NAME`.
     fn withhold(&self, slot: u64, entry: &DiskEntry) -> io::Result<DisplacedFate> {
         let file = &self.record.displaced[&slot];
         let key = file.heads.first().map_or(Some(TOP), |head| self.record.by_id().get(&head.id).copied());
@@ -97,7 +98,8 @@ impl OpenFolder {
         if !is_final {
             return Ok(DisplacedFate::Stays);
         }
-        // After a crash, a half-removed entry must not count as changed. Under this name it is a leftover.
+        // Rename the entry first, so that after a crash a half-deleted entry counts as a leftover and not as a changed
+        // file.
         let leftover = name.trim_end_matches(DISPLACED_ENDING);
         place.rename_new(&name, leftover)?;
         remove_all(place, leftover.as_ref())?;

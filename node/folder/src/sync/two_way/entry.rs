@@ -1,4 +1,5 @@
-//! What counts as one entry on a disk: a link, a file with its database logs, or a git repository.
+//! Inspects and hashes one *entry* on disk, the unit of two-way sync: a symbolic link, a file with its database logs,
+//! or a git repository.
 
 use std::{
     io,
@@ -22,26 +23,28 @@ use super::{
 /// The hash of an entry's bytes. Unlike a content id, it depends on neither key nor chunker.
 pub(super) type EntryDigest = [u8; 32];
 
-/// Within this time of a write, another may leave a file's times as they are: with fine times, and with FAT's.
+/// A second write within this time of the first may leave a file's times unchanged. `FINE_TICK` applies to file systems
+/// with precise times, and `COARSE_TICK` to FAT.
 const FINE_TICK: Duration = Duration::from_millis(50);
 pub(super) const COARSE_TICK: Duration = Duration::from_millis(2050);
 
-/// An entry at one moment. Every method blocks.
+/// A snapshot of an entry's metadata. Every method blocks.
 #[derive(Debug)]
 pub(super) struct DiskEntry {
     pub(super) kind: StateKind,
-    /// The entry itself under the empty name, then its logs under their endings, or all that is in a repository under
-    /// its path. A directory comes before what is in it.
+    /// The files that make up the entry. The entry itself comes first, with an empty name. It is followed by its
+    /// database logs, named by their suffixes, or by the contents of a repository, named by their paths. A directory
+    /// precedes its contents.
     pub(super) members: Vec<(String, FileStatus)>,
-    /// The endings of a database's files that hold nothing: its index, and empty logs.
+    /// The suffixes of a database's companion files that contain no data: its shared-memory index, and empty logs.
     pub(super) scraps: Vec<&'static str>,
-    /// The path of a lock that git has in it.
+    /// The path of a git lock file in the repository, if there is one.
     pub(super) lock: Option<String>,
 }
 
 impl DiskEntry {
-    /// Looks at `name`, and at the names beside it that `may_exist`. Returns `None` if there is nothing that can be
-    /// synced. Every directory is taken for a repository.
+    /// Inspects `name`, and those of its companion files for which `may_exist` returns `true`. Returns `None` if there
+    /// is nothing that can be synced. Any directory is assumed to be a repository.
     pub(super) fn inspect(directory: &Dir, name: &str, may_exist: &dyn Fn(&str) -> bool) -> io::Result<Option<Self>> {
         let Some(status) = status_in(directory, name)? else { return Ok(None) };
         check_downloaded(&status)?;
@@ -105,7 +108,7 @@ impl DiskEntry {
         if self.kind == StateKind::File { self.status().size } else { 0 }
     }
 
-    /// Returns the endings of the files beside it that belong to it.
+    /// Returns the suffixes of the companion files that belong to the entry, such as database logs.
     pub(super) fn companions(&self) -> impl Iterator<Item = &str> {
         let logs = self.members[1..].iter().filter(|_| self.kind == StateKind::File);
         logs.map(|(ending, _)| &**ending).chain(self.scraps.iter().copied())
@@ -115,12 +118,13 @@ impl DiskEntry {
         self.members.iter().filter(|(_, status)| status.kind != FileKind::Directory)
     }
 
-    /// Returns a hash of its sizes, times and inodes.
+    /// Returns the entry's *stamp*: a hash of the sizes, times and inode numbers of its files.
     pub(super) fn stamp(&self, disk: &FolderDisk) -> u64 {
         let stamps = self.files().map(|(path, FileStatus { size, modified, changed, id, .. })| {
             let inode = if disk.abilities.keeps_modes { id.inode } else { 0 };
             let fields = [*size, inode, modified.0 as u64, modified.1.into(), changed.0 as u64, changed.1.into()];
-            // git touches the objects that it uses again, and a hard link changes their times too.
+            // Use only the size of a git object. git touches objects that it reuses, and creating a hard link changes
+            // their times too.
             let fields = if is_object(path) { &fields[..1] } else { &fields };
             let mut stamp = [0; 32];
             stamp[..8].copy_from_slice(&short_hash(fields).to_le_bytes());
@@ -130,11 +134,12 @@ impl DiskEntry {
         if self.kind != StateKind::Repository {
             return short(group_id(stamps));
         }
-        // A group's id would leave out the index and the objects.
+        // `group_id` is not used for a repository, because it ignores the index and the objects.
         stamps.map(|(path, stamp)| short(blake3::keyed_hash(&stamp, path.as_bytes()).into())).fold(0, u64::wrapping_add)
     }
 
-    /// Returns the stamp, if any write from now on would change it. Call it before the bytes are read.
+    /// Returns the stamp, or `None` if the entry was written so recently that another write might not change it. Call
+    /// this before reading the content.
     pub(super) fn settled_stamp(&self, disk: &FolderDisk) -> Option<u64> {
         let is_coarse = self.status().changed.1.is_multiple_of(10_000_000);
         (!self.was_written_within(if is_coarse { COARSE_TICK } else { FINE_TICK })).then(|| self.stamp(disk))
@@ -146,19 +151,20 @@ impl DiskEntry {
         self.files().any(|(_, status)| now.abs_diff(time(status)) < period)
     }
 
-    /// Reads it, except for git's objects.
+    /// Hashes the entry's content. Git objects are not read.
     pub(super) fn digest(&self, directory: &Dir, name: &str) -> io::Result<EntryDigest> {
         match self.kind {
             StateKind::Repository => repository::digest(self, directory, name),
             StateKind::File | StateKind::Link => {
-                // In this order, a write between the two cannot pass for a checkpoint.
+                // Compute the plain digest first, so that a write between the two hashes cannot be mistaken for a
+                // checkpoint.
                 let plain = self.plain_digest(directory, name)?;
                 Ok(checkpoint::marked(plain, self.hash_checkpointed(directory, name)?))
             }
         }
     }
 
-    /// Returns whether a write-ahead log is its one other member.
+    /// Returns whether the entry is a file whose only other member is a write-ahead log.
     pub(super) fn has_only_log(&self) -> bool {
         self.kind == StateKind::File
             && matches!(&self.members[..], [_, (ending, _)] if ending == DatabaseLog::WriteAhead.ending())
@@ -172,10 +178,10 @@ impl DiskEntry {
         checkpoint::hash_checkpointed(&directory.open_file(name)?, &log)
     }
 
-    /// Returns whether it has the `noted` digest, which may be from version 0.2.
+    /// Returns whether the entry has the `noted` digest, which may be in the format of release 0.2.
     ///
-    /// A repository that has only fetched counts as unchanged. Editors fetch by themselves on idle machines, so sending
-    /// a fetch would conflict with the commits that are made elsewhere. It travels with the next real change.
+    /// A repository that has only fetched counts as unchanged. Editors fetch automatically on idle machines, so sending
+    /// a fetch would conflict with commits made elsewhere. The fetched data is sent with the next real change.
     pub(super) fn has_digest(&self, directory: &Dir, name: &str, noted: Option<EntryDigest>) -> io::Result<bool> {
         Ok(match noted {
             Some(noted) if repository::is_marked(&noted) => {
@@ -215,7 +221,7 @@ impl DiskEntry {
         }
     }
 
-    /// Says why replacing it now would damage it or fail, if it would.
+    /// Returns why the entry is in use, if replacing it now would fail or corrupt it.
     pub(super) fn user(&self, directory: &Dir, name: &str) -> io::Result<Option<String>> {
         if self.kind != StateKind::File {
             return Ok(self.lock.as_ref().map(|lock| format!("git is using it, or has left {lock} behind")));
@@ -227,7 +233,7 @@ impl DiskEntry {
         Ok(is_open_database(&file, name, self.status()).then(|| "a program has this database open".to_owned()))
     }
 
-    /// Returns whether a program has a part of it open for writing, or `None` if the system cannot tell.
+    /// Returns whether a program has any file of the entry open for writing, or `None` if the system cannot tell.
     pub(super) fn has_writer(&self, directory: &Dir, name: &str, open_files: &OpenFiles) -> Option<bool> {
         let mut answer = Some(false);
         for (path, status) in self.files().filter(|(path, status)| status.kind == FileKind::File && !is_object(path)) {
@@ -242,12 +248,12 @@ impl DiskEntry {
     }
 }
 
-/// Fails for a cloud's placeholder, which a read would download.
+/// Fails if the file is a cloud placeholder, because reading it would download it.
 fn check_downloaded(status: &FileStatus) -> io::Result<()> {
     if status.is_placeholder { Err(io::Error::other("all or part of it is online-only; download it")) } else { Ok(()) }
 }
 
-/// The directory that a member is in.
+/// The directory that contains one of an entry's files.
 pub(super) enum MemberDirectory<'a> {
     OfEntry(&'a Dir),
     InRepository(Dir),

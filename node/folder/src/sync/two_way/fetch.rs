@@ -1,4 +1,4 @@
-//! Writes an entry of the state into a slot of the private directory.
+//! Downloads an entry into a *slot*: a numbered staging file or directory in the folder's `.p2p-sync` directory.
 
 use std::{fs::File, io, sync::Arc};
 
@@ -36,21 +36,21 @@ use super::{
 };
 use crate::sync::intake::SMALL_BYTES;
 
-/// Bytes per visit of a blocking thread.
+/// How many bytes are written per task on the blocking thread pool.
 const WRITE_BYTES: usize = 1 << 20;
-/// Files of one repository that are fetched at once.
+/// How many files of one repository are fetched concurrently.
 const CONCURRENT_MEMBERS: usize = 8;
 
-/// An entry on this disk from which bytes can be taken.
+/// An entry on this disk whose content a download can reuse.
 #[derive(Clone, Debug)]
 pub(super) struct LocalSource {
-    /// The path of its directory, or `None` for the private one.
+    /// The path of the entry's directory, or `None` for the private directory.
     pub(super) directory: Option<TreePath>,
     pub(super) name: String,
     pub(super) digest: Option<EntryDigest>,
 }
 
-/// One entry on its way to the disk. Cheap to clone.
+/// Downloads one entry into its slot. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct SlotWriter {
     pub(super) disk: Arc<FolderDisk>,
@@ -58,31 +58,32 @@ pub(super) struct SlotWriter {
     pub(super) progress: watch::Sender<JobProgress>,
     pub(super) slot: u64,
     pub(super) kind: StateKind,
-    /// That of the directory which the entry is meant for.
+    /// What the entry inherits from its target directory.
     pub(super) inheritance: Arc<Inheritance>,
-    /// A file that the record has with the same content.
+    /// A local file that has the same content, according to the record.
     pub(super) equal: Option<Arc<LocalSource>>,
-    /// The entry whose place it takes, or whose conflict copy it is.
+    /// The local entry that this one replaces, or of which it is a conflict copy.
     pub(super) replaced: Option<Arc<LocalSource>>,
-    /// `None` in a small round, which may be overtaking a download to the same place.
+    /// The name stem of the partial files from which an interrupted download can resume. `None` in a round for small
+    /// files, which may be overtaking a download to the same path.
     pub(super) partial: Option<PartialStem>,
-    /// Whether it belongs to a long transfer.
+    /// Whether the download is part of a long transfer.
     pub(super) is_bulk: bool,
-    /// Whether each file is synced, or else the caller syncs the disk.
+    /// Whether each file is fsynced individually. Otherwise the caller syncs the whole file system.
     pub(super) syncs: bool,
 }
 
-/// A file of an entry that is whole on the disk.
+/// A file of an entry that has been completely written to disk.
 #[derive(Debug)]
 pub(super) struct WrittenMember {
     path: String,
     digest: EntryDigest,
-    /// The partial that has it, if it is not in the slot yet.
+    /// The name of the partial file that has the content, if that is not in the slot yet.
     partial: Option<String>,
 }
 
 impl SlotWriter {
-    /// Writes all files of `content`. Its slot is whole only after [`fill_slot`](Self::fill_slot).
+    /// Writes all files of `content`. The slot is complete only after [`fill_slot`](Self::fill_slot).
     pub(super) async fn write(&self, content: &EntryContent) -> io::Result<Vec<WrittenMember>> {
         if content.kind != StateKind::Repository {
             return self.write_members(content.links("").collect(), content.mode).await;
@@ -98,7 +99,7 @@ impl SlotWriter {
         self.write_members(missing, None).await
     }
 
-    /// Moves the `members` from their partials into the slot, and returns the entry's digest. Blocks.
+    /// Moves the `members` from their partial files into the slot, and returns the entry's digest. Blocks.
     pub(super) fn fill_slot(&self, members: &[WrittenMember]) -> io::Result<EntryDigest> {
         for member in members {
             if let Some(partial) = &member.partial {
@@ -108,7 +109,8 @@ impl SlotWriter {
         }
         let (private, slot) = self.locate("")?;
         if self.kind == StateKind::Repository {
-            // The digest is taken afterwards, so these settings are no change to send back.
+            // Adapt the repository's settings to this disk before taking the digest, so that they do not count as a
+            // change to send back.
             let abilities = self.disk.abilities;
             let disk = platform::GitDisk {
                 keeps_modes: abilities.keeps_modes,
@@ -123,7 +125,7 @@ impl SlotWriter {
         DiskEntry::at(&private, &slot)?.ok_or(io::ErrorKind::NotFound)?.digest(&private, &slot)
     }
 
-    /// `mode` is that of the entry's own file.
+    /// Writes the `members` concurrently. `mode` applies only to the entry's main file.
     async fn write_members(&self, members: MemberLinks, mode: Option<u32>) -> io::Result<Vec<WrittenMember>> {
         let written = stream::iter(members).map(|(path, link)| {
             let mode = mode.filter(|_| path.is_empty());
@@ -136,7 +138,8 @@ impl SlotWriter {
         locate_member(self.kind, &self.disk.private, &self.slot.to_string(), path)
     }
 
-    /// Fails for a cloud's placeholder, which a read would download.
+    /// Returns the directory and name of the member `path` of a local `source`. Fails for a cloud placeholder, because
+    /// reading it would download it.
     fn locate_in(&self, source: &Option<Arc<LocalSource>>, path: &str) -> io::Result<(Dir, String)> {
         let source = source.as_ref().ok_or(io::ErrorKind::NotFound)?;
         let directory = source.directory.as_ref().map(|path| self.disk.open_path(path, None)).transpose()?;
@@ -148,8 +151,8 @@ impl SlotWriter {
         Ok((above.open_directory(".")?, name))
     }
 
-    /// Makes a repository's directories, and links the objects that the old one seems to have. Returns the other
-    /// files, and those objects.
+    /// Creates a repository's directories, and hard-links the objects that the replaced repository appears to have.
+    /// Returns the files that must be fetched, and the linked objects.
     fn lay_out_repository(
         &self,
         members: Vec<RepositoryMember>,
@@ -183,8 +186,8 @@ impl SlotWriter {
         Ok((missing, linked))
     }
 
-    /// Checks a linked object, whose name says nothing about a bad sector or ransomware. Returns it if it must be
-    /// fetched after all.
+    /// Verifies the content of a hard-linked object, because a bad sector or ransomware may have changed it under the
+    /// same name. If it differs, unlinks it and returns it so that it is fetched.
     async fn unlink_if_different(&self, path: String, stored: EntryContent) -> io::Result<Option<(String, ChildLink)>> {
         let opened = self.in_slot(&path, |above, name| above.open_file(name)).await;
         if let Ok(file) = opened
@@ -207,7 +210,8 @@ impl SlotWriter {
         unblock(move || writer.locate(&path).and_then(|(above, name)| work(&above, name))).await
     }
 
-    /// Opens what this disk may have of the member at `path`. Blocks.
+    /// Opens the local files that may contain chunks of the member at `path`: its partial file, and the file that it
+    /// replaces. Blocks.
     fn disk_sources(&self, path: &str, partial: Option<&str>) -> DiskSources {
         let mut sources = DiskSources::default();
         if let Some(partial) = partial {
@@ -247,7 +251,7 @@ impl SlotWriter {
             }
         }
         let written = self.write_pieces(&path, partial.as_deref(), pieces, metadata).await;
-        // A file that has filled the disk must go before the record is written.
+        // Delete a partial file that has filled the disk, so that the record can still be written.
         if let Err(why) = &written
             && matches!(why.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
             && let Some(partial) = partial.clone()
@@ -258,7 +262,7 @@ impl SlotWriter {
         Ok(WrittenMember { path, digest: written?, partial })
     }
 
-    /// Writes the member at `path` into its `partial`, or without one into the slot.
+    /// Writes the member at `path` into its `partial` file or, if it has none, directly into the slot.
     async fn write_pieces(
         &self,
         path: &str,
@@ -290,7 +294,7 @@ impl SlotWriter {
                     (None, None) => ContentWriter::of_empty(writer.create(&path)?.into()),
                 };
                 append(&output, &mut hasher, &batch)?;
-                // The disk then works while the rest of the batch is fetched.
+                // Start writeback now, so that the disk works while the rest is being fetched.
                 platform::start_writeback(output.file(), hasher.count() - bytes as u64..hasher.count());
                 if is_last {
                     writer.finish(output.finish(hasher.count())?, metadata)?;
@@ -305,7 +309,7 @@ impl SlotWriter {
         }
     }
 
-    /// Writes an entry that is one file of these `pieces`. Blocks.
+    /// Writes an entry that consists of a single file with the content `pieces`. Blocks.
     pub(super) fn write_whole(&self, pieces: &[Bytes], metadata: FileMetadata) -> io::Result<EntryDigest> {
         let output = ContentWriter::of_empty(self.create("")?.into());
         let mut hasher = blake3::Hasher::new();
@@ -325,7 +329,8 @@ impl SlotWriter {
         if self.syncs { platform::sync_file(file) } else { platform::sync_file_in_batch(file) }
     }
 
-    /// Copies the equal file, which shares its blocks where the disk can. Returns `None` if it has changed.
+    /// Copies the local file that has the same content, sharing its blocks if the file system supports that. Returns
+    /// `None` if that file has changed.
     fn copy_source(&self, path: &str, metadata: FileMetadata) -> io::Result<Option<EntryDigest>> {
         let Ok(mut source) = self.locate_in(&self.equal, path).and_then(|(above, name)| above.open_file(name)) else {
             return Ok(None);

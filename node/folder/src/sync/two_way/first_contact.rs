@@ -1,4 +1,4 @@
-//! A folder's first meeting with its name, which deletes nothing.
+//! Handles the first sync of a folder with an existing name. This first sync deletes nothing.
 
 use std::fmt;
 
@@ -21,7 +21,8 @@ pub struct FirstContact {
 }
 
 impl FirstContact {
-    /// Compares a scan in which the files have been read that equal stored ones.
+    /// Compares a scan with the stored state. Exactly those scanned files that equal their stored files must have been
+    /// read already.
     pub(super) fn of(scan: &FolderScan, layout: &StateLayout) -> Self {
         let mut counts = Self::default();
         for scanned in &scan.directories {
@@ -39,7 +40,7 @@ impl FirstContact {
         Self { only_stored: stored.saturating_sub(counts.equal + counts.different), ..counts }
     }
 
-    /// Returns whether both sides have files, and they differ.
+    /// Returns whether joining needs the user's consent: both sides have files, and these differ.
     pub(super) fn needs_consent(&self) -> bool {
         let common = self.equal + self.different;
         common + self.only_here > 0
@@ -59,10 +60,10 @@ impl fmt::Display for FirstContact {
 }
 
 impl TwoWayRecord {
-    /// Fills an empty record with the version that the folder came from. Files that are unchanged since then follow
-    /// the name, and missing ones are fetched.
+    /// Fills an empty record with `base`, the version that the folder came from. Files that are unchanged since that
+    /// version are then updated from the store, and missing files are fetched.
     pub(super) fn begin_at(&mut self, base: &StateLayout, now: &StateLayout) {
-        // The dots of a version from before the name was two-way mean nothing to the state.
+        // If `base` predates the name's conversion to two-way sync, its dots are meaningless in the current state.
         let is_merged = now.state.seen.covers(&base.state.seen);
         for (key, shown) in (0..).zip(&base.directories) {
             let is_still_there = || now.find(&base.path(key as usize)).is_some();

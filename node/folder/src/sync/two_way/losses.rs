@@ -1,4 +1,4 @@
-//! Finds the recorded entries that a scan has not found, and explains each to the deletion guard. Pure.
+//! Finds the recorded entries that are missing from a scan, and classifies each for the deletion guard. Does no I/O.
 
 use std::collections::{HashMap, HashSet};
 
@@ -14,20 +14,21 @@ use super::{
 };
 use crate::sync::plan::{LocalLosses, LossCause, ordinary_checkouts};
 
-/// A recorded file, by its directory and its name on the disk.
+/// Identifies a recorded file by its directory and its name on disk.
 pub(super) type RecordedName = (DirectoryKey, String);
 
 /// The recorded entries that a scan has not found.
 #[derive(Default, Debug)]
 pub(super) struct FolderLosses {
     pub(super) files: LocalLosses<RecordedName>,
-    /// Each after its parent, with whether it is excused.
+    /// The missing directories, each listed after its parent. The flag is set if the absence does not count as a
+    /// deletion.
     pub(super) directories: Vec<(DirectoryKey, bool)>,
-    /// The files with content that the folder still has.
+    /// The number of non-empty files that the folder still has.
     pub(super) left: u64,
-    /// The files whose bytes have turned up under another name.
+    /// The missing files whose content has appeared under another name, by digest.
     pub(super) moved: HashMap<EntryDigest, Vec<RecordedName>>,
-    /// The directories whose losses are part of an ordinary commit or checkout, and so of no question.
+    /// The directories whose missing files result from an ordinary git commit or checkout, and so need no confirmation.
     pub(super) checked_out: HashSet<DirectoryKey>,
 }
 
@@ -45,7 +46,8 @@ pub(super) fn live_dots<'a>(layout: &'a StateLayout, head: &DirectoryHead) -> &'
     layout.state.directories.get(&head.id).map_or(&[], |now| &now.head.dots)
 }
 
-/// Returns whether a directory is a work tree whose repository has a new commit or checkout, or has staged something.
+/// Returns whether a directory is a git work tree whose repository has a new commit, a new checkout or newly staged
+/// changes.
 fn has_new_work(record: &TwoWayRecord, scanned: &DirectoryOnDisk) -> bool {
     let read = scanned.files.get(".git").and_then(|file| file.read.as_deref());
     let noted = scanned.key.and_then(|key| record.file(key, ".git")?.digest);
@@ -55,7 +57,8 @@ fn has_new_work(record: &TwoWayRecord, scanned: &DirectoryOnDisk) -> bool {
 }
 
 impl FolderLosses {
-    /// Unless the scan `is_complete`, with every changed file read, no loss is taken for a part of a checkout.
+    /// Finds the entries that are missing from `scan`. They are attributed to a git checkout only if `is_complete` is
+    /// set, which means that every changed file was read.
     pub(super) fn of(record: &TwoWayRecord, scan: &FolderScan, layout: &StateLayout, is_complete: bool) -> Self {
         let mut losses = Self { left: record.file_count(), ..Self::default() };
         let mut emptied = Vec::new();
@@ -104,8 +107,8 @@ impl FolderLosses {
         losses
     }
 
-    /// Returns the recorded files that are gone, and notes the directories that are. `arrived` counts the files that
-    /// were read, by their digests.
+    /// Returns the recorded files that are missing, each with its cause, and adds the missing directories to `self`.
+    /// `arrived` counts the files that were read, by digest.
     fn explain_gone(
         &mut self,
         record: &TwoWayRecord,
@@ -113,7 +116,8 @@ impl FolderLosses {
         layout: &StateLayout,
         mut arrived: HashMap<EntryDigest, u64>,
     ) -> Vec<(RecordedName, LossCause)> {
-        // A directory that another machine has moved meanwhile is saved from this deletion, with all that is in it.
+        // If another machine has concurrently moved a directory, the move wins: neither the directory nor its contents
+        // are deleted.
         let is_moved = |head: &DirectoryHead| live_dots(layout, head).iter().any(|dot| !head.dots.contains(dot));
         let mut saved = HashSet::new();
         let mut files: Vec<_> = scan.gone_files(record).collect();
@@ -157,8 +161,9 @@ impl FolderLosses {
         gone
     }
 
-    /// Takes out of `scan` what was read of a changed repository and its work tree, if files have vanished there. Half
-    /// of a checkout would leave the other machines with a tree that git refuses to switch.
+    /// Holds back a changed repository and its work tree, by discarding what `scan` has read of them, if deletions
+    /// there await confirmation. Sending half of a checkout would leave the other machines with a tree that git refuses
+    /// to switch.
     pub(super) fn hold_back_checkouts(&self, record: &TwoWayRecord, scan: &mut FolderScan) {
         let keys: HashSet<_> = self.files.guarded.iter().map(|(key, _)| *key).collect();
         let above = keys.iter().flat_map(|key| record.upwards(*key).map(|note| note.parent));

@@ -1,8 +1,9 @@
-//! Gives arriving entries their owner, group, ACL and mode. Every function blocks.
+//! Sets the owner, group, ACL and mode of incoming entries. Every function blocks.
 //!
-//! A file is written in the private directory, so the system cannot apply the rules of the directory that it is meant
-//! for (acl(5), "Object creation and default ACLs"). They are applied here. Metadata that the disk refuses never blocks
-//! content: the record has the mode that was read back, so the refusal is not sent as a change either.
+//! An incoming file is written in the private directory, so the system cannot apply the inheritance rules of its target
+//! directory (acl(5), "Object creation and default ACLs"). This module applies them instead. If the disk refuses
+//! metadata, the content is still written. The record stores the mode that was read back, so the refusal is not sent as
+//! a change either.
 
 use std::{io, path::Path};
 
@@ -17,7 +18,7 @@ const ACCESS_ACL: &[u8] = b"system.posix_acl_access";
 const DEFAULT_ACL: &[u8] = b"system.posix_acl_default";
 const SET_GROUP_ID: u32 = 0o2000;
 
-/// What a directory passes on to the entries that are created in it.
+/// The group and the default ACL that new entries inherit from a directory.
 #[derive(Clone, Default, Debug)]
 pub(super) struct Inheritance {
     group: Option<u32>,
@@ -32,14 +33,15 @@ impl Inheritance {
     }
 }
 
-/// Returns the group that a directory with this `status` gives to new entries. On macOS every directory gives its own.
+/// Returns the group that new entries inherit from a directory with this `status`, if any. On macOS they always inherit
+/// the directory's group.
 pub(super) fn inherited_group(status: &FileStatus) -> Option<u32> {
     (status.mode & SET_GROUP_ID != 0 || cfg!(target_os = "macos")).then_some(status.owner.1)
 }
 
 impl FolderDisk {
-    /// Applies the nine permission bits that a peer has sent, if the disk allows it. The owner keeps those that syncing
-    /// needs.
+    /// Applies the nine permission bits that a peer has sent, if the disk allows it. The owner always keeps the
+    /// permissions that syncing needs.
     pub(super) fn set_mode(&self, entry: &impl FileHandle, mode: Option<u32>) -> io::Result<()> {
         if !self.abilities.keeps_modes {
             return Ok(());
@@ -51,15 +53,17 @@ impl FolderDisk {
         Ok(())
     }
 
-    /// Gives a new entry the folder's owner, and what it would get if it were created with `mode` in a directory with
-    /// this `inheritance`. Fails if the ACL cannot be set, because that may be all that keeps a user out.
+    /// Gives a new entry the folder's owner, and the group, ACL and mode that it would get if it were created with
+    /// `mode` in a directory with this `inheritance`. Fails if the ACL cannot be set, because that may be all that
+    /// keeps a user out.
     pub(super) fn adopt(
         &self,
         entry: &impl FileHandle,
         mut mode: Option<u32>,
         inheritance: &Inheritance,
     ) -> io::Result<()> {
-        // The entry has what the private directory passes on, which must be undone if its own directory does not.
+        // The entry has inherited the private directory's group. That must be undone if the target directory does not
+        // pass on a group.
         let has_wrong_group = inheritance.group.is_none() && self.staging.group.is_some();
         let own_group = self.owner.map(|(_, group)| group).or(has_wrong_group.then(platform::current_group));
         if let Some(group) = inheritance.group.or(own_group) {
@@ -76,13 +80,13 @@ impl FolderDisk {
             let names = if is_directory { &[ACCESS_ACL, DEFAULT_ACL][..] } else { &[ACCESS_ACL] };
             for name in names {
                 let changed = entry.set_extended_attribute(name, acl);
-                // Removing fails if the entry has none.
+                // Ignore errors when removing an ACL, because that fails if the entry has none.
                 if acl.is_some() {
                     changed?;
                 }
             }
             if acl.is_some() {
-                // The ACL has set the mode to the widest that a new entry may have.
+                // Setting the ACL has changed the mode to the widest that a new entry may have, so use that as a mask.
                 mode = Some(mode.unwrap_or(if is_directory { 0o777 } else { 0o666 }) & entry.status()?.mode);
             }
         }
@@ -90,15 +94,15 @@ impl FolderDisk {
     }
 }
 
-/// Returns whether an entry gives more access than the `wanted` mode does. The group's right to write is exempt, because
-/// a daemon that does not own a folder needs it.
+/// Returns whether the mode `on_disk` grants more access than the `wanted` mode. Group write permission is ignored,
+/// because a daemon that does not own the folder needs it.
 fn is_wider(on_disk: Option<u32>, wanted: Option<u32>) -> bool {
     on_disk.zip(wanted).is_some_and(|(on_disk, wanted)| on_disk & !wanted & 0o057 != 0)
 }
 
 impl OpenFolder {
-    /// Returns the names of the files in a directory that have a wider mode than is stored, and that belong to another
-    /// user. The empty name is the directory itself, whose stored mode is `own_mode`.
+    /// Returns the names of the files in a directory whose mode is more permissive than the stored one, and that
+    /// another user owns. An empty name stands for the directory itself, whose stored mode is `own_mode`.
     pub(super) fn refused_modes(&self, key: DirectoryKey, own_mode: Option<u32>) -> Vec<String> {
         let files = self.record.visible_files(key).filter(|(_, note)| is_wider(note.disk_mode, note.mode));
         let mut names: Vec<_> = files.map(|(name, _)| name.clone()).collect();

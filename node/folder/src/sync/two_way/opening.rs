@@ -1,4 +1,5 @@
-//! Opens a folder for a round, and notices if it is not the one that the last round left.
+//! Opens a two-way folder for a sync round, and detects whether it was copied, restored or replaced since the last
+//! round.
 
 use std::{
     io::ErrorKind,
@@ -20,7 +21,7 @@ use crate::sync::{
 };
 
 impl TwoWayWorker {
-    /// Opens the folder with its record, and finishes what a crash has interrupted.
+    /// Opens the folder and its record, and completes any step that a crash has interrupted.
     pub(super) async fn open(&mut self, may_begin: bool) -> Result<SharedFolder> {
         let SyncRecord { name, options, .. } = self.record.clone();
         let path = self.record.path();
@@ -43,7 +44,8 @@ impl TwoWayWorker {
         let access = self.view.borrow().record_access.clone();
         let mut watcher = self.watcher.clone();
         let opened = unblock(move || {
-            // This comes first, because the other network's daemon may have the folder claimed for hours.
+            // Check the network before taking the folder's lock, because another network's daemon may hold that lock
+            // for hours.
             if loaded.is_none() && !claim.admits(network_of(&path).as_ref()) {
                 return Ok(None);
             }
@@ -90,11 +92,12 @@ impl TwoWayWorker {
             filter.set_memory(settings.now.remembered.clone());
             let is_own = settings.now.network.as_ref() == Some(&claim.own);
             let is_stranger = !record.is_new() && (was_stranger || !is_own && (!is_resumed || claim.takes_over));
-            // An unmarked record may be another network's, until a round shows that this one knows it.
+            // An untagged record may belong to another network. It is tagged only after a round shows that this network
+            // knows its changes, or if the user confirms.
             if !is_stranger || claim.takes_over {
                 settings.now.network = Some(claim.own);
             }
-            // A first sync that is refused leaves nothing behind.
+            // Do not save the settings of a new folder yet, so that a first sync that is refused leaves nothing behind.
             if !record.is_new() && !is_own {
                 settings.save(&disk.private)?;
             }
@@ -137,12 +140,13 @@ impl TwoWayWorker {
         self.direction.takes_over = false;
         self.record.is_stranger = is_stranger;
         self.record.network.clone_from(&folder.settings.now.network);
-        // A copy may be partial, so the guard asks about any file that it lacks.
+        // A copied or restored folder may be incomplete, so any missing file needs confirmation before it is deleted.
         self.record.deletions_wait |= is_copy;
         self.record.may_be_partial |= is_copy;
         self.record.private_identity = identity;
         self.watcher = folder.watcher.clone();
-        // Until a whole scan, a record that was read anew has neither watches nor patterns.
+        // After the record is reloaded, there are no watches or patterns until the next full scan, so discard the
+        // backlog.
         if folder.must_scan {
             self.direction.backlog = SendBacklog::default();
         }

@@ -1,7 +1,8 @@
-//! Small changes overtake large ones.
+//! Syncs small changes of a two-way folder while a long transfer is running, so that the transfer does not delay them.
 //!
-//! A transfer only reads files or fills slots, so other rounds can run meanwhile. They take small changes that it does
-//! not have. The round that was overtaken then looks at the folder again, and uses those of its files that still fit.
+//! A transfer only reads files or fills staging slots, so other rounds can run at the same time. They handle the small
+//! changes that are not part of the transfer. The round that was overtaken then examines the folder again, and uses
+//! those of its transferred files that are still valid.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -39,7 +40,7 @@ use crate::sync::{
     worker::{AwaitedWork, RoundCause},
 };
 
-/// What a change on the disk replaces, and in which directory.
+/// The base of a local change: the dots that it replaces, and the identity of its directory.
 #[derive(PartialEq, Eq, Debug)]
 struct ChangeBase {
     identity: Option<u64>,
@@ -63,7 +64,7 @@ struct SentFile {
 #[derive(Default, Debug)]
 pub(super) struct LongTransfer {
     sending: HashMap<TreePath, SentFile>,
-    /// The smallest of those, which need not wait for the others: a note among photos.
+    /// The smallest files in `sending`. They are sent by a separate round instead of waiting for the large files.
     hurried: HashSet<TreePath>,
     receiving: HashSet<Dot>,
     slots: Range<u64>,
@@ -79,7 +80,7 @@ impl LongTransfer {
         }
         let mut smallest = changed.to_vec();
         keep_smallest(scan, &mut smallest, |_, _| true);
-        // Of many equally small files, none deserves a round of its own.
+        // If all files are small, or very many are, a separate round for some of them gains nothing.
         if smallest.len() < changed.len().min(SMALL_FILES) {
             transfer
                 .hurried
@@ -93,7 +94,8 @@ impl LongTransfer {
         Self { receiving, slots, ..Self::default() }
     }
 
-    /// Leaves the changes in `found` that may pass, and returns whether another small round would find more.
+    /// Keeps only those changes in `found` that may overtake this transfer. Returns whether another small round would
+    /// find more.
     pub(super) fn leave_small_changes(&self, found: &mut FoundChanges) -> bool {
         let count = found.changed.len() + mem::take(&mut found.changed_slots).len();
         let is_free = |path: &TreePath, file: &ScannedFile| {
@@ -101,7 +103,7 @@ impl LongTransfer {
             self.hurried.contains(path) || !self.sending.get(path).is_some_and(is_as_sent)
         };
         let allowance = keep_smallest(&found.scan, &mut found.changed, is_free);
-        // The files that are not read may be ones that have moved.
+        // Defer deletions: a file that seems deleted may have been moved to one of the paths that were not read.
         found.has_more |= found.changed.len() < count || !self.sending.is_empty();
         allowance.is_used_up()
     }
@@ -114,7 +116,8 @@ impl LongTransfer {
     }
 }
 
-/// Leaves the smallest of the `changed` files that are free, as far as they fit into the allowance that it returns.
+/// Keeps only the smallest of the `changed` files for which `is_free` holds, as many as fit into one small round's
+/// budget. Returns that budget.
 fn keep_smallest(
     scan: &FolderScan,
     changed: &mut Vec<(usize, String)>,
@@ -132,7 +135,7 @@ fn keep_smallest(
     allowance
 }
 
-/// The stored files of an upload that was overtaken.
+/// The files that an upload has read and stored while other rounds overtook it.
 pub(super) struct FinishedReads {
     transfer: Arc<LongTransfer>,
     reads: HashMap<TreePath, Box<ReadEntry>>,
@@ -153,7 +156,8 @@ impl FinishedReads {
         Self { transfer, reads }
     }
 
-    /// Gives the changes of a new scan their content, unless they now replace something that its author never saw.
+    /// Attaches the uploaded content to the matching changes of a new scan. Skips a change whose base has changed,
+    /// because it would now replace something that its author never saw.
     pub(super) fn carry_into(mut self, found: &mut FoundChanges, folder: &mut OpenFolder) {
         found.changed.retain(|(index, name)| {
             let scanned = &mut found.scan.directories[*index];
@@ -174,14 +178,16 @@ impl FinishedReads {
 }
 
 impl TwoWayRound<'_> {
-    /// Waits for a `transfer`, and runs small rounds meanwhile. If there were any, it also returns what `describe` has
-    /// said before them, and the caller must [`catch_up`](Self::catch_up).
+    /// Waits for a `transfer`, and runs rounds for small changes in the meantime. If any ran, also returns the
+    /// description of the transfer that `describe` gave before them, and the caller must then call
+    /// [`catalogue_sync`](Self::catalogue_sync).
     pub(super) async fn let_others_pass<T>(
         &mut self,
         mut transfer: BoxFuture<'static, T>,
         describe: impl FnOnce(&OpenFolder) -> LongTransfer,
     ) -> Result<(T, Option<Arc<LongTransfer>>)> {
-        // A user's answer is about the folder as this round has found it.
+        // No round may overtake one that carries a user's answer, because the answer applies to the folder as that
+        // round found it.
         let is_plain = self.order.overtakes.is_none() && self.order.answer.is_none() && !self.order.only_sends;
         let may_be_passed = is_plain && self.snapshot.is_published && lock(&self.folder.0).record.is_joined;
         tokio::select! {
@@ -205,7 +211,8 @@ impl TwoWayRound<'_> {
                 () = &mut transfer => break,
                 cause = news => cause,
             };
-            // The small round is never cancelled, and may need permits that the transfer holds.
+            // Keep polling the transfer: the small round is never cancelled, and may need semaphore permits that the
+            // transfer holds.
             tokio::select! {
                 biased;
                 search_time = self.overtake(described.clone(), cause) => pause = Some(pause_after(search_time?)),
@@ -215,7 +222,7 @@ impl TwoWayRound<'_> {
         Ok((transfer.take_output().expect("the loop ends with it"), pause.map(|_| described)))
     }
 
-    /// Runs a small round, and returns its search time.
+    /// Runs a round for small changes, and returns the time that it spent searching for changes.
     fn overtake(&mut self, transfer: Arc<LongTransfer>, cause: RoundCause) -> BoxFuture<'_, Result<Duration>> {
         async move {
             let _upload_rests = self.pace.hold().await;
@@ -225,7 +232,7 @@ impl TwoWayRound<'_> {
                 RoundCause::Version => TwoWayOrder::background(),
             };
             order.wishes.encrypts = self.order.wishes.encrypts;
-            // A whole round sees to all that this one leaves out, and reports its failures.
+            // The next regular round handles everything that this round skips, and reports any failures.
             self.worker.revisit.merge(order.changed.clone());
             lock(&self.worker.inbox.pending).closed.extend(order.closed.iter().cloned());
             let Ok(snapshot) = self.worker.direction.name.snapshot(&order.wishes).await else {
@@ -239,7 +246,7 @@ impl TwoWayRound<'_> {
             let mut round = TwoWayRound::new(self.worker, self.folder, &order, snapshot);
             let outcome = round.run().await;
             let search_time = round.search_time;
-            // Small saves must not hide that the transfer hangs.
+            // Restore the time of the last progress, so that small saves do not hide a transfer that hangs.
             lock(&self.worker.save_watch).set_last_step(last_step);
             self.worker.direction.unread = unread;
             lock(&self.folder.0).findings.skipped = skipped;
@@ -252,14 +259,15 @@ impl TwoWayRound<'_> {
             match outcome {
                 Ok(outcome) if outcome.receipt.is_some() => {
                     self.worker.schedule.count_version(Instant::now());
-                    // A directory that has moved is listed only by the round after the move.
+                    // Request another round, because the contents of a moved directory are listed only in the round
+                    // after the move.
                     let unlisted = mem::take(&mut lock(&self.folder.0).findings.revisit);
                     if !unlisted.is_empty() {
                         self.worker.inbox.report(unlisted.paths().cloned());
                     }
                 }
                 Ok(_) => {}
-                // The record must be read again.
+                // After a disk error the record must be reloaded, so the outer round fails too.
                 Err(why @ FolderSyncError::Disk(_)) => return Err(why),
                 Err(error) => tracing::debug!(%error, "small changes cannot pass a transfer"),
             }
@@ -268,7 +276,8 @@ impl TwoWayRound<'_> {
         .boxed()
     }
 
-    /// Takes the newest state. Returns `false` if the record is ahead of it.
+    /// Updates the round's snapshot to the newest merged state. Returns `false` if the folder's record is ahead of that
+    /// state.
     pub(super) async fn catch_up(&mut self) -> Result<bool> {
         self.snapshot = self.worker.direction.name.snapshot(&self.order.wishes).await?;
         self.meet_state().await

@@ -1,7 +1,8 @@
-//! Lets a download outlast a restart, a pause or a lost connection.
+//! Lets a download resume after a restart, a pause or a lost connection.
 //!
-//! A file is written to a *partial* in the private directory, which is named after the file's place and not after its
-//! content. So the next attempt finds it, also for a newer version. Nothing in it is used without its hash.
+//! A file is downloaded into a *partial* file in the private directory. The partial is named after the file's location
+//! and not its content, so the next attempt finds it even if it downloads a newer version. Data in a partial is reused
+//! only after its hash has been checked.
 
 use std::{collections::HashSet, fs::File, io};
 
@@ -12,7 +13,7 @@ use crate::sync::intake::SMALL_BYTES;
 
 const ENDING: &str = ".part";
 
-/// Stands for the place of an entry in the names of its partials.
+/// The common prefix of the names of an entry's partial files. It is a hash of the entry's location.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) struct PartialStem(String);
 
@@ -25,23 +26,23 @@ impl PartialStem {
         Self::at(step.directory, &step.disk_name)
     }
 
-    /// Returns the name of the partial for the entry's member at `path`.
+    /// Returns the name of the partial file for the entry's member at `path`.
     pub(super) fn name(&self, path: &str) -> String {
         format!("{}.{}{ENDING}", self.0, short_hex(path.as_bytes()))
     }
 }
 
-/// Two downloads must never share a partial, so it has 128 bits.
+/// Returns a 128-bit hash in hex. It is this long because two downloads must never share a partial file.
 fn short_hex(bytes: &[u8]) -> String {
     blake3::hash(bytes).to_hex()[..32].to_owned()
 }
 
-/// Opens a partial for reading and writing, or makes it. Blocks.
+/// Opens a partial file for reading and writing, creating it if necessary. Blocks.
 pub(super) fn open_partial(private: &Dir, name: &str) -> io::Result<File> {
     match private.open_file(name) {
         Err(why) if why.kind() == io::ErrorKind::NotFound => private.create_file(name, 0o666),
         opened => {
-            // One that was finished has its file's mode already, which may forbid writing.
+            // A completed partial already has its final mode, which may forbid writing.
             let file = opened?;
             let _disk_has_no_modes = file.set_mode(file.status()?.mode | 0o200);
             private.open_writable(name)
@@ -50,14 +51,14 @@ pub(super) fn open_partial(private: &Dir, name: &str) -> io::Result<File> {
 }
 
 impl OpenFolder {
-    /// Returns the bytes that an earlier attempt has written of a step's file.
+    /// Returns how many bytes of a step's file an earlier attempt has written.
     pub(super) fn partial_bytes(&self, step: &WantedFile) -> u64 {
         let found = status_in(&self.disk.private, &PartialStem::of(step).name(""));
         found.ok().flatten().map_or(0, |status| status.size)
     }
 
-    /// Removes the partials that none of the `wanted` steps will use. A large one goes to a large file that has none, and
-    /// may be the same under a new name.
+    /// Removes the partial files that none of the `wanted` steps will use. A large partial is instead reassigned to a
+    /// large wanted file that has none, because that may be the same file under a new name.
     pub(super) fn remove_partials(&self, wanted: &[WantedFile]) -> io::Result<()> {
         let names = self.disk.private.names()?;
         let partials: Vec<_> =

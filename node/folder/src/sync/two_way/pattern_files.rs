@@ -1,7 +1,8 @@
-//! Keeps the pattern files of other machines from widening what this one sends.
+//! Prevents pattern files from other machines from making this machine send files that it has excluded.
 //!
-//! A directory obeys the stored versions of its pattern file beside the one on the disk. A version that another machine
-//! replaces is handed to the filter's memory, which holds it like any other lost pattern.
+//! A directory applies the stored versions of its pattern file in addition to the one on disk. When another machine
+//! replaces a version, the filter *holds* the old patterns: like any other patterns that the folder has lost, they stay
+//! in force until they hide nothing or the user consents.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -29,19 +30,21 @@ use super::{
 };
 use crate::sync::changes::ChangedPaths;
 
-/// The entries that wait for the user's consent.
+/// The entries that are excluded only by patterns that the folder no longer has. They are not sent until the user
+/// consents.
 #[derive(Clone, Debug)]
 pub struct WithheldEntries {
-    /// The path of one, in the folder.
+    /// The path of the first entry, relative to the folder.
     pub first: String,
-    /// Their number, in which a directory counts once.
+    /// The number of entries. A directory counts as one.
     pub count: usize,
     /// Why the first is held back.
     pub cause: HoldCause,
 }
 
 impl WithheldEntries {
-    /// Returns those that one answer is for. The question about `.stignore` comes last, because it can stay for long.
+    /// Returns the group of entries that the next confirmation applies to. Entries withheld by `.stignore` come last,
+    /// because that question can stay open for a long time.
     pub(in crate::sync) fn of(withheld: &WithheldPaths) -> Option<Self> {
         let lost = withheld.iter().find(|(_, cause)| **cause != HoldCause::Syncthing);
         let (first, cause) = lost.or(withheld.first_key_value())?;
@@ -53,27 +56,29 @@ impl WithheldEntries {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum PatternStanding {
-    /// The state has it under this dot.
+    /// The merged state has this version of the pattern file, under this dot.
     Stored(Dot),
-    /// The state has it, and it cannot be read for this reason.
+    /// The merged state has this version, but it cannot be read for the given reason.
     Unreadable(String),
-    /// Only releases before 0.5 have written this. The next round hands it to the memory.
+    /// Another machine has replaced this version. Only releases before 0.5 wrote this variant; the next round turns it
+    /// into held patterns.
     Replaced,
-    /// The same, after the user was asked.
+    /// Like `Replaced`, but the user has already been asked.
     Asked,
 }
 
 /// A stored version of a pattern file that the disk does not have.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct AbsentPatterns {
-    /// The id follows a move. The composed path is for a directory that the record does not have yet.
+    /// The id of the file's directory, which stays valid across moves. `path`, in composed Unicode form, identifies a
+    /// directory that is not in the record yet.
     directory: Dot,
     path: TreePath,
     text: String,
     standing: PatternStanding,
 }
 
-/// Returns the dots of the pattern files that the disk has, or that its user has changed since.
+/// Returns the dots of the pattern files that have been written to this disk, even if the user has changed them since.
 fn dots_on_disk(record: &TwoWayRecord) -> HashSet<Dot> {
     let notes = record.directories.keys().filter_map(|key| record.pattern_file(*key));
     notes.filter(|note| !note.is_hidden).flat_map(|note| &note.dots).map(|(_, dot)| *dot).collect()
@@ -95,7 +100,8 @@ async fn fetch_text(
     number: usize,
 ) -> Result<String, String> {
     let mut member = reader.open(file.content.node).await?;
-    // People link it to the `.gitignore` beside it. Any other link means something only on a disk.
+    // Follow a link to a sibling file, because users often link the pattern file to `.gitignore`. Any other link can be
+    // resolved only on a disk.
     if let StoredMember::Link(target) = &member
         && let Some(beside) = layout.files(number).get(String::from_utf8_lossy(target).trim_start_matches("./"))
     {
@@ -112,7 +118,8 @@ async fn fetch_text(
 }
 
 impl TwoWayRound<'_> {
-    /// Fetches the stored pattern files that the disk lacks. After any change, the round scans everything.
+    /// Fetches the stored pattern files that are not on the disk. If they have changed, the round scans the whole
+    /// folder.
     pub(super) async fn update_patterns(&self) -> io::Result<()> {
         let layout = &self.snapshot.layout;
         let on_disk = self.folder.with(|folder| Ok(dots_on_disk(&folder.record))).await?;
@@ -161,8 +168,8 @@ impl TwoWayRound<'_> {
 }
 
 impl OpenFolder {
-    /// Returns the absent patterns of the directory at `path`, which the record may have under `key`. Fails if some
-    /// cannot be read, because the directory could then expose files that must not leave it.
+    /// Returns the stored patterns of the directory at `path` that are not on the disk. `key` is the directory's key,
+    /// if it is in the record. Fails if any cannot be read, because files that must stay local could then be sent.
     pub(super) fn stored_patterns(&self, path: &[String], key: Option<DirectoryKey>) -> io::Result<Vec<PatternList>> {
         let place = self.watcher.root.join(path.join("/"));
         let heads = key.map_or(&[][..], |key| &self.record.directory(key).note.heads);
@@ -180,7 +187,7 @@ impl OpenFolder {
         Ok(lists)
     }
 
-    /// Holds stored versions that were replaced before they reached this disk.
+    /// Keeps in force the patterns of stored versions that were replaced before they reached this disk.
     fn hold_replaced(&mut self, replaced: &[AbsentPatterns]) {
         let keys = self.record.by_id();
         for old in replaced {
@@ -190,14 +197,15 @@ impl OpenFolder {
         self.note_memory();
     }
 
-    /// Returns the name of the file that a directory's pattern file is a link to.
+    /// If a directory's pattern file is a symbolic link, returns the file name of its target.
     pub(super) fn linked_patterns(&self, key: DirectoryKey) -> Option<String> {
         self.record.pattern_file(key).filter(|note| note.kind == StateKind::Link)?;
         let target = self.open(key).and_then(|directory| directory.read_link(PATTERN_FILE)).ok()?;
         String::from_utf8_lossy(&target).rsplit('/').next().map(str::to_owned)
     }
 
-    /// Makes the patterns outlast the `swaps` of their files. Having none counts too, against a new `!`.
+    /// Keeps the current patterns in force when `swaps` replace their pattern files. The absence of a pattern file is
+    /// remembered too, so that an incoming `!` pattern cannot expose files.
     pub(super) fn keep_patterns(&mut self, swaps: &[FileSwap]) -> io::Result<()> {
         let is_swapped = |name: String| swaps.iter().any(|swap| swap.disk_name == name);
         let linked = self.record.directories.keys().filter(|key| self.linked_patterns(**key).is_some_and(is_swapped));
@@ -206,7 +214,7 @@ impl OpenFolder {
         keys.into_iter().try_for_each(|key| self.keep_patterns_of(key))
     }
 
-    /// Spares the user a question about the stashes that arrive with these `swaps`.
+    /// Marks the git stashes that arrive with these `swaps` as allowed, so that the user is not asked about them.
     pub(super) fn allow_arriving_stashes(&mut self, swaps: &[FileSwap]) {
         for swap in swaps.iter().filter(|swap| swap.new.as_ref().is_some_and(|new| new.kind == StateKind::Repository)) {
             if let Ok(repository) = self.disk.private.open_directory(swap.slot.to_string()) {
@@ -231,9 +239,10 @@ impl OpenFolder {
         let above = self.open(key)?;
         let text = match PatternList::read_text(&above) {
             Ok(text) => text,
-            // What a file that cannot be used was meant to hide is unknown.
+            // It is unknown what an unusable pattern file was meant to exclude, so exclude everything.
             Err(_) if above.status_of(PATTERN_FILE).is_ok_and(|found| found.kind == FileKind::File) => "*".to_owned(),
-            // As at a first sync, all that a `!` could expose is in the store already.
+            // Everything that a `!` pattern could expose is already in the store, as at a first sync, so no patterns
+            // need to be held.
             Err(_) if self.has_only_synced_entries(key) => {
                 self.findings.revisit = ChangedPaths::everything();
                 return Ok(());
@@ -246,7 +255,7 @@ impl OpenFolder {
         Ok(())
     }
 
-    /// Takes over what a scan has taught the filter. The next flush saves it.
+    /// Copies what the filter has learnt during a scan into the settings. The next flush saves it.
     pub(super) fn note_patterns(&mut self, scan: &mut FolderScan) {
         if scan.is_whole {
             scan.withheld = self.filter.withheld();
@@ -262,7 +271,7 @@ impl OpenFolder {
         }
     }
 
-    /// Ends the held patterns that hide nothing in a whole `scan`, and returns whether there were any.
+    /// Releases the held patterns that excluded nothing in a full `scan`, and returns whether there were any.
     pub(super) fn end_idle_patterns(&mut self, scan: &FolderScan) -> bool {
         let unchosen = scan.directories.iter().flat_map(|scanned| &scanned.unchosen);
         let unlisted: Vec<_> = scan.unreadable.iter().chain(unchosen).cloned().collect();

@@ -1,6 +1,7 @@
-//! Turns a scan into a commit and the matching changes of the record. Pure.
+//! Turns a scan into a commit and the matching changes to the folder's record. Does no I/O.
 //!
-//! A change replaces the dots in the record, and no others: the state may be ahead of the disk.
+//! A local change replaces only the dots that the record lists for its path, because the merged state may contain newer
+//! writes that have not reached the disk.
 
 #[cfg(test)]
 mod tests;
@@ -29,13 +30,13 @@ pub(super) struct CommitPlan<'a> {
     /// Whether the disk stores the modes and times of files.
     pub(super) keeps_metadata: bool,
     pub(super) write: StateWrite,
-    /// They hold once the commit has happened.
+    /// The changes to apply to the record once the commit has succeeded.
     pub(super) changes: Vec<RecordChange>,
-    /// What must be read again.
+    /// The paths that must be read again.
     pub(super) revisit: Vec<TreePath>,
 }
 
-/// Returns whether a listed directory is no longer where the record has it.
+/// Returns whether a scanned directory has moved from its location in the record.
 pub(super) fn has_moved(record: &TwoWayRecord, scan: &FolderScan, scanned: &DirectoryOnDisk) -> bool {
     scanned.key.filter(|key| *key != TOP).map(|key| &record.directory(key).note).is_some_and(|note| {
         Some(note.parent) != scan.directories[scanned.parent].key || note.disk_name != scanned.disk_name()
@@ -60,7 +61,7 @@ impl<'a> CommitPlan<'a> {
     /// Returns the recorded file that a new one was renamed from, with its old name. Of several files with the same
     /// bytes, one with the same name is preferred.
     fn origin_of(&self, disk_name: &str, read: &ReadEntry) -> Option<(&'a str, &'a FileNote)> {
-        /// Files with equal bytes that are searched, so that moving many of them takes linear time.
+        /// Maximum number of identical files that are searched, so that moving many of them takes linear time.
         const MAX_SEARCHED: usize = 64;
         let moved = self.losses.moved.get(&read.digest)?;
         let (key, name) = moved.iter().take(MAX_SEARCHED).find(|(_, name)| name == disk_name).or(moved.first())?;
@@ -68,9 +69,9 @@ impl<'a> CommitPlan<'a> {
         Some((name, note))
     }
 
-    /// Plans what is new, changed or moved.
+    /// Adds the new, changed and moved entries of `scan` to the plan.
     pub(super) fn add_found(&mut self, scan: &FolderScan) {
-        // A directory that holds only what is left out is not new, or a deleted one would return.
+        // A directory that contains only excluded entries does not count as new, or a deleted directory would reappear.
         let counts = |of: &DirectoryOnDisk| of.key.is_some() || of.is_empty || !of.files.is_empty();
         let mut counting: Vec<_> = scan.directories.iter().map(counts).collect();
         for (index, scanned) in scan.directories.iter().enumerate().rev() {
@@ -95,7 +96,8 @@ impl<'a> CommitPlan<'a> {
         }
     }
 
-    /// Makes the files of a moved directory count as new, if another machine has deleted it meanwhile.
+    /// Marks the files of a locally moved directory as new if another machine has concurrently deleted the directory,
+    /// so that they are sent again.
     fn rescue(&mut self, scanned: &DirectoryOnDisk) {
         let (record, layout) = (self.record, self.layout);
         let is_deleted = |key| record.directory(key).note.heads.iter().all(|head| live_dots(layout, head).is_empty());
@@ -111,7 +113,8 @@ impl<'a> CommitPlan<'a> {
         }
     }
 
-    /// Moves, makes or takes over the directory of the state. The `known` ids are on the disk already.
+    /// Moves, creates or adopts the directory in the state that corresponds to `scanned`, and returns its new note.
+    /// `known` has the ids of the directories that are already on this disk.
     fn place(
         &mut self,
         scanned: &DirectoryOnDisk,
@@ -160,7 +163,7 @@ impl<'a> CommitPlan<'a> {
         let there = self.layout.number_of(id).map(|number| self.layout.files(number)).unwrap_or_default();
         let mut shown: HashSet<_> =
             noted.iter().flat_map(|_| self.record.files(key).values()).flat_map(|note| note.dots.clone()).collect();
-        // The directory may show others too, which are in another place on this disk.
+        // The state's directory may merge several directories, some of which are at another location on this disk.
         let is_here = |of: Dot| noted.is_none_or(|noted| of == id || noted.note.heads.iter().any(|head| head.id == of));
         for (disk_name, read) in read {
             let old = self.record.file(key, disk_name);
@@ -169,7 +172,7 @@ impl<'a> CommitPlan<'a> {
             let mut note = note_of(read, old.or(origin.map(|(_, note)| note)));
             note.stands_for = (*name != **disk_name).then(|| name.to_string());
             let has_bytes = |old: &&FileNote| old.kind == note.kind && (old.digest == note.digest || old.id == note.id);
-            // A dot is at only one name on a disk, or deleting either file would delete both.
+            // A dot may belong to only one file on a disk, or deleting either file would delete both.
             let equal = there.get(&*name).filter(|there| note.has_bytes_of(there)).map(dots_of);
             let equal = equal.filter(|dots| dots.iter().all(|dot| is_here(dot.0) && shown.insert(*dot)));
             let has_metadata = |old: &&FileNote| old.has_mode(note.disk_mode) && !scanned.files[disk_name].is_backdated;
@@ -179,15 +182,15 @@ impl<'a> CommitPlan<'a> {
             } else if is_emptied(old, read) && self.handling_in(key) == LossHandling::Wait {
                 continue;
             } else if is_emptied(old, read) && self.handling_in(key) == LossHandling::Undo {
-                // Without dots, the stored file replaces it.
+                // Leave the note without dots, so that the stored file replaces the emptied one.
             } else if let Some(dots) = equal {
                 self.remove(old);
                 note.dots = dots;
             } else if !self.keeps_metadata
                 && let Some(stored) = origin.and_then(|(name, note)| note.stored_entry(name, self.layout))
             {
-                // The stored root has the mode and the exact time that this disk has lost. Without a stamp, the next
-                // scan checks whether the user has set the date back.
+                // Reuse the stored root, which has the mode and the exact time that this disk cannot store. Clear the
+                // stamp, so that the next scan checks whether the user has set the time back.
                 note = FileNote { id: stored.content.id, stamp: None, ..note };
                 note.dots = self.write_file(id, &name, &stored.content, &note);
             } else if read.is_stored {
@@ -210,7 +213,7 @@ impl<'a> CommitPlan<'a> {
         note.iter().flat_map(|note| &note.dots).for_each(|(directory, dot)| self.write.remove(*directory, *dot));
     }
 
-    /// Plans the save that reached a file after it had been moved out of the way.
+    /// Adds to the plan a write that a program made to a file after that file had been replaced and moved aside.
     pub(super) fn add_displaced(&mut self, slot: u64, read: &ReadEntry) {
         let old = &self.record.displaced[&slot];
         old.heads.iter().for_each(|head| self.write.revive(head));
@@ -221,14 +224,14 @@ impl<'a> CommitPlan<'a> {
         self.changes.push(RecordChange::Displaced(slot, Some(DisplacedFile { note, ..old.clone() }.into())));
     }
 
-    /// Plans what is gone. Call it after [`add_found`](Self::add_found).
+    /// Adds the missing entries to the plan. Call it after [`add_found`](Self::add_found).
     pub(super) fn add_losses(&mut self) {
         let record = self.record;
         let DeletionPlan { deleted, kept, .. } = mem::take(&mut self.losses.files).plan(self.handling);
         for (key, name) in &deleted {
             self.remove(record.file(*key, name));
         }
-        // Without its note, a file that the state keeps is fetched again.
+        // Removing a file from the record makes the folder fetch it again if the state still has it.
         self.changes.extend(deleted.into_iter().chain(kept).map(|(key, name)| RecordChange::File(key, name, None)));
         let place = |change: &RecordChange| match change {
             RecordChange::Directory(_, Some(note)) => Some((note.parent, note.disk_name.clone())),
@@ -242,7 +245,8 @@ impl<'a> CommitPlan<'a> {
                 note.heads.iter().filter(|_| commits && !is_excused).for_each(|head| self.write.remove_directory(head));
                 self.changes.push(RecordChange::Directory(key, None));
             } else if taken.contains(&(note.parent, note.disk_name.clone())) {
-                // It waits under a name that no disk has.
+                // Another directory has taken the name, so keep this one under an impossible name while its deletion
+                // awaits confirmation.
                 let note = DirectoryNote { disk_name: format!("\0{key}"), ..note.clone() };
                 self.changes.push(RecordChange::Directory(key, Some(note)));
             }
@@ -250,7 +254,8 @@ impl<'a> CommitPlan<'a> {
     }
 }
 
-/// Returns the note, without dots, of a file that was `read`. A mode that the disk shows no change of stays.
+/// Returns the record's note, without dots, for a file that was `read`. The stored mode is kept if the mode on disk has
+/// not changed.
 fn note_of(read: &ReadEntry, old: Option<&FileNote>) -> FileNote {
     let EntryContent { kind, id, size, mode: disk_mode, .. } = read.content;
     let mode = old.filter(|old| old.kind == kind && old.disk_mode == disk_mode).and_then(|old| old.mode).or(disk_mode);

@@ -1,4 +1,4 @@
-//! Finds the scanned files that differ from the record, and turns them into the content of entries.
+//! Finds the scanned files that differ from the folder's record, and reads them into chunks.
 
 use std::{
     cell::LazyCell,
@@ -37,17 +37,17 @@ use super::{
 };
 use crate::sync::{busy::MAX_DISTRUSTED_BYTES, open_writers::OpenWriters, view::WorkerView};
 
-/// An entry as it was read.
+/// The result of reading an entry from disk.
 #[derive(Clone, Debug)]
 pub(super) struct ReadEntry {
-    /// With the mode that the disk has.
+    /// The entry's content, with the mode that it has on disk.
     pub(super) content: EntryContent,
-    /// The id that other fronts derive from its root. That of `content` is for standard cuts, on which every release
-    /// agrees.
+    /// The id that other frontends derive from the entry's root, which depends on the chunk boundaries actually used.
+    /// The id in `content` uses the standard boundaries, on which all releases agree.
     pub(super) id_as_cut: ContentId,
     pub(super) digest: EntryDigest,
     pub(super) stamp: Option<u64>,
-    /// Whether its chunks were stored, and not only hashed.
+    /// Whether the entry's chunks were stored, as opposed to only hashed.
     pub(super) is_stored: bool,
 }
 
@@ -64,9 +64,10 @@ pub(super) enum ReadPlace {
 pub(super) struct EntryToRead {
     pub(super) place: ReadPlace,
     pub(super) name: String,
-    /// The objects of a repository that are stored already.
+    /// For a repository, the git objects that are already stored.
     pub(super) objects: StoredObjects,
-    /// A log that the scan has not seen raises an event of its own, and a database's are always looked for.
+    /// Whether to look for database logs next to the file. Skipping that is safe: a log that the scan missed raises its
+    /// own event, and the logs of a real database are always looked for.
     may_have_companions: bool,
 }
 
@@ -92,8 +93,8 @@ impl EntryToRead {
 }
 
 impl OpenFolder {
-    /// Finds the files whose bytes, modes or dates may differ from the record. The `closed` files may have been written
-    /// through a memory map, which no stamp shows.
+    /// Finds the files whose content, mode or time may differ from the record. The `closed` files may have been written
+    /// through a memory map, which does not change their stamps.
     pub(super) fn find_changed_files(
         &mut self,
         FoundChanges { scan, changed, touched, .. }: &mut FoundChanges,
@@ -126,7 +127,7 @@ impl OpenFolder {
         }
     }
 
-    /// Records how a file is on the disk, while its dots stay.
+    /// Updates a file's size, stamp, mode and digest in the record, and keeps its dots.
     pub(super) fn note_as_scanned(&mut self, key: DirectoryKey, name: &str, file: &ScannedFile, digest: EntryDigest) {
         let Some(old) = self.record.file(key, name).cloned() else { return };
         let note = FileNote {
@@ -140,7 +141,7 @@ impl OpenFolder {
         self.record.change(RecordChange::File(key, name.to_owned(), Some(note)));
     }
 
-    /// Returns the digest of a scanned file that has its recorded bytes and mode.
+    /// Returns the digest of a scanned file if its content and mode match the record.
     pub(super) fn digest_if_unchanged(
         &self,
         scanned: &DirectoryOnDisk,
@@ -159,21 +160,23 @@ impl OpenFolder {
         let directory = self.disk.open_path(&scanned.path, scanned.identity).ok()?;
         let entry = DiskEntry::at(&directory, name).ok()??;
         lock(&self.save_watch).step();
-        // A digest of version 0.2 is renewed. The new one is taken first, so that it covers no change after the check.
+        // Upgrade a digest in the format of release 0.2. The new digest is computed before the check, so that it cannot
+        // include a change made after the check.
         let is_outdated = entry.kind == StateKind::Repository && !repository::is_marked(&noted);
         let digest = if is_outdated { entry.digest(&directory, name).ok()? } else { noted };
         entry.has_digest(&directory, name, Some(noted)).ok()?.then_some(digest)
     }
 
-    /// Makes the files count as new that the store has dropped while they were left out here. Their removal may only
-    /// have been meant to save room, and this disk may have the last copy.
+    /// Marks files as new if they were deleted from the store while this machine excluded them. The deletion may only
+    /// have been meant to free space, and this disk may have the last copy.
     fn renew_unstored(&mut self, scanned: &DirectoryOnDisk, layout: &StateLayout) {
         let Some(key) = scanned.key else { return };
         let noted = self.record.directory(key);
         let stored =
             LazyCell::new(|| layout.number_of(noted.note.id()).map(|number| layout.files(number)).unwrap_or_default());
         let mut changes = Vec::new();
-        // A note without a digest is that of a version which the folder came from, and follows the name.
+        // Skip notes without a digest. They describe the version that the folder came from, and such files follow the
+        // changes in the store.
         for (name, note) in self.record.files(key).iter().filter(|(_, note)| note.is_hidden && note.digest.is_some()) {
             if scanned.files.contains_key(name) && !stored.contains_key(note.name(name)) {
                 changes.push(RecordChange::File(key, name.clone(), Some(note.as_new())));
@@ -185,7 +188,7 @@ impl OpenFolder {
     }
 }
 
-/// Hands the files of one entry after another to the ingest.
+/// Feeds the files of a list of entries to the ingest service, one entry at a time.
 pub(super) struct EntryFeed {
     pub(super) disk: Arc<FolderDisk>,
     pub(super) filter: FolderFilter,
@@ -196,13 +199,13 @@ pub(super) struct EntryFeed {
     pub(super) profile: DagProfile,
     pub(super) scratch: PathBuf,
     pub(super) is_stored: bool,
-    /// When it begins no further entry.
+    /// The time after which no further entry is started.
     pub(super) deadline: Option<Instant>,
-    /// Shows how many entries are left.
+    /// The worker's status, which shows how many entries are left.
     pub(super) view: watch::Sender<WorkerView>,
     pub(super) waiting: VecDeque<EntryToRead>,
     pub(super) open: Option<(EntryToRead, EntryInReading)>,
-    /// `NotFound` says that the entry has changed or gone while it was read.
+    /// The finished entries. A `NotFound` error means that the entry changed or disappeared while it was read.
     pub(super) done: Vec<(EntryToRead, io::Result<Box<ReadEntry>>)>,
 }
 
@@ -210,13 +213,14 @@ pub(super) struct EntryInReading {
     directory: Arc<Dir>,
     entry: DiskEntry,
     stamp: Option<u64>,
-    /// The copies of a database's files as of one moment, by ending.
+    /// Consistent copies of a database's files, keyed by suffix.
     captured: HashMap<String, File>,
-    /// The hash of that database after a checkpoint.
+    /// The hash that the captured database would have after a checkpoint.
     checkpointed: Option<EntryDigest>,
-    /// Whether its files belong together, and are read where programs can change them.
+    /// Whether the entry must be unchanged at the end of the read, because its files must be consistent with each other
+    /// and are read in place.
     must_stay: bool,
-    /// For each member so far; `None` for a directory.
+    /// The result for each member that has been read so far, or `None` for a directory.
     members: Vec<Option<ReadMember>>,
 }
 
@@ -310,7 +314,7 @@ impl EntryFeed {
             if self.filter.withholds_repository(&directory, &self.directories[index].0, &job.name)? {
                 return Err(io::ErrorKind::NotFound.into());
             }
-            // A stored object is not read again, so its damage does not spread.
+            // Skip objects that are already stored. They are not read again, so damage to them cannot spread.
             for (path, status) in entry.members.iter().filter(|(path, _)| !job.objects.contains_key(path)) {
                 check_git_file(&Vec::from_iter(path.split('/')), status)
                     .map_err(|why| io::Error::other(format!("{path}: {why}")))?;
@@ -336,7 +340,8 @@ impl EntryFeed {
         Ok(EntryInReading { directory, entry, stamp, captured, checkpointed, must_stay, members: Vec::new() })
     }
 
-    /// Returns the next member that is a file to read, after those before it that are not.
+    /// Opens the next member that must be read. Directories, symbolic links and already stored objects that precede it
+    /// are handled on the way.
     fn next_member(
         &self,
         job: &EntryToRead,
@@ -384,7 +389,8 @@ impl EntryFeed {
         let entry = &reading.entry;
         let files =
             || entry.members.iter().zip(&reading.members).filter_map(|((path, _), read)| Some((&**path, (*read)?)));
-        // The check below shows that a repository's digest is that of the bytes which were stored.
+        // A repository is hashed from disk again. The check below ensures that it has not changed, so the digest
+        // matches the stored bytes.
         let digest = match entry.kind {
             StateKind::Repository => entry.digest(&reading.directory, &job.name)?,
             StateKind::File | StateKind::Link => {
@@ -413,7 +419,7 @@ impl EntryFeed {
         })
     }
 
-    /// Makes the directories of a repository, from the innermost on.
+    /// Builds the directory nodes of a repository, innermost first, and returns the link to its root.
     fn link_repository(&self, reading: &EntryInReading, made: &mut Vec<Chunk>) -> io::Result<ChildLink> {
         let mut open = HashMap::<&str, DirectoryEditor>::new();
         let mut close = |directory: Option<DirectoryEditor>, status| {

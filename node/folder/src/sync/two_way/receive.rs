@@ -1,4 +1,5 @@
-//! The second half of a round: brings the disk to the state, in batches. A file that cannot be written stops no other.
+//! The receiving half of a two-way round: updates the disk to match the merged state, in batches. A file that cannot be
+//! written does not hold up the others.
 
 use std::{
     collections::{HashMap, HashSet, hash_map::Entry},
@@ -34,26 +35,29 @@ use crate::sync::{
     intake::{SMALL_BYTES, SmallAllowance},
 };
 
-/// A batch costs four syncs. After a crash, its files without a partial are fetched again.
+/// The limits of one batch, in files and in bytes. Each batch costs four syncs to disk. After a crash, the batch's
+/// files that have no partial file are fetched again.
 const BATCH_FILES: usize = 4096;
 const BATCH_BYTES: u64 = 128 << 20;
-/// Files that are fetched at once, each with a descriptor and up to 1 MiB beside the readers' shared read-ahead.
+/// How many files are fetched concurrently. Each uses a descriptor and up to 1 MiB, in addition to the readers' shared
+/// read-ahead.
 const CONCURRENT_FILES: usize = 32;
-/// Room that is left for the record, without which no change could be sent.
+/// The free space that is reserved for the record, because no change can be sent if the record cannot be written.
 const RESERVE_BYTES: u64 = 1 << 20;
-/// The time after which the folder's own changes and commands get their turn.
+/// After this time, receiving yields so that the folder's own changes and commands are handled.
 const TURN: Duration = Duration::from_secs(30);
-/// Each turn scans, and plans all that is left. Lasting this many times as long keeps a first sync linear in its files.
+/// Receiving runs for at least this multiple of the time spent on scanning and planning. Each turn plans all remaining
+/// files again, so this keeps the time of a first sync linear in the number of files.
 const TURN_PER_PLAN: u32 = 20;
 
 type LocalSources = HashMap<ContentId, Arc<LocalSource>>;
 type Inheritances = HashMap<DirectoryKey, Arc<Inheritance>>;
 
-/// A step whose new file, if it has one, waits in its slot.
+/// A planned change to one path whose new file, if it has one, is staged in its slot.
 struct StagedStep {
     step: WantedFile,
     slot: u64,
-    /// The dots that the record had at its place when the download began.
+    /// The dots that the record had for this path when the download began.
     replaces: Option<Vec<(Dot, Dot)>>,
     digest: Option<EntryDigest>,
 }
@@ -85,7 +89,7 @@ impl StagedStep {
 }
 
 enum BatchEnd {
-    /// No step has succeeded.
+    /// No step of the batch has succeeded.
     Stuck,
     Advanced,
     /// Other rounds have changed the record, so the remaining steps must be planned again.
@@ -93,7 +97,8 @@ enum BatchEnd {
 }
 
 impl TwoWayRound<'_> {
-    /// Takes steps until none is possible. Returns whether it has stopped earlier.
+    /// Applies remote changes to the disk until no more can be applied. Returns `true` if it stopped early, with work
+    /// left.
     pub(super) async fn receive(&mut self) -> Result<bool> {
         let began = Instant::now();
         let mut turn = None;
@@ -134,7 +139,8 @@ impl TwoWayRound<'_> {
                 return Ok(has_placed && allowance.is_used_up());
             }
             has_placed |= has_advanced;
-            // Files that cannot be written must not keep the others waiting.
+            // If nothing could be written, stop deferring directories, so that unwritable files do not keep the others
+            // waiting.
             defers &= has_advanced;
         }
     }
@@ -150,7 +156,8 @@ impl TwoWayRound<'_> {
         lock(&self.worker.save_watch).set_arriving(paths);
     }
 
-    /// Returns the files and bytes of the state's `directories`. Each is decoded once, and then `known`.
+    /// Returns the total number of files and bytes in the state's `directories`. Each directory is decoded once, and
+    /// then cached in `known`.
     async fn measure(&self, directories: &[usize], known: &mut HashMap<usize, (u64, u64)>) -> (u64, u64) {
         let mut files = 0;
         let mut bytes = 0_u64;
@@ -172,7 +179,8 @@ impl TwoWayRound<'_> {
         let layout = self.snapshot.layout.clone();
         let unread = self.worker.direction.unread.clone();
         let plan = self.folder.with(move |folder| {
-            // Each pass finds all obstacles again, and an earlier one may have removed some.
+            // Reset the findings: each pass finds all remaining obstacles again, and an earlier pass may have removed
+            // some.
             folder.findings.skipped = unread;
             folder.findings.unwritten = 0;
             if !folder.record.seen.covers(&layout.state.seen) {
@@ -198,7 +206,8 @@ impl TwoWayRound<'_> {
                 None => untried.push(step.clone()),
             }
         }
-        // By now a moved file that could not wait is in the private directory, and its bytes are found there.
+        // Look for local sources only now: a moved file whose old path had to be freed is in the private directory by
+        // this point, and its content is found there.
         let checked = self.folder.with(|folder| {
             let (batch, inheritances) = folder.possible(untried)?;
             Ok((folder.sources(&batch), batch, inheritances))
@@ -224,7 +233,8 @@ impl TwoWayRound<'_> {
         for outcome in fetched {
             match outcome {
                 Ok(step) => staged.push(step),
-                // Its directory may have left the record. The next round reports it.
+                // The step's directory may no longer be in the record, so leave reporting the failure to the next
+                // round.
                 Err((step, why)) if overtaken.is_some() => {
                     self.worker.direction.failed.extend(step.entry().map(|entry| (entry.dot, why)))
                 }
@@ -234,7 +244,7 @@ impl TwoWayRound<'_> {
         if overtaken.is_some() {
             staged = self.still_wanted(staged).await?;
         }
-        // That brings the files of each directory together again.
+        // Sorting by slot groups the files by directory again.
         staged.sort_by_key(|staged| staged.slot);
         let has_advanced = self.put_in_place(&staged, count, syncs).await?;
         Ok(match overtaken {
@@ -244,7 +254,7 @@ impl TwoWayRound<'_> {
         })
     }
 
-    /// Gives the `staged` files the places that they have after other rounds, if any.
+    /// Returns the `staged` files that are still wanted after other rounds have run, with their updated locations.
     async fn still_wanted(&mut self, staged: Vec<StagedStep>) -> Result<Vec<StagedStep>> {
         if !self.catch_up().await? || !self.snapshot.is_published {
             return Ok(Vec::new());
@@ -260,7 +270,8 @@ impl TwoWayRound<'_> {
                 None => unfetched.extend(place(&step)),
             }
         }
-        // A file that was edited again is placed with its own dots, or one that is never quiet would never arrive.
+        // If a file was edited again during the download, still write the downloaded version, with its own dots.
+        // Otherwise a file that changes continuously would never arrive.
         let folder = lock(&self.folder.0);
         wanted.extend(staged.into_values().filter(|old| {
             place(&old.step).is_some_and(|place| unfetched.contains(&place))
@@ -269,11 +280,12 @@ impl TwoWayRound<'_> {
         Ok(wanted)
     }
 
-    /// Swaps what is `staged` of a batch of `count` steps, and returns whether any has succeeded.
+    /// Swaps the `staged` files of a batch of `count` steps into place, and returns whether any swap succeeded.
     async fn put_in_place(&mut self, staged: &[StagedStep], count: usize, are_synced: bool) -> io::Result<bool> {
         let swaps: Vec<_> = staged.iter().map(StagedStep::swap).collect();
         let swapped = self.folder.with(move |folder| {
-            // A file that has filled the disk must go before the record is written.
+            // Delete the files of failed steps first. They may have filled the disk, and the record must still be
+            // written.
             if swaps.len() < count {
                 folder.remove_staged(&swaps)?;
             }
@@ -304,7 +316,7 @@ impl TwoWayRound<'_> {
         }
     }
 
-    /// Fills the slots of those `steps` that have a new file.
+    /// Downloads the new files of `steps` into their slots.
     fn fetch_all(
         &self,
         steps: Vec<StagedStep>,
@@ -357,7 +369,8 @@ async fn fetch_one((staged, (writer, content)): UnfetchedStep) -> WrittenStep {
     (staged, (writer, members))
 }
 
-/// Files leave their partials only when the whole batch is written, because no slot outlasts a restart.
+/// Moves the downloaded files from their partial files into their slots. This is done only once the whole batch is
+/// written, because slots do not survive a restart.
 async fn fill_slots(written: Vec<WrittenStep>) -> Vec<FetchedStep> {
     if written.is_empty() {
         return Vec::new();
@@ -382,8 +395,8 @@ async fn fetch_group(group: Vec<UnfetchedStep>) -> Vec<FetchedStep> {
     steps.into_iter().zip(outcomes).map(|(staged, outcome)| staged.with_outcome(outcome)).collect()
 }
 
-/// Removals have batches of their own, because a new file may need the name. A note waits for no photo, and a photo
-/// for no film.
+/// Returns how many of the first `steps` form the next batch. Removals get their own batches, because a new file may
+/// need the name. Small, medium and large files are batched separately, so that larger files do not delay smaller ones.
 fn batch_length(steps: &[WantedFile]) -> usize {
     let class = |step: &WantedFile| step.size().map(|size| (size < MIN_REUSED_BYTES, size < SMALL_BYTES));
     let mut bytes = 0_u64;
@@ -399,7 +412,7 @@ impl OpenFolder {
         self.record.file(step.directory, &step.disk_name).map(|note| note.dots.clone())
     }
 
-    /// Returns the entry on this disk that is likely to share bytes with a step's.
+    /// Returns the local entry that is likely to share content with the step's new entry.
     fn replaced_by(&self, step: &WantedFile) -> Option<Arc<LocalSource>> {
         let names = [&step.disk_name, &step.entry()?.name];
         let name = names.into_iter().find(|name| self.record.file(step.directory, name).is_some())?;
@@ -410,7 +423,8 @@ impl OpenFolder {
         self.note_unwritten(&self.record.path(step.directory), &step.disk_name, why);
     }
 
-    /// The date keeps it apart from the files that a lost record has left.
+    /// Returns an unused slot number. It is based on the current time, so that it cannot collide with files left behind
+    /// by a lost record.
     fn free_slot(&self) -> u64 {
         self.record
             .displaced
@@ -421,14 +435,14 @@ impl OpenFolder {
             .max(self.busy_slots.end)
     }
 
-    /// Returns the bytes that arriving files may take.
+    /// Returns how many bytes of disk space incoming files may use.
     pub(super) fn available_bytes(&self) -> io::Result<u64> {
         let space = self.disk.private.disk_space()?;
         Ok(if space.total_bytes == 0 { u64::MAX } else { space.free_bytes.saturating_sub(RESERVE_BYTES) })
     }
 
-    /// Returns the steps that nothing is in the way of, so that no file is fetched in vain, and what their
-    /// directories pass on to new files.
+    /// Returns the steps that nothing obstructs, so that no file is fetched in vain. Also returns what new files
+    /// inherit from each of their directories.
     fn possible(&mut self, mut steps: Vec<WantedFile>) -> io::Result<(Vec<WantedFile>, Inheritances)> {
         let block_bytes = self.disk.private.disk_space()?.block_bytes;
         let bytes_of = |folder: &Self, step: &WantedFile| match step.size() {
@@ -442,7 +456,8 @@ impl OpenFolder {
             .fold(0, u64::saturating_add)
             .saturating_sub(self.available_bytes()?);
         if lacking > 0 {
-            // The next round finds the changed ones again.
+            // Free space by deleting displaced files. Those that have changed can be ignored here, because the next
+            // round finds them again.
             self.examine_displaced(lacking);
         }
         let mut available = self.available_bytes()?;
@@ -463,7 +478,7 @@ impl OpenFolder {
         Ok((steps, inheritances))
     }
 
-    /// Finds the files on this disk that equal those of the `steps`.
+    /// Finds local files with the same content as the new files of the `steps`.
     fn sources(&self, steps: &[WantedFile]) -> LocalSources {
         let mut sources = LocalSources::new();
         let contents = steps.iter().filter_map(WantedFile::entry).map(|entry| &entry.content);

@@ -1,6 +1,7 @@
-//! What a folder's user has been shown: each path with its dots. A change on the disk replaces these and no others.
+//! The record of a two-way folder: every path that has been synced to this disk, with its dots. A local change replaces
+//! exactly these dots, because they are the writes that the user has seen.
 //!
-//! It is no cache. It lives in the folder, so that a backup restores both together.
+//! The record is not a cache. It is stored inside the folder, so that a backup restores both together.
 
 mod file;
 mod old_log;
@@ -24,7 +25,8 @@ use self::rows::{DISPLACED, INTENT, RecordStorage, numbered};
 pub(super) use self::{file::RecordFile, rows::MIN_REUSED_BYTES};
 use super::{entry::EntryDigest, scan::DirectoryOnDisk, swap::FileSwap};
 
-/// The number of a directory in the record. It stays through a move, which therefore touches nothing inside.
+/// Identifies a directory in the record. The key does not change when the directory moves, so a move does not touch the
+/// entries inside it.
 pub(super) type DirectoryKey = u64;
 pub(super) const TOP: DirectoryKey = 0;
 
@@ -32,14 +34,14 @@ pub(super) const TOP: DirectoryKey = 0;
 pub(super) struct DirectoryNote {
     pub(super) parent: DirectoryKey,
     pub(super) disk_name: String,
-    /// The name that `disk_name` stands for.
+    /// The directory's name in the synced state, which may differ from `disk_name`.
     pub(super) name: String,
     /// See [`FolderDisk::identity`](super::FolderDisk::identity).
     pub(super) identity: Option<u64>,
     pub(super) disk_mode: Option<u32>,
-    /// The directories of the state that it shows.
+    /// The directories of the state that this directory on disk represents.
     pub(super) heads: Vec<DirectoryHead>,
-    /// Whether it was excluded or unreadable at the last look, so that its absence is no deletion.
+    /// Whether the entry was excluded or unreadable at the last scan. If so, its absence does not count as a deletion.
     pub(super) is_hidden: bool,
 }
 
@@ -51,19 +53,19 @@ impl DirectoryNote {
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct FileNote {
-    /// The name that it has on other machines, if the disk has another.
+    /// The file's name on other machines, if it has a different name on this disk.
     pub(super) stands_for: Option<String>,
-    /// Each entry's directory and dot.
+    /// The directory id and the dot of each entry of the state that this file represents.
     pub(super) dots: Vec<(Dot, Dot)>,
     pub(super) kind: StateKind,
     pub(super) id: ContentId,
     pub(super) size: u64,
-    /// The mode in the state, and the one that was read back from the disk.
+    /// The mode in the synced state. `disk_mode` is the mode that was read back from the disk.
     pub(super) mode: Option<u32>,
     pub(super) disk_mode: Option<u32>,
     /// `None` until the file has been read.
     pub(super) digest: Option<EntryDigest>,
-    /// `None` if only the digest can tell whether it has changed.
+    /// A hash of the file's size, times and inode. `None` if only the digest can show whether the file has changed.
     pub(super) stamp: Option<u64>,
     /// As [`DirectoryNote::is_hidden`].
     pub(super) is_hidden: bool,
@@ -87,7 +89,7 @@ impl FileNote {
         }
     }
 
-    /// Returns the note with which the file counts as new. It keeps the name that the file stands for.
+    /// Returns a copy of the note that makes the file count as new. The file's name on other machines is kept.
     pub(super) fn as_new(&self) -> Self {
         Self { dots: Vec::new(), id: [0; 32], digest: None, stamp: None, is_hidden: true, ..self.clone() }
     }
@@ -96,8 +98,8 @@ impl FileNote {
         self.stands_for.as_deref().unwrap_or(disk_name)
     }
 
-    /// Returns its entry in the state, unless another machine has replaced or deleted that. A conflict copy is stored
-    /// under another name and has none, since sending it would end the conflict.
+    /// Returns the file's entry in the state, unless another machine has replaced or deleted it. Returns `None` for a
+    /// conflict copy, which is stored under another name, since sending it would resolve the conflict.
     pub(super) fn stored_entry(&self, disk_name: &str, layout: &StateLayout) -> Option<Arc<StateFile>> {
         self.dots.iter().find_map(|(directory, dot)| {
             let namesakes = layout.state.directories.get(directory)?.named(self.name(disk_name));
@@ -105,12 +107,13 @@ impl FileNote {
         })
     }
 
-    /// Returns whether the disk shows no change of its mode.
+    /// Returns whether `disk_mode` matches the recorded mode on disk. An unknown mode counts as a match.
     pub(super) fn has_mode(&self, disk_mode: Option<u32>) -> bool {
         self.disk_mode.zip(disk_mode).is_none_or(|(noted, found)| noted == found)
     }
 
-    /// Returns whether it has the bytes of `file`. A dot says so even after a change of the key.
+    /// Returns whether the recorded file has the same content as `file`. A shared dot proves that even after the
+    /// encryption key has changed.
     pub(super) fn has_bytes_of(&self, file: &ShownFile) -> bool {
         let is_same = self.id == file.content().id && self.kind == file.content().kind;
         is_same || file.entries().iter().any(|entry| self.dots.contains(&(entry.directory, entry.dot)))
@@ -121,47 +124,50 @@ pub(super) fn dots_of(file: &ShownFile) -> Vec<(Dot, Dot)> {
     file.entries().iter().map(|entry| (entry.directory, entry.dot)).collect()
 }
 
-/// A user's file that was moved into the private directory. It stays until no program can write to it any more.
+/// A user's file that was replaced and moved into the private directory. It is kept until no program can write to it
+/// any more.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct DisplacedFile {
-    /// The directory that it was in, and then those above.
+    /// The directory that contained the file, followed by its ancestors.
     pub(super) heads: Vec<DirectoryHead>,
     pub(super) name: String,
     pub(super) note: FileNote,
-    /// In Unix milliseconds.
+    /// When the file was displaced, in Unix milliseconds.
     pub(super) since: u64,
 }
 
-/// A step that is noted before it is taken. After a crash, the state or the disk shows whether it was.
+/// A write-ahead intent: a step that is recorded before it is performed. After a crash, the state or the disk shows
+/// whether it took place.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum RecordIntent {
-    /// These changes hold once the state has seen these writes.
+    /// A commit. The changes apply to the record once the state includes the writes in the version vector.
     Commit(VersionVector, Vec<RecordChange>),
-    /// A directory gets this place.
+    /// A move of a directory to the location in the note.
     Move(DirectoryKey, DirectoryNote),
     Swaps(Vec<FileSwap>),
 }
 
-/// Intents and the log of version 0.2 have these, so new kinds go at the end.
+/// One change to the record. These are serialised in intents and in the log of release 0.2, so new variants must be
+/// added at the end.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum RecordChange {
     Name(String),
-    /// The first contact is over.
+    /// The folder's first sync with its name is complete.
     Joined,
     Seen(VersionVector),
-    /// The writes beyond this vector are in no version.
+    /// Replaces `seen` with this vector, because the writes beyond it are not in any version.
     SeenOnly(VersionVector),
     Directory(DirectoryKey, Option<DirectoryNote>),
     File(DirectoryKey, String, Option<FileNote>),
     Displaced(u64, Option<Box<DisplacedFile>>),
     Intent(Option<RecordIntent>),
-    /// The intended commit has happened.
+    /// The commit recorded in the intent has succeeded.
     Committed,
 }
 
 pub(super) type NotedFiles = BTreeMap<String, Box<FileNote>>;
 
-/// What every round must know of a directory's files, without reading their notes.
+/// A summary of a directory's files, so that rounds need not load the notes of all files.
 #[derive(Clone, Copy, Default, Debug, Serialize, Deserialize)]
 struct NotedCounts {
     all: u64,
@@ -174,12 +180,13 @@ pub(super) struct NotedDirectory {
     pub(super) note: DirectoryNote,
     files: OnceLock<NotedFiles>,
     counts: NotedCounts,
-    /// By their names on the disk.
+    /// The subdirectories, by their names on disk.
     pub(super) children: BTreeMap<String, DirectoryKey>,
-    /// The directory of a state whose files it is known to have. Not saved, nor are the next two.
+    /// The directory of the state whose files are known to be written to this directory. This field and the next two
+    /// are not persisted.
     pub(super) applied: Option<ShownDirectory>,
     pub(super) conflicts: u64,
-    /// The names of the files whose modes could not be narrowed. The empty name is the directory itself.
+    /// The names of the files whose modes could not be restricted. An empty name stands for the directory itself.
     pub(super) refused_modes: Vec<String>,
 }
 
@@ -197,23 +204,24 @@ impl NotedDirectory {
 pub(super) struct TwoWayRecord {
     pub(super) name: String,
     pub(super) is_joined: bool,
-    /// Covers all dots in it.
+    /// A version vector that covers all dots in the record.
     pub(super) seen: VersionVector,
-    /// Has the top, and the parent and children of each. Boxed, because the map's nodes stay half empty.
+    /// All recorded directories. The map always contains the top directory, and the parent and children of each entry.
+    /// The values are boxed because the map's nodes stay half empty.
     pub(super) directories: BTreeMap<DirectoryKey, Box<NotedDirectory>>,
-    /// By their slots in the private directory.
+    /// The displaced files, by their slot numbers in the private directory.
     pub(super) displaced: BTreeMap<u64, DisplacedFile>,
     pub(super) intent: Option<RecordIntent>,
     storage: RecordStorage,
 }
 
 impl TwoWayRecord {
-    /// Returns a record that has nothing, not even a file.
+    /// Returns an empty record that has no backing file.
     pub(super) fn in_memory() -> Self {
         Self { directories: [(TOP, Box::default())].into(), ..Self::default() }
     }
 
-    /// Makes a change, which the next [`flush`](Self::flush) saves together with all others or not at all.
+    /// Applies a change in memory. The next [`flush`](Self::flush) saves all pending changes atomically.
     pub(super) fn change(&mut self, change: RecordChange) {
         self.storage.has_changes = true;
         match change {
@@ -223,7 +231,7 @@ impl TwoWayRecord {
             RecordChange::SeenOnly(seen) => self.seen = seen,
             RecordChange::Directory(TOP, _) => {}
             RecordChange::Directory(key, note) => {
-                // The key may be used again.
+                // Remove the directory's files too, because its key may be reused.
                 if note.is_none() && self.directories.contains_key(&key) {
                     self.forget_files(key);
                 }
@@ -290,7 +298,7 @@ impl TwoWayRecord {
         }
     }
 
-    /// Returns a directory by a key that the record has given.
+    /// Returns the directory with this `key`, which must have come from this record.
     pub(super) fn directory(&self, key: DirectoryKey) -> &NotedDirectory {
         &self.directories[&key]
     }
@@ -300,12 +308,14 @@ impl TwoWayRecord {
         Some(self.files(key).get(disk_name)?)
     }
 
-    /// As [`file`](Self::file), but cheap enough to ask of every directory.
+    /// Returns the note of a directory's pattern file. Unlike [`file`](Self::file), it is cheap enough to call for
+    /// every directory.
     pub(super) fn pattern_file(&self, key: DirectoryKey) -> Option<&FileNote> {
         if self.directory(key).counts.has_patterns { self.file(key, PATTERN_FILE) } else { None }
     }
 
-    /// Returns the files of a directory that are not hidden. It reads nothing of one that is left out.
+    /// Returns the files of a directory that are not hidden. If all are hidden, as in an excluded directory, nothing is
+    /// read from disk.
     pub(super) fn visible_files(&self, key: DirectoryKey) -> impl Iterator<Item = (&String, &FileNote)> {
         let files = (self.directory(key).counts.visible > 0).then(|| self.files(key));
         files.into_iter().flatten().map(|(name, note)| (name, &**note)).filter(|(_, note)| !note.is_hidden)
@@ -315,7 +325,7 @@ impl TwoWayRecord {
         self.directories.keys().next_back().map_or(1, |last| last + 1)
     }
 
-    /// Returns a directory and those above it, without the top.
+    /// Returns a directory and its ancestors, except for the top directory.
     pub(super) fn upwards(&self, key: DirectoryKey) -> impl Iterator<Item = &DirectoryNote> {
         let note = |key| (key != TOP).then(|| &self.directory(key).note);
         std::iter::successors(note(key), move |below| note(below.parent))
@@ -327,7 +337,8 @@ impl TwoWayRecord {
         path
     }
 
-    /// Returns a directory and all below it that the walk `enters`, each after its parent.
+    /// Returns a directory and its descendants, each after its parent. Only subdirectories for which `enters` returns
+    /// `true` are visited.
     pub(super) fn below(&self, key: DirectoryKey, enters: impl Fn(DirectoryKey) -> bool) -> Vec<DirectoryKey> {
         let mut keys = vec![key];
         let mut next = 0;
@@ -338,7 +349,7 @@ impl TwoWayRecord {
         keys
     }
 
-    /// Returns the directories by the ids that they show.
+    /// Returns a map from the ids of the state's directories to the recorded directories that represent them.
     pub(super) fn by_id(&self) -> HashMap<Dot, DirectoryKey> {
         self.directories.iter().flat_map(|(key, of)| of.note.heads.iter().map(move |head| (head.id, *key))).collect()
     }
@@ -351,7 +362,8 @@ impl TwoWayRecord {
         self.directories.values().map(|directory| directory.counts.all).sum()
     }
 
-    /// Marks the entry `name` of a directory, and all below it, as one that cannot be seen.
+    /// Marks the entry `name` of a directory, and everything below it, as hidden, so that its absence does not count as
+    /// a deletion.
     pub(super) fn hide(&mut self, above: DirectoryKey, name: &str) {
         if let Some(note) = self.file(above, name).filter(|note| !note.is_hidden).cloned() {
             self.change(RecordChange::File(above, name.to_owned(), Some(FileNote { is_hidden: true, ..note })));
@@ -368,7 +380,7 @@ impl TwoWayRecord {
         }
     }
 
-    /// Hides the entries of a `scanned` directory that `filter` leaves out.
+    /// Marks the entries of a `scanned` directory that `filter` excludes as hidden.
     pub(super) fn hide_excluded(&mut self, key: DirectoryKey, scanned: &DirectoryOnDisk, filter: &FolderFilter) {
         let files = if scanned.has_recorded_files { None } else { Some(self.visible_files(key)) };
         let files = files.into_iter().flatten().map(|(name, note)| (name, note.kind == StateKind::Repository));
@@ -380,9 +392,11 @@ impl TwoWayRecord {
         }
     }
 
-    /// Makes all count as new whose dots are beyond `seen`, because the versions with them are lost.
+    /// Marks every entry whose dots are not covered by `seen` as new, because the versions that contained them are
+    /// lost.
     pub(super) fn forget_unknown(&mut self, seen: &VersionVector) {
-        // With a name that was begun anew this is a first contact, at which an outdated file takes no stored one's name.
+        // If the name was recreated with unrelated content, treat this as a first sync, in which an outdated local file
+        // does not take a stored file's name.
         if seen.is_unrelated_to(&self.seen) {
             self.is_joined = false;
         }

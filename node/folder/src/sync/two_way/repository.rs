@@ -1,6 +1,7 @@
-//! What counts as a change of a git repository (gitrepository-layout(5), gitformat-index(5)).
+//! Computes the digest of a git repository, which decides what counts as a change to it (gitrepository-layout(5),
+//! gitformat-index(5)).
 //!
-//! Its digest has a mark, and then a hash of each of four parts.
+//! The digest consists of a marker followed by the hashes of four parts of the repository.
 
 use std::{
     collections::BTreeMap,
@@ -16,20 +17,21 @@ use p2p_protocol::two_way::{ContentId, EntryContent, is_git_object};
 
 use super::entry::{DiskEntry, EntryDigest, locate_member};
 
-/// The marks of a repository with and without `HEAD`. A digest from version 0.2 has neither.
+/// The digest markers of a repository with `HEAD` (`WHOLE`) and without it (`GUTTED`). A digest from release 0.2 has
+/// neither.
 const WHOLE: &[u8; 4] = b"git1";
 const GUTTED: &[u8; 4] = b"git0";
-/// What every commit, checkout and staging changes: `HEAD`, the index and the reflogs.
+/// The digest bytes for the files that every commit, checkout or staging changes: `HEAD`, the index and the reflogs.
 const WORK: Range<usize> = 4..12;
-/// All that no other part has, such as tags and packed references.
+/// The digest bytes for the files that belong to no other part, such as tags and packed references.
 const REST: Range<usize> = 12..20;
 const FETCHED: Range<usize> = 20..26;
 const OBJECTS: Range<usize> = 26..32;
-/// The most that is read of a configuration or an index. An index of a million files has about 100 MB.
+/// Maximum number of bytes read from a git configuration or index. An index of a million files has about 100 MB.
 const MAX_PARSED_BYTES: u64 = 128 << 20;
 const SHA1_BYTES: usize = 20;
 const SHA256_BYTES: usize = 32;
-/// Roots that are read at once.
+/// How many root chunks are read concurrently.
 const CONCURRENT_ROOTS: usize = 32;
 
 /// The stored objects of a repository, by path.
@@ -37,7 +39,7 @@ pub(super) type StoredObjects = BTreeMap<String, EntryContent>;
 
 /// Returns whether a file is named after its content: an object of the repository, of a submodule or of git-lfs.
 ///
-/// Two files of such a name can stand for each other, unless one was cut short. So the longer one is taken.
+/// Two such files with the same name are interchangeable unless one is truncated, so the longer one is used.
 pub(super) fn is_object(path: &str) -> bool {
     let Some(at) = path.rfind("objects/") else { return false };
     let (above, inside) = path.split_at(at);
@@ -48,7 +50,8 @@ pub(super) fn is_object(path: &str) -> bool {
     }
 }
 
-/// Returns whether a path is in a submodule or a linked work tree, and is not the name of a branch there.
+/// Returns whether a path is inside a submodule or a linked work tree, and is not below its `refs/`, where it would be
+/// a branch name.
 fn is_nested(path: &str) -> bool {
     (path.starts_with("modules/") || path.starts_with("worktrees/")) && !path.contains("/refs/")
 }
@@ -57,7 +60,8 @@ fn is_own_file(path: &str, name: &str) -> bool {
     path == name || is_nested(path) && path.rsplit('/').next() == Some(name)
 }
 
-/// Returns whether a fetch would write this reference again. One of no remote may be all that holds its commits.
+/// Returns whether a fetch would recreate this reference. That requires its remote to be configured; otherwise the
+/// reference may be all that keeps its commits alive.
 fn is_fetched(path: &str, config: &str) -> bool {
     let tracking = path.strip_prefix("logs/").unwrap_or(path).strip_prefix("refs/remotes/");
     let remote = tracking.and_then(|rest| rest.split('/').next());
@@ -87,7 +91,7 @@ fn hash_staging(index: &[u8], id_bytes: usize) -> Option<blake3::Hash> {
     Some(hasher.finalize())
 }
 
-/// Reads the repository `name`, except for its objects. Blocks.
+/// Computes the digest of the repository `name`, without reading its objects. Blocks.
 pub(super) fn digest(entry: &DiskEntry, directory: &Dir, name: &str) -> io::Result<EntryDigest> {
     let files: BTreeMap<_, _> = entry.files().map(|(path, status)| (path.as_str(), status)).collect();
     let read = |path: &str| {
@@ -100,7 +104,7 @@ pub(super) fn digest(entry: &DiskEntry, directory: &Dir, name: &str) -> io::Resu
     };
     let config = String::from_utf8_lossy(&read("config")?).into_owned();
     let id_bytes = if config.contains("objectformat = sha256") { SHA256_BYTES } else { SHA1_BYTES };
-    // `git status` moves entries between the two files of a split index.
+    // A split index is not hashed, because `git status` moves entries between its two files.
     let is_split = files.keys().any(|path| path.contains("sharedindex."));
     let [mut work, mut rest, mut fetched, mut objects] = std::array::from_fn(|_| blake3::Hasher::new());
     for (path, status) in &files {
@@ -148,9 +152,10 @@ pub(super) fn has_same_work(old: &EntryDigest, new: &EntryDigest) -> bool {
     old[..WORK.end] == new[..WORK.end]
 }
 
-/// Returns the id under which a changed repository is sent. The `plain` one covers neither the index nor the sizes of
-/// objects, and other machines fetch nothing for an id that they have. The first half stays, so that a run of such
-/// changes is recognised.
+/// Returns the content id under which a changed repository is sent. The `plain` id covers neither the index nor the
+/// sizes of objects, and other machines fetch nothing for an id that they already have. So if only those have changed,
+/// the second half of the id is derived from `digest`. The first half is kept, so that a series of such changes is
+/// recognised.
 pub(super) fn changed_id(old: &ContentId, plain: ContentId, digest: &EntryDigest) -> ContentId {
     const HALF: usize = size_of::<ContentId>() / 2;
     let mut id = plain;
@@ -160,7 +165,8 @@ pub(super) fn changed_id(old: &ContentId, plain: ContentId, digest: &EntryDigest
     id
 }
 
-/// Fails for a pack that ends in zeros and not in its checksum. Some programs give a copy its size first. Blocks.
+/// Fails if a pack file ends in zeros instead of its checksum, because some programs extend a copy to its full size
+/// before they write it. Blocks.
 pub(super) fn check_finished(path: &str, file: &File, size: u64) -> io::Result<()> {
     let Some(start) = size.checked_sub(SHA1_BYTES as u64) else { return Ok(()) };
     if !path.ends_with(".pack") || !is_object(path) {
@@ -168,12 +174,12 @@ pub(super) fn check_finished(path: &str, file: &File, size: u64) -> io::Result<(
     }
     let mut checksum = [0; SHA1_BYTES];
     file.read_exact_at(&mut checksum, start)?;
-    // Windows has moved the position.
+    // On Windows, the positional read has moved the file cursor.
     io::Seek::rewind(&mut &*file)?;
     if checksum == [0; SHA1_BYTES] { Err(io::Error::other(format!("{path} in it is not complete"))) } else { Ok(()) }
 }
 
-/// Describes those of a repository's objects whose roots are available.
+/// Returns the stored content of those objects of a repository whose root chunks are available.
 pub(super) async fn stored_objects(reader: &EntryReader, members: &[RepositoryMember]) -> StoredObjects {
     let objects: Vec<_> = members.iter().filter(|member| is_object(&member.path)).cloned().collect();
     let describe = |member: RepositoryMember| async move { Some((member.path, reader.describe(member.link).await?)) };

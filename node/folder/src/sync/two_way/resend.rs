@@ -1,4 +1,5 @@
-//! Law 18: a folder sends the files again that the store has lost.
+//! Resends files from a two-way folder that the store has lost, so that data can be recovered from any machine that
+//! still has it.
 
 use std::collections::HashSet;
 
@@ -16,7 +17,8 @@ use super::{
 use crate::sync::{Result, changes::ChangedPaths, loss_watch::LossSigns};
 
 impl TwoWayRound<'_> {
-    /// Looks for losses if that is due, and mends them with the folder's files. A failure stops no other work.
+    /// Checks for lost chunks if a check is due, and repairs them from the folder's files. A failure does not stop
+    /// other work.
     pub(super) async fn resend_lost(&mut self) {
         let deps = &self.worker.deps;
         if !self.order.changed.is_everything()
@@ -45,13 +47,14 @@ impl TwoWayRound<'_> {
         let scope =
             ScanScope { distrusted: ChangedPaths::everything(), ..ScanScope::whole(self.snapshot.layout.clone()) };
         let scan = &self.folder.with(move |folder| folder.scan(&scope)).await?;
-        // Only the cuts that a file was stored in give its chunks again, and earlier releases had the standard ones.
+        // A file reproduces its chunks only with the chunker that it was stored with, and earlier releases used the
+        // standard chunker.
         let mut all_cuts = vec![self.cuts(), ChunkerKind::default()];
         all_cuts.dedup();
         for cuts in all_cuts {
             let entries = entries_with(&name.repair_directories(version).await?, scan);
             let to_read = |file: &(usize, String)| EntryToRead::scanned(scan, file);
-            // Each reading ends after a while, with at least one entry.
+            // Each `read` call stops at a deadline, but always finishes at least one entry.
             let mut done = 0;
             while done < entries.len() {
                 let (read, _) = self.read(scan, entries[done..].iter().map(to_read).collect(), true, cuts).await?;
@@ -66,12 +69,13 @@ impl TwoWayRound<'_> {
     }
 }
 
-/// Returns the scanned entries that have a lost file, or all if the list of those is cut short.
+/// Returns the scanned entries that contain a lost file, or all entries if the list of lost files is truncated.
 fn entries_with(lost: &LostFiles, scan: &FolderScan) -> Vec<(usize, String)> {
     let mut paths = HashSet::new();
     for path in &lost.paths {
         let path = composed(path);
-        // A repository is one entry with all that is in it, and so is a database with its logs.
+        // Add the paths of the enclosing entries too: a whole repository is one entry, and so is a database with its
+        // logs.
         paths.extend(path.match_indices('/').map(|(end, _)| path[..end].to_owned()));
         paths.extend(companion_endings().filter_map(|ending| path.strip_suffix(ending)).map(str::to_owned));
         paths.insert(path.into_owned());

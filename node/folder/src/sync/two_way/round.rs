@@ -1,4 +1,4 @@
-//! One round of a two-way folder: sends what has changed on the disk, and then receives.
+//! Runs one round of two-way sync: sends the local changes, and then receives the remote changes.
 
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
@@ -20,45 +20,47 @@ use super::{
 };
 use crate::sync::{Result, changes::ChangedPaths, worker::DueChanges};
 
-/// The open question that a command answers.
+/// The user's answer to the question that the folder's status shows.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum UserAnswer {
-    /// The vanished files go on all machines.
+    /// The files that are missing from the disk are deleted on all machines.
     Delete,
-    /// They are fetched again.
+    /// The files that are missing from the disk are fetched again.
     Undo,
-    /// The folder goes on without the machines that are away.
+    /// The folder continues to sync without waiting for the machines that are offline.
     GoOn,
-    /// What only held patterns leave out is sent: those that are asked about with this cause.
+    /// The entries that are excluded only by held patterns are sent. This covers those that the question with this
+    /// cause is about.
     Send(HoldCause),
 }
 
-/// What a round is to do.
+/// The parameters of a two-way sync round.
 #[derive(Default, Debug)]
 pub(super) struct TwoWayOrder {
     pub(super) changed: ChangedPaths,
-    /// If set, it looks only at this, and leaves `changed` to a later round.
+    /// If set, the round examines only this batch, and leaves `changed` to a later round.
     pub(super) batch: Option<BacklogBatch>,
     /// The files that may have changed although their stamps have not.
     pub(super) closed: HashSet<TreePath>,
-    /// Whether programs were still writing when the round was due.
+    /// Whether programs were still writing files when the round became due.
     pub(super) is_hurried: bool,
-    /// Whether no command waits for it. A command takes each file as it is.
+    /// Whether the round runs without a command waiting for it. A command's round saves each file in its current state.
     pub(super) is_background: bool,
-    /// Whether it ends after its first half.
+    /// Whether the round only sends, and does not receive.
     pub(super) only_sends: bool,
     pub(super) wishes: TwoWayWishes,
     pub(super) answer: Option<UserAnswer>,
-    /// Whether a folder without a record gets one, and whether it may then differ from the name.
+    /// Whether a record is created for a folder that has none. `has_consent` says whether that folder may then differ
+    /// from the stored name.
     pub(super) may_begin: bool,
     pub(super) has_consent: bool,
     pub(super) progress: watch::Sender<JobProgress>,
-    /// The transfer of another round that it passes, with small changes only.
+    /// The long transfer of another round that this round overtakes. If set, this round handles only small changes.
     pub(super) overtakes: Option<Arc<LongTransfer>>,
 }
 
 impl TwoWayOrder {
-    /// Returns the order of a round that no command waits for.
+    /// Returns the parameters of a round that no command waits for.
     pub(super) fn background() -> Self {
         let wishes = TwoWayWishes { wait: CopyWait::BACKGROUND, ..TwoWayWishes::default() };
         Self { wishes, is_background: true, ..Self::default() }
@@ -74,17 +76,17 @@ impl From<DueChanges> for TwoWayOrder {
 #[derive(Default, Debug)]
 pub(super) struct TwoWayOutcome {
     pub(super) receipt: Option<Receipt>,
-    /// Whether the record has seen more than the state, so that nothing was done.
+    /// Whether the record includes writes that the merged state lacks, in which case the round did nothing.
     pub(super) is_ahead: bool,
-    /// Whether that is because the name was begun anew.
+    /// Whether the record is ahead because the name was recreated with unrelated content.
     pub(super) is_unrelated: bool,
-    /// Whether it has left files to the next round, which follows at once.
+    /// Whether the round deferred files to the next round, which follows immediately.
     pub(super) has_more: bool,
-    /// Whether it is a small round that has left files to another.
+    /// Whether this was a round for small files that left some for another such round.
     pub(super) has_left_small: bool,
-    /// Whether it has applied another machine's writes.
+    /// Whether the round applied writes from another machine.
     pub(super) has_received: bool,
-    /// Whether a version could not be merged yet.
+    /// Whether some version could not be merged yet.
     pub(super) is_partial: bool,
 }
 
@@ -94,7 +96,7 @@ pub(super) struct TwoWayRound<'a> {
     pub(super) order: &'a TwoWayOrder,
     pub(super) snapshot: TwoWaySnapshot,
     pub(super) pace: Arc<UploadPace>,
-    /// The longest that it has taken to find what to send or to receive.
+    /// The longest time that the round has spent on finding what to send or to receive.
     pub(super) search_time: Duration,
 }
 
@@ -129,7 +131,7 @@ impl<'a> TwoWayRound<'a> {
             sent = Ok(());
         }
         self.worker.direction.unread = lock(&self.folder.0).findings.skipped.clone();
-        // A machine that cannot send, for lack of space say, still receives.
+        // A machine that cannot send, for example for lack of space, still receives.
         let receives = !self.order.only_sends && self.snapshot.is_published && lock(&self.folder.0).record.is_joined;
         if receives && self.meet_state().await? {
             let seen = lock(&self.folder.0).record.seen.clone();
@@ -143,24 +145,25 @@ impl<'a> TwoWayRound<'a> {
         sent.map(|()| outcome)
     }
 
-    /// Returns whether the name has none of the writes that the folder has seen. Its files may then be meant for
-    /// other eyes.
+    /// Returns whether the name contains none of the writes that the folder has seen, and the user has not consented to
+    /// a merge. The name may then belong to other people, who should not see the folder's files.
     fn is_unrelated(&self) -> bool {
         let must_ask = !self.order.has_consent && self.snapshot.is_published;
         must_ask && self.snapshot.layout.state.seen.is_unrelated_to(&lock(&self.folder.0).record.seen)
     }
 
-    /// Settles the last commit. Returns `false` while the record has seen writes that the state lacks: their files
-    /// would look deleted.
+    /// Reconciles the record with the merged state, and resolves a commit that was left pending. Returns `false` while
+    /// the record includes writes that the state lacks, because their files would look deleted.
     pub(super) async fn meet_state(&mut self) -> Result<bool> {
         if lock(&self.folder.0).record.intent.is_some() {
             self.snapshot = self.worker.direction.name.snapshot(&self.order.wishes).await?;
         }
         let is_ahead = !self.snapshot.layout.state.seen.covers(&lock(&self.folder.0).record.seen);
         let mut gives_up = self.order.answer == Some(UserAnswer::GoOn);
-        // A machine that has lost its data does not know that there are others until it meets one.
+        // A machine that has lost its data does not know that other machines exist until it connects to one.
         let may_be_lost = !self.snapshot.is_published && self.worker.deps.locate.connected().is_empty();
-        // That no machine here has a stranger's name does not show that its versions are lost.
+        // If the record may come from another network, the absence of its name in this network does not prove that its
+        // versions are lost.
         let may_be_foreign = !self.snapshot.is_published && self.worker.record.is_stranger;
         if is_ahead && self.snapshot.is_complete && !may_be_lost && !may_be_foreign {
             let has_heard_all = self.worker.direction.name.hear_all().await;

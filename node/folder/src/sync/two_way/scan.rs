@@ -1,4 +1,4 @@
-//! Lists the changed parts of a folder, and finds which recorded directory each listed one is.
+//! Scans the changed parts of a two-way folder, and matches each directory on disk to a directory in the record.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, HashSet},
@@ -29,7 +29,7 @@ use super::{
 };
 use crate::sync::changes::ChangedPaths;
 
-/// A file whose time is this near counts as being written.
+/// A file whose modification time is this close to the current time counts as being written.
 const BUSY: Duration = Duration::from_millis(400);
 
 #[derive(Debug)]
@@ -38,46 +38,47 @@ pub(super) struct ScannedFile {
     pub(super) size: u64,
     pub(super) inode: u64,
     pub(super) mode: Option<u32>,
-    /// In Unix seconds.
+    /// The modification time, in Unix seconds.
     pub(super) modified: i64,
-    /// Whether only its [date](super::dates) has changed.
+    /// Whether the only change is that the file's [modification time](super::dates) was set back.
     pub(super) is_backdated: bool,
-    /// `None` if it was written a moment ago.
+    /// A hash of the file's size, times and inode. `None` if the file was written too recently for that to be reliable.
     pub(super) stamp: Option<u64>,
     pub(super) is_busy: bool,
-    /// Whether it is a hard link.
+    /// Whether the file has more than one hard link.
     pub(super) has_other_names: bool,
-    /// Whether a file beside it has the name of a database's log.
+    /// Whether a sibling file is named like a database log of this file.
     pub(super) has_companions: bool,
-    /// Set if it differs from the record, and has been read.
+    /// The file's content, if it differs from the record and has been read.
     pub(super) read: Option<Box<ReadEntry>>,
 }
 
 #[derive(Default, Debug)]
 pub(super) struct DirectoryOnDisk {
-    /// The index of the one above.
+    /// The index of the parent directory in the scan.
     pub(super) parent: usize,
-    /// As the disk spells it.
+    /// The path, with the names as they are spelled on disk.
     pub(super) path: TreePath,
     pub(super) identity: Option<u64>,
     pub(super) mode: Option<u32>,
-    /// Which recorded directory it is.
+    /// The matching directory in the record, if there is one.
     pub(super) key: Option<DirectoryKey>,
-    /// The names that were looked for, if not all.
+    /// The names to which the scan of this directory was restricted. `None` if it covered all names.
     only: Option<BTreeSet<String>>,
     pub(super) files: BTreeMap<String, ScannedFile>,
-    /// Whether all its files are as recorded. They are then left out of `files`, so that a scan needs little memory.
+    /// Whether all files in the directory match the record. They are then omitted from `files`, so that a scan needs
+    /// little memory.
     pub(super) has_recorded_files: bool,
     pub(super) children: BTreeSet<String>,
     /// The entries that are excluded or unreadable.
     hidden: BTreeSet<String>,
-    /// The paths of those outside of `--only`.
+    /// The paths of the hidden entries that are outside `--only`.
     pub(super) unchosen: Vec<TreePath>,
-    /// The number of those whose content is only in a cloud.
+    /// The number of hidden entries that are online-only cloud placeholders.
     pub(super) placeholders: u64,
-    /// The entries that changed while they were looked at.
+    /// The entries that changed while they were being scanned.
     unsteady: BTreeSet<String>,
-    /// Whether it has no entry at all, not even one that is left out.
+    /// Whether the directory has no entries at all, not even excluded ones.
     pub(super) is_empty: bool,
 }
 
@@ -86,7 +87,7 @@ impl DirectoryOnDisk {
         self.path.last().map_or("", String::as_str)
     }
 
-    /// Returns whether the stamps show that it has just these files.
+    /// Returns whether the stamps prove that the directory contains exactly the `noted` files, unchanged.
     fn matches(&self, noted: &NotedFiles) -> bool {
         let is_same = |(file, note): (&ScannedFile, &FileNote)| {
             let is_proven = !note.is_hidden && note.digest.is_some() && note.stamp.is_some();
@@ -107,9 +108,10 @@ impl DirectoryOnDisk {
 /// What a scan looks at.
 pub(super) struct ScanScope {
     pub(super) changed: ChangedPaths,
-    /// Whether a directory that has moved is not entered, so that its move is sent at once however large it is.
+    /// Whether the scan skips the contents of a moved directory, so that the move is sent at once however large the
+    /// directory is.
     pub(super) is_quick: bool,
-    /// The files that are wanted even if their stamps are as recorded.
+    /// The files that are included in the result even if their stamps match the record.
     pub(super) distrusted: ChangedPaths,
     pub(super) layout: Arc<StateLayout>,
 }
@@ -120,16 +122,16 @@ impl ScanScope {
     }
 }
 
-/// The listed directories: the top first, and each after its parent.
+/// The result of a scan: the listed directories, with the top first and each after its parent.
 #[derive(Default, Debug)]
 pub(super) struct FolderScan {
     pub(super) directories: Vec<DirectoryOnDisk>,
     /// The directories that have moved, and whose content is left for the next scan.
     pub(super) unlisted: Vec<TreePath>,
-    /// Those that could not be listed.
+    /// The directories that could not be listed.
     pub(super) unreadable: Vec<TreePath>,
     pub(super) is_whole: bool,
-    /// What only held patterns exclude, if it is whole.
+    /// The entries that are excluded only by held patterns. Set only by a full scan.
     pub(super) withheld: WithheldPaths,
 }
 
@@ -148,7 +150,7 @@ impl FolderScan {
         paths
     }
 
-    /// Returns the recorded directories that were looked for and are nowhere, without those below them.
+    /// Returns the recorded directories that the scan looked for and found nowhere, without their descendants.
     pub(super) fn gone_directories(&self, record: &TwoWayRecord) -> Vec<DirectoryKey> {
         let found = self.keys();
         let mut gone = Vec::new();
@@ -176,8 +178,8 @@ impl FolderScan {
         self.directories.iter().filter_map(|scanned| Some((scanned, scanned.key?)))
     }
 
-    /// Gives a key to the directories whose identity is unknown: that of their path, or else that of one among `gone`
-    /// which had the same entries.
+    /// Matches the directories that were not recognised by identity to recorded directories: first by path, and
+    /// otherwise to a directory in `gone` that had the same entries.
     fn recognise(&mut self, record: &TwoWayRecord, gone: Vec<DirectoryKey>) {
         let entries_of = |key: DirectoryKey| {
             let files = record.files(key).iter().map(|(name, note)| (name.clone(), note.size));
@@ -201,11 +203,11 @@ impl FolderScan {
     }
 }
 
-/// What the record and the state have in the place of a directory that is being listed.
+/// What the record and the merged state have at the location of a directory that is being listed.
 #[derive(Clone, Copy)]
 struct DirectoryAsKnown<'a> {
     key: Option<DirectoryKey>,
-    /// Its number in `layout`.
+    /// The directory's index in `layout`.
     stored: Option<usize>,
     layout: &'a StateLayout,
 }
@@ -219,7 +221,8 @@ impl OpenFolder {
         if scan.is_whole {
             self.filter.begin_whole_scan();
         }
-        // Each has its parent's index, its path, and the directory that the record has there.
+        // The directories still to list. Each item is the parent's index, the path, and the recorded directory at that
+        // path.
         let mut open = vec![(0, TreePath::new(), Some(TOP))];
         while let Some((parent, path, expected)) = open.pop() {
             lock(&self.save_watch).step();
@@ -273,7 +276,7 @@ impl OpenFolder {
             scanned.hidden.iter().for_each(|name| self.record.hide(key, name));
             if scanned.only.is_none() {
                 self.record.hide_excluded(key, scanned, &self.filter);
-                // Its patterns may have changed.
+                // The directory's patterns may have changed, so its wanted files must be determined again.
                 self.record.directories.entry(key).and_modify(|noted| noted.applied = None);
             }
             if scanned.has_recorded_files {
@@ -329,7 +332,7 @@ impl OpenFolder {
             match added {
                 Ok(entry) => taken.extend(entry.iter().flat_map(DiskEntry::companions).map(|end| [name, end].concat())),
                 Err(why) => {
-                    // A database's logs must not travel without it.
+                    // A database's logs must not be synced without the database.
                     scanned.unsteady.extend(companions(name));
                     self.note_failure(scanned, name, &why);
                 }
@@ -342,13 +345,14 @@ impl OpenFolder {
         EntryScanner::new(directory, path, &self.filter, &self.disk.reserved)
     }
 
-    /// Returns whether the directory `name` is one entry. One that is synced file by file stays so: a machine of version
-    /// 0.2 takes a bare repository apart, and the two would correct each other for ever.
+    /// Returns whether the directory `name` is a git repository that is synced as one entry. A repository that is
+    /// already synced file by file stays that way: release 0.2 splits a bare repository into files, and the two
+    /// machines would otherwise undo each other's changes for ever.
     fn is_repository(&self, above: &Dir, name: &str, known: DirectoryAsKnown<'_>) -> io::Result<bool> {
         if is_repository_name(name) {
             return Ok(true);
         }
-        // An empty one may have been made for a `git init`.
+        // An empty recorded directory can still become a repository, because it may have been created for a `git init`.
         let recorded = known.key.and_then(|key| self.record.directory(key).children.get(name));
         if recorded.is_some_and(|key| !self.record.directory(*key).is_empty()) {
             return Ok(false);
@@ -357,7 +361,7 @@ impl OpenFolder {
         let has = |entry: &&str| directory.status_of(entry).is_ok();
         let note = known.key.and_then(|key| self.record.file(key, name));
         if note.is_some_and(|note| note.kind == StateKind::Repository) {
-            // Half of one must meet the deletion guard as a whole.
+            // A partly deleted repository remains one entry, so that the deletion guard judges it as a whole.
             return Ok(REPOSITORY_ENTRIES.iter().any(has));
         }
         let stored = known.stored.and_then(|above| known.layout.directories[above].children.get(&*composed(name)));
@@ -368,7 +372,7 @@ impl OpenFolder {
         Ok(!is_stored_apart && REPOSITORY_ENTRIES.iter().all(has) && !has_moved())
     }
 
-    /// Hides an entry that is not read. Fails if the user should hear of it.
+    /// Marks an entry that is not synced as hidden. Fails if the user should be told about the entry.
     fn leave_out(&self, scanned: &mut DirectoryOnDisk, name: &str, verdict: EntryVerdict) -> io::Result<()> {
         match verdict {
             EntryVerdict::Special(FileKind::Junction) => {
@@ -391,9 +395,9 @@ impl OpenFolder {
         Ok(())
     }
 
-    /// Fails if an entry, which is sent whole or not at all, has a member that must stay here.
+    /// Fails if an entry has an excluded member, because an entry can only be sent as a whole.
     fn check_members(&self, scanned: &DirectoryOnDisk, name: &str, entry: &DiskEntry) -> io::Result<()> {
-        // The log of a real database is a part of its content.
+        // The log of a real database is part of its content, so patterns do not apply to the log.
         if entry.size() > 0 && may_be_database(entry.status()) || !self.filter.has_patterns() {
             return Ok(());
         }
@@ -418,8 +422,8 @@ impl OpenFolder {
         Ok(())
     }
 
-    /// Keeps the [scraps](p2p_node_vfs::two_way::database_scraps) of a `database` from counting as new or as deleted.
-    /// The record has one that arrived before its database, or under an earlier release.
+    /// Prevents the [index and empty logs](p2p_node_vfs::two_way::database_scraps) of a `database` from counting as new
+    /// or deleted. The record can contain such a file if it arrived before its database, or under an earlier release.
     fn hide_scraps(
         &self,
         directory: &Dir,
@@ -506,7 +510,7 @@ impl OpenFolder {
     }
 }
 
-/// Fails if a path would be too long for a reference.
+/// Fails if the full path, including the stored name `top`, would exceed `MAX_PATH_BYTES`.
 pub(super) fn check_length(top: &str, directory: &[String], name: &str) -> io::Result<()> {
     match top.len() + directory.iter().map(|name| name.len() + 1).sum::<usize>() + name.len() < MAX_PATH_BYTES {
         true => Ok(()),
@@ -514,7 +518,7 @@ pub(super) fn check_length(top: &str, directory: &[String], name: &str) -> io::R
     }
 }
 
-/// Adds the names that are one entry with any of `names`.
+/// Adds the names that belong to the same entry as any of `names`: a database and its companion files.
 fn with_companions(mut names: BTreeSet<String>) -> BTreeSet<String> {
     for name in names.clone() {
         for base in database_of(&name).into_iter().chain([&*name]) {

@@ -1,4 +1,4 @@
-//! The first half of a round: finds what has changed on the disk, stores it, and commits.
+//! The sending half of a two-way round: finds the local changes, stores their chunks, and commits them.
 
 use std::{
     collections::HashSet,
@@ -42,38 +42,42 @@ use crate::sync::{
     plan::{GuardFacts, LossHandling},
 };
 
-/// How long files are read for one version. It doubles during a long first sync, each part of which outlasts a restart.
+/// How long a round reads files before it commits a version. The time doubles with each version of a long first sync.
+/// Every committed part survives a restart.
 pub(super) const MIN_READ_TIME: Duration = Duration::from_secs(30);
 const MAX_READ_TIME: Duration = Duration::from_secs(600);
 
-/// What was read of the disk.
+/// The local changes that a round has found.
 #[derive(Default)]
 pub(super) struct FoundChanges {
     pub(super) scan: FolderScan,
     /// The entries to read, each with the index of its directory.
     pub(super) changed: Vec<(usize, String)>,
-    /// The files that have their recorded bytes under a new stamp, until their dates have been checked.
+    /// The files whose content matches the record but whose stamps have changed. They stay here until their times have
+    /// been checked.
     pub(super) touched: Vec<TouchedFile>,
-    /// The displaced files to read.
+    /// The slots of the displaced files that have changed and must be read.
     pub(super) changed_slots: Vec<u64>,
-    /// The number of changes that are left for later, such as side effects that wait for a connection.
+    /// The number of deferred changes, such as side effects that are waiting for a connection.
     pub(super) waiting: u64,
-    /// Whether the changes must lose their conflicts.
+    /// Whether these changes must lose any conflict with concurrent changes.
     pub(super) yields: bool,
-    /// Those of the changed files that seem to be half written.
+    /// The changed files that appear to be half written.
     pub(super) unfinished: HashSet<(usize, String)>,
-    /// The changed files that are busy, or that the intake has not admitted.
+    /// The changed files that are not read in this round, because they are busy or the intake has deferred or refused
+    /// them.
     pub(super) left_unread: Vec<(usize, String)>,
     displaced: Vec<(u64, ReadEntry)>,
-    /// Whether some files are not read yet. A vanished one may be among them.
+    /// Whether some changed files have not been read yet. A file that seems deleted may have been moved to one of them.
     pub(super) has_more: bool,
-    /// Whether one of those may meet a stored file, so that a first contact is not over.
+    /// Whether an unread file may conflict with a stored file, in which case the folder's first sync is not complete
+    /// yet.
     pub(super) must_yield_later: bool,
     /// Set if all chunks of the files that were read have just been sent.
     sent: Option<SentCopies>,
 }
 
-/// The entries that a reading has come to, and their copies if all chunks were sent.
+/// The entries that one `read` call has processed, and the copies made if all their chunks were sent.
 pub(super) type ReadResults = (Vec<(EntryToRead, io::Result<Box<ReadEntry>>)>, Option<SentCopies>);
 
 impl TwoWayRound<'_> {
@@ -84,7 +88,7 @@ impl TwoWayRound<'_> {
         if let Some(transfer) = &self.order.overtakes {
             self.admit(&mut found, &were_busy);
             outcome.has_left_small = transfer.leave_small_changes(&mut found);
-            // A partial scan must not end the guard's question.
+            // A partial scan must not clear the pending question about deletions.
             found.has_more |= self.worker.record.deletions_wait;
         }
         self.recognise_stored(&mut found.scan, &mut found.changed).await?;
@@ -104,7 +108,8 @@ impl TwoWayRound<'_> {
         self.folder.with(|folder| folder.flush(HashSet::new())).await?;
         self.worker.save().await?;
 
-        // A loss may keep a commit from succeeding, but a start is no sign of one.
+        // Lost chunks can make a commit fail, so they are normally resent first. A restart does not suggest a loss, so
+        // the first background round saves first.
         let is_first = !mem::replace(&mut self.worker.direction.has_tried_to_save, true);
         let saves_first = is_first && self.order.is_background;
         if !saves_first {
@@ -112,14 +117,15 @@ impl TwoWayRound<'_> {
         }
         if let Some(finished) = self.store(&mut found).await? {
             self.worker.direction.backlog.mark_incomplete();
-            // Other rounds have changed the record since the scan.
+            // Other rounds have changed the record since the scan, so refresh the state and scan again.
             let key = self.snapshot.reader.key();
             if !self.catch_up().await? || self.snapshot.reader.key() != key {
                 return Err(FsError::Changed(self.worker.record.name.clone()).into());
             }
             found = self.find_changes().await?;
             finished.carry_into(&mut found, &mut lock(&self.folder.0));
-            // Only now: a file that is never quiet would lose each of its finished reads.
+            // Postpone busy files only after the finished reads are carried over, or a file that changes continuously
+            // would lose every read.
             let were_busy = self.postpone_busy(&mut found);
             self.leave_unread(&mut found, &were_busy);
         }
@@ -144,7 +150,7 @@ impl TwoWayRound<'_> {
         Ok(())
     }
 
-    /// Scans, and finds the entries that are to be read.
+    /// Scans the folder, and finds the entries that must be read.
     async fn find_changes(&mut self) -> Result<FoundChanges> {
         self.update_patterns().await?;
         let began = Instant::now();
@@ -174,7 +180,8 @@ impl TwoWayRound<'_> {
             found.changed_slots = folder.examine_displaced(0);
             found.yields |= found.changed_slots.iter().any(|slot| folder.has_changed_silently(*slot));
             let gone = found.scan.gone_files(&folder.record).count();
-            // Without watches, only an ordinary round can tell where something has moved.
+            // Defer deletions in a batch round: without watches, only an ordinary round can tell where a missing entry
+            // has moved.
             found.has_more |= is_batch && (gone > 0 || !found.scan.gone_directories(&folder.record).is_empty());
             folder.findings.unsent = (found.changed.len() + found.changed_slots.len() + gone) as u64;
             Ok(found)
@@ -182,7 +189,7 @@ impl TwoWayRound<'_> {
         let found = self.find_corrected_dates(compared.await?).await?;
         self.search_time = self.search_time.max(began.elapsed());
         let found = self.settle_side_effects(found).await?;
-        // Such a scan covers all that earlier rounds have left.
+        // A regular scan covers everything that earlier rounds left unsaved, so it replaces the list of unsaved paths.
         if self.order.overtakes.is_none() && !found.scan.directories.is_empty() {
             let paths =
                 found.changed.iter().map(|(index, name)| child_path(&found.scan.directories[*index].path, name));
@@ -192,7 +199,8 @@ impl TwoWayRound<'_> {
         Ok(found)
     }
 
-    /// Begins a new record at the version that the folder came from, and returns whether there is one.
+    /// Initialises a new record from the version that the folder came from, and returns whether there is such a
+    /// version.
     async fn recall_base(&self) -> bool {
         if !lock(&self.folder.0).record.is_new() {
             return false;
@@ -223,7 +231,8 @@ impl TwoWayRound<'_> {
             if scan.is_whole && folder.end_idle_patterns(&scan) {
                 scan = folder.scan(&scope)?;
             }
-            // What is missing may have moved to a part that was not listed, or was listed before the move.
+            // A missing entry may have moved to a directory that was not listed, or was listed before the move. If so,
+            // scan again.
             let meanwhile = lock(&inbox.pending).paths.clone();
             let misses =
                 scan.gone_files(&folder.record).next().is_some() || !scan.gone_directories(&folder.record).is_empty();
@@ -237,7 +246,8 @@ impl TwoWayRound<'_> {
         Ok(scanned.await?)
     }
 
-    /// Stores the changed files, small ones first. Returns them instead if other rounds have overtaken that.
+    /// Stores the changed files, small ones first, and adds the results to `found`. If other rounds have overtaken the
+    /// upload, returns the results instead.
     async fn store(&mut self, found: &mut FoundChanges) -> Result<Option<FinishedReads>> {
         let mut changed = mem::take(&mut found.changed);
         let size = |(index, name): &(usize, String)| found.scan.directories[*index].files[name].size;
@@ -275,7 +285,8 @@ impl TwoWayRound<'_> {
             let goes_on = is_cut_short || batch.is_some_and(|batch| batch.later_files > 0);
             *read_time = if goes_on { (2 * *read_time).min(MAX_READ_TIME) } else { MIN_READ_TIME };
             if done.len() < job_count {
-                // On a slow line a scan costs little, and keeps the small files ahead.
+                // The link is slow, so discard the backlog: a new scan then costs comparatively little, and keeps small
+                // files first.
                 self.worker.direction.backlog = SendBacklog::default();
             } else if self.order.batch.is_none() && taken > 0 {
                 let record = &lock(&self.folder.0).record;
@@ -310,7 +321,7 @@ impl TwoWayRound<'_> {
         Ok(None)
     }
 
-    /// Returns the objects that the state has of a repository, which need not be read again.
+    /// Returns the objects of a repository that the state already has, and that need not be read again.
     async fn stored_objects(&self, scan: &FolderScan, index: usize, name: &str) -> Option<StoredObjects> {
         let scanned = Some(&scan.directories[index]).filter(|of| of.files[name].kind == StateKind::Repository)?;
         let id = lock(&self.folder.0).record.directory(scanned.key?).note.id();
@@ -385,7 +396,8 @@ impl TwoWayRound<'_> {
         handling
     }
 
-    /// Notes the commit in the record, makes it, and notes that.
+    /// Commits the changes: writes an intent to the record, publishes the version, and then marks the intent as
+    /// committed.
     async fn commit(&mut self, mut found: FoundChanges) -> Result<Option<Receipt>> {
         let name = self.worker.direction.name.clone();
         let mut commit = name.begin(&self.order.wishes).await?;
@@ -410,7 +422,8 @@ impl TwoWayRound<'_> {
         if handling == LossHandling::Wait && !found.has_more && losses.count() > 0 {
             let record = &lock(&self.folder.0).record;
             losses.hold_back_checkouts(record, &mut found.scan);
-            // A file that has moved there must wait for its new name.
+            // Compute the losses again: the deletion of a file that has moved into a held-back work tree must wait
+            // until its new name is sent.
             losses = FolderLosses::of(record, &found.scan, &now.layout, is_complete);
         }
         let deleted = if handling == LossHandling::Commit { losses.count() } else { 0 };
@@ -420,7 +433,7 @@ impl TwoWayRound<'_> {
         let mut write = commit.write();
         let planned = self.folder.with(move |folder| {
             let (record, scan) = (&folder.record, &found.scan);
-            // At a first contact, an outdated file must become the conflict copy.
+            // In a folder's first sync, an outdated local file must become the conflict copy.
             let yields = found.yields || !record.is_joined;
             if yields && !scan.directories.iter().any(|scanned| has_moved(record, scan, scanned)) {
                 write.yield_to_base(rand::random());

@@ -1,4 +1,4 @@
-//! A folder's options, its held patterns and its network. They are noted in the folder itself, so that they outlast the
+//! Stores a two-way folder's options, held patterns and network tag inside the folder itself, so that they survive the
 //! loss of the data directory (`SPEC.md`, "The record of a two-way folder").
 
 use std::{io, path::Path};
@@ -19,24 +19,24 @@ pub(crate) const FORMATS: StoredFormats = &[&FILE];
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct FolderSettings {
-    /// A copy of the daemon's. The patterns are without the folder's own path.
+    /// A copy of the options in the daemon's record, with the folder's own path removed from the patterns.
     #[serde(flatten)]
     pub(super) options: SyncOptions,
     pub(super) patterns: Vec<AbsentPatterns>,
     #[serde(skip_serializing_if = "PatternMemory::is_empty")]
     pub(super) remembered: PatternMemory,
-    /// The [mark](crate::sync::network_mark) of its network. Version 0.3 writes none.
+    /// The [tag](crate::sync::network_mark) of the folder's network. Release 0.3 does not write it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) network: Option<String>,
 }
 
-/// Returns the mark of a folder's network, if it has one that can be read. Blocks.
+/// Returns a folder's network tag, if it has one that can be read. Blocks.
 pub(in crate::sync) fn network_of(folder: &Path) -> Option<String> {
     FolderSettingsFile::recall(folder).ok()??.network
 }
 
-/// Returns the options with which a folder was last synced both ways. Damage is an error only if the folder
-/// `is_two_way` again, since a one-way backup of it may be the user's way to rescue it.
+/// Returns the options with which a folder was last synced in both directions. A damaged settings file is an error only
+/// if `is_two_way` is set, because a one-way backup may be the user's way to rescue the folder.
 pub(in crate::sync) async fn options_of(folder: &Path, is_two_way: bool) -> io::Result<Option<SyncOptions>> {
     let folder = folder.to_owned();
     match unblock(move || FolderSettingsFile::recall(&folder)).await {
@@ -45,17 +45,19 @@ pub(in crate::sync) async fn options_of(folder: &Path, is_two_way: bool) -> io::
     }
 }
 
-/// Every method blocks.
+/// A folder's settings file, with its unsaved changes. Every method blocks.
 #[derive(Default, Debug)]
 pub(super) struct FolderSettingsFile {
     pub(super) now: FolderSettings,
     saved: FolderSettings,
-    /// Keeps the held patterns through the loss of the folder's record, as by `git clean -x`.
+    /// A second copy of the held patterns, in the data directory. It survives the deletion of the folder's record, for
+    /// example by `git clean -x`.
     pub(super) copy: Option<PatternMemoryFile>,
 }
 
 impl FolderSettingsFile {
-    /// Fails if the file is damaged, because the folder could then expose files that must not leave it.
+    /// Loads the settings. Fails if the file is damaged, because the folder could otherwise send files that must stay
+    /// on this machine.
     pub(super) fn load(private: &Dir) -> io::Result<Self> {
         let saved = match FILE.load_in(private) {
             Err(why) if why.kind() == io::ErrorKind::InvalidData => {
@@ -67,7 +69,7 @@ impl FolderSettingsFile {
         Ok(Self { now: saved.clone(), saved, copy: None })
     }
 
-    /// Returns the settings of a folder, which need not exist yet.
+    /// Returns the settings of a folder, or `None` if it has none or does not exist yet.
     fn recall(folder: &Path) -> io::Result<Option<FolderSettings>> {
         match Dir::open(&folder.join(TWO_WAY_DIRECTORY)) {
             Err(why) if matches!(why.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => Ok(None),

@@ -1,8 +1,8 @@
-//! A side effect yields to work: a new mode or date, a new empty file or a checkpoint takes no name from an edit, and
-//! undoes no deletion.
+//! Makes incidental changes (*side effects*) lose against real edits. A new mode or time, a new empty file or an SQLite
+//! checkpoint must neither win a conflict with an edit nor undo a deletion.
 //!
-//! The merge cannot tell the two apart. So the writer sends a side effect only after it has heard the other machines,
-//! and only if the entry that it has changed still stands.
+//! The merge cannot distinguish side effects from edits. The writer therefore sends a side effect only after it has
+//! heard from the other machines, and only if the entry that it changed is still current.
 
 use p2p_node_util::{lock, plain_text::composed};
 use p2p_node_vfs::tree::composed_path;
@@ -19,17 +19,18 @@ use super::{
 };
 use crate::sync::Result;
 
-/// What a changed entry has beyond its note.
+/// How significantly a changed entry differs from the record.
 enum ChangeWeight {
-    /// Nothing that would be missed. It has this digest.
+    /// The change contains nothing that would be missed. The entry now has this digest.
     SideEffect(EntryDigest),
-    /// What `git gc` or a fetch of tags leaves, but also what `git tag` does. It may lose its name, not its content.
+    /// A repository change of the kind that `git gc` or a fetch of tags makes, but also `git tag`. It may lose a
+    /// conflict, but its content must be kept.
     Upkeep,
     Edit,
 }
 
 impl TwoWayRound<'_> {
-    /// Takes the side effects out of the changes that must yield, or wait for a connection.
+    /// Removes side effects from the changes if they lose against a remote change, or must wait for a connection.
     pub(super) async fn settle_side_effects(&self, mut found: FoundChanges) -> Result<FoundChanges> {
         let is_suspect = |(index, name): &(usize, String)| {
             let folder = lock(&self.folder.0);
@@ -59,7 +60,7 @@ impl TwoWayRound<'_> {
                 if stands && has_heard {
                     return true;
                 }
-                // A file waits unread, or each try would read all that a `chmod -R` has touched.
+                // A deferred file is not read, or each attempt would read everything that a `chmod -R` has touched.
                 let must_read = !stands || note.kind == StateKind::Repository || had_log(note);
                 match must_read.then(|| folder.weigh(scanned, name, note)) {
                     Some(ChangeWeight::Edit) => true,
@@ -68,7 +69,7 @@ impl TwoWayRound<'_> {
                         true
                     }
                     Some(ChangeWeight::SideEffect(digest)) if !stands => {
-                        // It now counts as unchanged, so the other machine's change replaces it.
+                        // Record the file as unchanged, so that the other machine's change replaces it.
                         folder.note_as_scanned(key, name, &scanned.files[name], digest);
                         false
                     }
@@ -96,14 +97,15 @@ fn has_namesake(scanned: &DirectoryOnDisk, name: &str, layout: &StateLayout) -> 
 }
 
 impl OpenFolder {
-    /// Programs make such a file when they are merely opened, as for a note of the day.
+    /// Returns whether a file is new and empty. Some programs create such files merely by being opened, for example for
+    /// a daily note.
     fn is_new_and_empty(&self, scanned: &DirectoryOnDisk, name: &str) -> bool {
         let file = &scanned.files[name];
         let is_empty = file.kind == StateKind::File && file.size == 0 && !file.has_companions;
         is_empty && self.record.is_joined && scanned.key.and_then(|key| self.record.file(key, name)).is_none()
     }
 
-    /// Returns the note of a changed entry, unless the scan alone shows more than a side effect.
+    /// Returns the recorded note of a changed entry if the change may be a side effect, judging by the scan alone.
     fn note_of_suspect(&self, scanned: &DirectoryOnDisk, name: &str) -> Option<&FileNote> {
         let file = &scanned.files[name];
         let note = self.record.file(scanned.key?, name)?;
@@ -112,7 +114,7 @@ impl OpenFolder {
         (had_log(note) || is_alike && (file.kind == StateKind::Repository || has_new_metadata)).then_some(note)
     }
 
-    /// Reads a changed entry. In doubt it is an edit.
+    /// Reads a changed entry, and classifies the change. If in doubt, it counts as an edit.
     fn weigh(&self, scanned: &DirectoryOnDisk, name: &str, note: &FileNote) -> ChangeWeight {
         let read = || {
             let directory = self.disk.open_path(&scanned.path, scanned.identity).ok()?;

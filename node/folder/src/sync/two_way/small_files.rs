@@ -1,4 +1,4 @@
-//! Fetches small files in groups, each of which visits a blocking thread once.
+//! Fetches small files in groups, so that each group needs only one task on the blocking thread pool.
 
 use std::io;
 
@@ -7,12 +7,13 @@ use p2p_protocol::two_way::{EntryContent, StateKind};
 
 use super::{entry::EntryDigest, fetch::SlotWriter, record::MIN_REUSED_BYTES, unblock};
 
-/// Up to 4 MiB.
+/// The number of files per group. A group has at most 4 MiB.
 pub(super) const GROUP_FILES: usize = 64;
-/// More would only wait for the lock of the directory that they all write to.
+/// How many groups are fetched concurrently. More would only contend for the lock of the directory that they all write
+/// to.
 pub(super) const CONCURRENT_GROUPS: usize = 2;
 
-/// Returns whether an entry is one file that is not worth copying from elsewhere on the disk.
+/// Returns whether an entry is a single file that is too small to be worth copying from elsewhere on the disk.
 pub(super) fn is_small(content: &EntryContent) -> bool {
     content.kind == StateKind::File && content.logs.is_empty() && content.size < MIN_REUSED_BYTES
 }

@@ -1,4 +1,5 @@
-//! Finds the stored path of a path on the disk. `etc_` may stand for `etc.`, while the stored `etc_` is another file.
+//! Maps a path on disk to its stored path. The two differ if the disk cannot represent a name: `etc_` on disk may stand
+//! for the stored `etc.`, while the stored `etc_` is a different file.
 
 use std::{
     collections::BTreeMap,
@@ -14,12 +15,12 @@ use p2p_node_vfs::StandInNames;
 
 use super::record::{RecordFile, TOP, TwoWayRecord};
 
-/// Lets commands read a folder's record, although a round may have its file open for hours.
+/// Gives commands read access to a folder's record, even while a round keeps the record's file open for hours.
 #[derive(Default, Debug)]
 pub(in crate::sync) struct RecordAccess(Mutex<Weak<RecordFile>>);
 
 impl RecordAccess {
-    /// Returns the file for a round. Blocks.
+    /// Opens the record's file for a round, and shares it with readers. Blocks.
     pub(super) fn open(&self, private: &Dir) -> io::Result<Arc<RecordFile>> {
         let file = Arc::new(RecordFile::in_directory(private)?);
         *lock(&self.0) = Arc::downgrade(&file);
@@ -29,7 +30,7 @@ impl RecordAccess {
 
 impl StandInNames for RecordAccess {
     fn to_stored_names(&self, folder: &Path, names: &mut [String]) {
-        // No round begins meanwhile.
+        // Holding the lock prevents a round from starting during the lookup.
         let of_round = lock(&self.0);
         let Ok(record) = of_round.upgrade().map_or_else(|| idle_record(folder), TwoWayRecord::peek) else { return };
         let folds_case = folder.join(TWO_WAY_DIRECTORY).join("RECORD").exists();
@@ -45,7 +46,7 @@ impl StandInNames for RecordAccess {
     }
 }
 
-/// Returns the stored name of the whole folder. Blocks.
+/// Returns the name under which the folder is stored, according to its record. Blocks.
 pub(in crate::sync) fn recorded_name(folder: &Path) -> Option<String> {
     Some(idle_record(folder).ok()?.name)
 }
@@ -54,7 +55,7 @@ fn idle_record(folder: &Path) -> io::Result<TwoWayRecord> {
     let private = Dir::open(&folder.join(TWO_WAY_DIRECTORY))?;
     let file = Arc::new(RecordFile::in_directory(&private)?);
     match TwoWayRecord::peek(file.clone()) {
-        // After a kill, the file must be repaired before it can be read.
+        // After the daemon was killed, the file must be repaired before it can be read.
         Err(_) if private.claim() => {
             TwoWayRecord::load(file.clone())?.close()?;
             TwoWayRecord::peek(file)

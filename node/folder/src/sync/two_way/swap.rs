@@ -1,8 +1,8 @@
-//! Replaces and deletes users' files without overwriting or unlinking one.
+//! Replaces and deletes a user's files by renaming, so that no file is ever overwritten or unlinked directly.
 //!
-//! The new file waits in the private directory as `SLOT`, and the old one ends there as `SLOT.old`. Which of these
-//! exist tells how far a swap has come, also after a crash. A save can always land between a check and a rename, so the
-//! old file is examined afterwards, and again when no program has it open.
+//! The new file is staged in the private directory as `SLOT`, and the old file is moved there as `SLOT.old`. Which of
+//! the two exist shows how far a swap has progressed, even after a crash. A program can always write to the old file
+//! between the check and the rename, so it is examined afterwards, and again once no program has it open.
 
 use std::{
     collections::HashSet,
@@ -23,13 +23,13 @@ use super::{
     record::{DirectoryKey, DisplacedFile, FileNote, RecordChange, RecordIntent},
 };
 
-/// One change of a name on the disk. What is there before is in the record.
+/// The creation, replacement or deletion of one file on disk. The record describes the file that is there beforehand.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct FileSwap {
     pub(super) slot: u64,
     pub(super) directory: DirectoryKey,
     pub(super) disk_name: String,
-    /// What waits in the slot, and its logs.
+    /// The new file that is staged in the slot, or `None` for a deletion. `logs` lists its database logs.
     pub(super) new: Option<FileNote>,
     pub(super) logs: Vec<DatabaseLog>,
 }
@@ -41,7 +41,7 @@ pub(super) fn displaced_name(slot: u64) -> String {
 }
 
 impl OpenFolder {
-    /// Returns the entry at `name` if it is as `noted`. Fails with `NotFound` or `AlreadyExists` otherwise.
+    /// Returns the entry at `name` if it still matches `noted`. Fails with `NotFound` or `AlreadyExists` otherwise.
     pub(super) fn check_unchanged(
         &self,
         directory: &Dir,
@@ -78,7 +78,7 @@ impl OpenFolder {
         }
     }
 
-    /// Takes the `swaps`, whose new files are durable, and returns the outcome of each.
+    /// Performs the `swaps`, and returns the outcome of each. Their new files must already be durable.
     pub(super) fn swap_all(&mut self, swaps: &[FileSwap]) -> io::Result<Vec<io::Result<()>>> {
         self.keep_patterns(swaps)?;
         self.allow_arriving_stashes(swaps);
@@ -108,7 +108,7 @@ impl OpenFolder {
         self.flush(touched)
     }
 
-    /// Returns the note of the new file, with the stamp that was read back.
+    /// Performs one swap, and returns the note of the new file with the stamp that was read back from disk.
     fn swap(&self, swap: &FileSwap, cursor: &mut DirectoryCursor) -> io::Result<Option<FileNote>> {
         let private = &self.disk.private;
         let name = &swap.disk_name;
@@ -129,7 +129,8 @@ impl OpenFolder {
             exchanged?;
             private.move_new(&staged, private, &displaced)?;
         } else {
-            // A database goes first and comes last, so that no program finds it beside the log of another.
+            // The old database is removed before its logs, and the new one is placed after its logs, so that no program
+            // finds a database next to another database's log.
             for ending in old.iter().flat_map(|old| [""].into_iter().chain(old.companions())) {
                 self.disk.displace(&directory, name, swap.slot, ending)?;
             }
@@ -138,7 +139,8 @@ impl OpenFolder {
             }
         }
         let Some((new, before)) = swap.new.clone().zip(before) else { return Ok(None) };
-        // A stamp must not vouch for a save that came between the rename and this look.
+        // Take a stamp only if the file is unchanged. Otherwise it would hide a write made between the rename and this
+        // check.
         let placed = DiskEntry::inspect(&directory, name, &|_| false).ok().flatten();
         let placed = placed.filter(|placed| {
             placed.members.len() == 1 && swap.logs.is_empty() && placed.status().has_same_content(&before)
@@ -147,7 +149,7 @@ impl OpenFolder {
         Ok(Some(FileNote { stamp, disk_mode: self.disk.mode(&before), ..new }))
     }
 
-    /// Records that the old file, if there was one, has left its name to `placed`.
+    /// Records that `placed` now has the name, and that the old file, if there was one, is displaced.
     fn note_swap(&mut self, swap: &FileSwap, placed: Option<FileNote>) {
         if let Some(old) = self.record.file(swap.directory, &swap.disk_name) {
             let displaced = DisplacedFile {
@@ -162,7 +164,7 @@ impl OpenFolder {
         self.record.change(RecordChange::File(swap.directory, swap.disk_name.clone(), placed));
     }
 
-    /// Records how far a swap has come that failed or was interrupted.
+    /// Determines how far a failed or interrupted swap got, and updates the record to match.
     fn settle_swap(&mut self, swap: &FileSwap) -> io::Result<()> {
         let private = &self.disk.private;
         let staged = swap.slot.to_string();
@@ -184,7 +186,7 @@ impl OpenFolder {
             && let Ok(directory) = self.open(swap.directory)
             && matches!(status_in(&directory, &swap.disk_name), Ok(None))
         {
-            // Logs that are left without their database follow it.
+            // The database is no longer at its path, so move its remaining logs to where the database is.
             for ending in companion_endings() {
                 let log = [&swap.disk_name, ending].concat();
                 let is_new =
@@ -202,7 +204,7 @@ impl OpenFolder {
         Ok(())
     }
 
-    /// Finishes the record of the steps on the disk that a crash has interrupted.
+    /// Recovers from a crash: records the outcome of the swaps or the move that it interrupted.
     pub(super) fn recover(&mut self) -> io::Result<()> {
         match self.record.intent.clone() {
             Some(RecordIntent::Swaps(swaps)) => swaps.iter().try_for_each(|swap| self.settle_swap(swap))?,
@@ -214,7 +216,8 @@ impl OpenFolder {
         self.remove_staged(&[])
     }
 
-    /// Removes the new files that were not put in place, but for those of the `coming` swaps and busy slots.
+    /// Removes the staged files that were not put in place, except for those of the `coming` swaps and those in
+    /// `busy_slots`.
     pub(super) fn remove_staged(&self, coming: &[FileSwap]) -> io::Result<()> {
         let slot = |name: &str| name.split('-').next()?.parse::<u64>().ok();
         let is_staged = |name: &str| {

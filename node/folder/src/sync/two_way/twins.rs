@@ -1,4 +1,5 @@
-//! Recognises the new files of a folder that the name has already, so that they are neither sent nor in conflict.
+//! Recognises new local files that are identical to files already stored under the name, so that they are not sent and
+//! cause no conflict.
 
 use std::{
     collections::BTreeMap,
@@ -25,11 +26,11 @@ use super::{
 };
 use crate::sync::Result;
 
-/// Bytes per visit of a blocking thread.
+/// How many bytes are read per task on the blocking thread pool.
 const READ_BYTES: u64 = 1 << 20;
 
 impl TwoWayRound<'_> {
-    /// Hashes the new files that may equal stored ones. Those that do leave `changed`.
+    /// Hashes the new files that may equal stored files, and removes those that do from `changed`.
     pub(super) async fn recognise_stored(
         &self,
         scan: &mut FolderScan,
@@ -59,8 +60,8 @@ impl TwoWayRound<'_> {
         Ok(())
     }
 
-    /// Returns the id of the stored file at the same path if that has the same bytes. Writes in place leave cuts that
-    /// no chunker makes.
+    /// Returns the id of the stored file at the same path if it has the same content with different chunk boundaries.
+    /// In-place writes leave boundaries that no chunker produces.
     async fn twin_in_other_cuts(&self, scanned: &DirectoryOnDisk, name: &str, read: &ReadEntry) -> Option<ContentId> {
         let layout = &self.snapshot.layout;
         let parts = &layout.directories[layout.find(&composed_path(&scanned.path))?].parts;
@@ -85,8 +86,8 @@ fn read_on(file: File) -> io::Result<Option<(Bytes, File)>> {
     Ok((!bytes.is_empty()).then(|| (bytes.into(), file)))
 }
 
-/// Returns, for those of the `changed` files that may equal a stored one, the ids that would show it. Hashing these
-/// first saves sending them again.
+/// Returns the `changed` files that may equal a stored file, each with the content ids that would prove it. Hashing
+/// these files first avoids sending them again.
 fn stored_twins(
     record: &TwoWayRecord,
     scan: &FolderScan,

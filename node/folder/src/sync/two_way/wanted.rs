@@ -1,4 +1,5 @@
-//! Finds the files in which the record differs from the state.
+//! Compares the folder's record with the merged state, to find the files that must be written to or removed from the
+//! disk.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -22,15 +23,15 @@ use super::{
     scan::check_length,
 };
 
-/// Steps that are planned at once during a first sync, at 400 bytes each.
+/// How many steps are planned at a time during a first sync. Each takes 400 bytes.
 const PLANNED_FILES: usize = 32 * 1024;
 
-/// What is to be at a name on the disk.
+/// One step of receiving: the file that should be at a name on disk.
 #[derive(Clone, Debug)]
 pub(super) struct WantedFile {
     pub(super) directory: DirectoryKey,
     pub(super) disk_name: String,
-    /// The file with the name that it is shown under, or nothing.
+    /// The file, with its name in the merged tree. `None` means that the file on disk is to be removed.
     pub(super) file: Option<(String, ShownFile)>,
 }
 
@@ -49,8 +50,9 @@ impl WantedFile {
 }
 
 impl OpenFolder {
-    /// Returns the steps that can be taken now: removals first, then small files. What needs no new bytes is done here.
-    /// If it `defers`, and files are only added, it also returns the numbers of empty directories that it has left out.
+    /// Returns the steps that can be taken now: removals first, then small files. Changes that need no download are
+    /// applied here. If `defers` is set and files are only being added, planning may skip directories that have no
+    /// files on disk yet, and their indexes are returned too.
     pub(super) fn wanted_files(
         &mut self,
         layout: &StateLayout,
@@ -59,7 +61,8 @@ impl OpenFolder {
     ) -> (Vec<WantedFile>, Vec<usize>) {
         let mut wanted = Vec::new();
         for key in &targets.surplus {
-            // Without their patterns, the ignored files that stay would be sent, and bring the directory back.
+            // Remove the pattern file only if nothing else is left. Without it, the remaining ignored files would be
+            // sent, and would recreate the directory.
             let mut steps = self.compare(*key, BTreeMap::new());
             let is_last =
                 || self.open(*key).and_then(|directory| directory.entries(2)).is_ok_and(|left| left.len() < 2);
@@ -69,7 +72,8 @@ impl OpenFolder {
         let mut directories = Vec::from_iter(&targets.shown);
         directories.sort_by_key(|(key, _)| (!self.record.directory(**key).has_files(), **key));
         let mut deferred = Vec::new();
-        // A file that leaves its name must be planned together with its new place.
+        // Directories are deferred only if files are only added, because a file's removal must be planned together with
+        // its new location.
         let mut only_adds = wanted.is_empty();
         for (key, number) in directories {
             let shown = &layout.directories[*number];
@@ -101,8 +105,8 @@ impl OpenFolder {
         (wanted, deferred)
     }
 
-    /// Leaves a moved file under its old name until the new one is written, so that a lost connection cannot leave the
-    /// disk without it. It goes first only if its name or its room is needed.
+    /// Keeps a moved file under its old name until the new one is written, so that a lost connection cannot leave the
+    /// disk without the file. It is removed first only if its name or its disk space is needed.
     fn hold_back_moved(&self, wanted: &mut Vec<WantedFile>) {
         let bytes = wanted.iter().filter_map(WantedFile::size).fold(0, u64::saturating_add);
         if wanted.iter().all(|step| step.file.is_some()) || self.available_bytes().is_ok_and(|space| space / 2 < bytes)
@@ -118,8 +122,8 @@ impl OpenFolder {
         });
     }
 
-    /// Keeps each dot at only one name on the disk, or a replaced file would live on as a conflict copy. A file that
-    /// changes its name leaves the old one first.
+    /// Ensures that each dot belongs to only one file on disk, or a replaced file would survive as a conflict copy. A
+    /// renamed file is therefore removed from its old name first.
     fn hold_back_twins(&mut self, wanted: &mut Vec<WantedFile>, targets: &DirectoryTargets) {
         let record = &self.record;
         let elsewhere =
@@ -132,7 +136,7 @@ impl OpenFolder {
         let leaving: HashSet<_> = leaving.chain(elsewhere).flat_map(|note| &note.dots).map(|(_, dot)| *dot).collect();
         let held: Vec<_> = wanted.extract_if(.., |step| step.dots().any(|dot| leaving.contains(&dot))).collect();
         self.findings.unwritten += held.len() as u64;
-        // Two files that trade their names would wait for each other.
+        // Two files that swap names would wait for each other for ever, so remove them first.
         let awaited: HashSet<_> = held.iter().flat_map(WantedFile::dots).collect();
         let is_awaited = |note: &FileNote| note.dots.iter().any(|(_, dot)| awaited.contains(dot));
         let trading =
@@ -140,7 +144,7 @@ impl OpenFolder {
         wanted.extend(trading.map(|step| WantedFile { file: None, ..step }));
     }
 
-    /// Returns the steps that give a directory these `files`.
+    /// Returns the steps that make a directory contain exactly these `files`.
     fn compare(&mut self, directory: DirectoryKey, mut files: BTreeMap<String, ShownFile>) -> Vec<WantedFile> {
         let path = self.record.path(directory);
         let status_of = |name: &str| self.disk.open_path(&path, None).ok()?.status_of(name).ok();
@@ -156,7 +160,7 @@ impl OpenFolder {
         let mut updates = Vec::new();
         for (disk_name, note) in noted {
             match files.remove_entry(note.name(disk_name)) {
-                // A file that the scan could not read may have changed.
+                // Leave a hidden file alone: the scan could not read it, so it may have changed.
                 _ if note.is_hidden => {}
                 None if scraps.contains(note.name(disk_name)) => {}
                 Some((_, file))
@@ -187,7 +191,8 @@ impl OpenFolder {
         steps
     }
 
-    /// Gives a file whose bytes stay its new dots and mode. Its date follows once its new `root` has been read.
+    /// Applies new dots and a new mode to a file whose content is unchanged. Its modification time is applied later,
+    /// once the new `root` chunk has been read.
     fn update_note(
         &mut self,
         directory: DirectoryKey,
@@ -197,7 +202,8 @@ impl OpenFolder {
     ) -> io::Result<()> {
         let old = self.record.file(directory, disk_name).ok_or(io::ErrorKind::NotFound)?;
         let mut note = FileNote { dots: new.dots, id: new.id, mode: new.mode, ..old.clone() };
-        // A change or deletion that is not scanned yet must not replace dots that came after it.
+        // Check that the file is unchanged first. A local change or deletion that has not been scanned yet must not
+        // replace dots that arrived after it.
         let above = self.open(directory)?;
         self.check_unchanged(&above, disk_name, Some(old))?;
         if new.mode != old.mode && new.kind != StateKind::Link {
@@ -212,7 +218,8 @@ impl OpenFolder {
         Ok(())
     }
 
-    /// Adds the steps for `files` that the directory lacks. Where the disk refuses a name, the file gets a stand-in.
+    /// Adds steps for the `files` that the directory lacks. If the disk cannot store a name, the file gets a substitute
+    /// name.
     fn add_new(&mut self, directory: DirectoryKey, files: BTreeMap<String, ShownFile>, steps: &mut Vec<WantedFile>) {
         if files.is_empty() {
             return;
@@ -220,7 +227,7 @@ impl OpenFolder {
         let rules = self.disk.abilities.names;
         let path = self.record.path(directory);
         let noted = self.record.directory(directory);
-        // A directory with the very name of a file is about to go.
+        // A directory that has exactly the name of a new file is about to be removed, so its name counts as free.
         let staying = noted.children.keys().filter(|name| !files.contains_key(*name));
         let mut taken: HashSet<_> =
             self.record.files(directory).keys().chain(staying).map(|name| rules.key(name)).collect();

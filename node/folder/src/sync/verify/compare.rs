@@ -1,7 +1,7 @@
-//! Walks a folder and a stored version side by side, and hashes every file.
+//! Compares a folder with a stored version by walking both side by side and hashing every file.
 //!
-//! It reads the pattern files anew, and has only their matcher in common with the sync engine. Memory holds the
-//! directories that are being compared, and the paths of those that wait.
+//! The walk reads the pattern files itself, and shares only the pattern matcher with the sync engine. It keeps in
+//! memory only the directories that are being compared, and the paths of those still to compare.
 
 use std::{collections::BTreeMap, io, mem, path::PathBuf, sync::Arc};
 
@@ -27,25 +27,25 @@ use tokio_util::task::AbortOnDropHandle;
 use super::{Difference, DifferenceKind};
 use crate::sync::{FolderSyncError, Result, SyncDeps, changes::ChangedPaths, two_way::RecordAccess, view::WorkerView};
 
-/// Directories that a command compares at once.
+/// How many directories are compared concurrently when a command runs the verification.
 const CONCURRENT_DIRECTORIES: usize = 4;
-/// Entries whose stored roots are read at once, and that one blocking call then compares.
+/// How many entries have their stored root chunks read concurrently, and are then compared in one blocking call.
 const BATCH: usize = 64;
-/// A background walk rests this many times as long as it works.
+/// A background walk sleeps for this multiple of the time that it works.
 const REST_FACTOR: u32 = 3;
-/// Paths in each list of a result. An API line is limited to 4 MiB.
+/// Maximum number of paths in each list of a result, because an API response line is limited to 4 MiB.
 const MAX_LISTED: usize = 4096;
 
 /// The files whose content a walk reads.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Reading {
     All,
-    /// One of so many shares, slowly. The other files count as equal.
+    /// Only the files in share `number` out of `of` shares, at a throttled rate. The other files count as equal.
     Slice {
         number: u64,
         of: u64,
     },
-    /// Each file counts as different, so that the walk only shows what both sides have.
+    /// No file is read. Every file counts as different, so the walk only reports what each side has.
     Nothing,
 }
 
@@ -54,7 +54,7 @@ pub(super) struct WalkTotals {
     pub(super) equal: u64,
     pub(super) excluded: u64,
     pub(super) differences: Vec<Difference>,
-    /// Whether there are more differences.
+    /// Whether `differences` was truncated.
     pub(super) is_cut: bool,
     pub(super) stored_but_excluded: Vec<TreePath>,
 }
@@ -75,9 +75,9 @@ pub(super) struct FolderWalk {
     top: PathBuf,
     stored: ViewedEntry,
     filter: FolderFilter,
-    /// Only asked for the patterns that are not in a pattern file on the disk.
+    /// The sync engine's filter. It is consulted only for patterns that are not in a pattern file on disk.
     engine_filter: FolderFilter,
-    /// Set if the disk cannot spell every name.
+    /// Maps substitute names on disk to stored names. Set if the disk cannot represent every name.
     stand_ins: Option<Arc<RecordAccess>>,
     /// The data directory, and other synced folders that are mounted inside this one.
     never_read: Vec<FileId>,
@@ -86,7 +86,7 @@ pub(super) struct FolderWalk {
     progress: watch::Sender<JobProgress>,
 }
 
-/// A directory on the disk, and the stored one in its place.
+/// A directory on disk, and the stored directory at the same path.
 struct DirectoryPair {
     path: TreePath,
     stored: Option<ViewedEntry>,
@@ -96,7 +96,7 @@ struct DirectoryPair {
 struct ComparedEntry {
     name: String,
     status: FileStatus,
-    /// Whether it is a repository or a database, whose content programs keep changing.
+    /// Whether the entry is a repository or a database. Programs keep changing their content, so it is not compared.
     is_opaque: bool,
     /// The name and the link of the stored entry.
     stored: Option<(String, ChildLink)>,
@@ -275,7 +275,8 @@ impl FolderWalk {
         let listing = DirectoryListing::read(&directory)?;
         let mut open = OpenPair { path, directory, totals: WalkTotals::default() };
         self.scanner(&open).read_patterns(&listing, &self.top, Vec::new())?;
-        // A directory that has only excluded entries need not be stored.
+        // A directory that is not stored counts as a difference here only if it is empty. One with only excluded
+        // entries need not be stored.
         if links.is_none() && listing.entries().is_empty() {
             let path = open.path.clone();
             open.totals.differences.push(Difference {
@@ -315,7 +316,7 @@ impl FolderWalk {
             if database_of(&name).is_some_and(|database| open.is_database(database)) {
                 continue;
             }
-            // Its type is not known without a read, so it gets the benefit of the doubt.
+            // The stored entry's type is unknown without reading it, so it counts as excluded if either type would be.
             match [true, false].into_iter().find(|is_directory| self.excludes_stored(&open, &name, *is_directory)) {
                 Some(is_directory) => self.note_excluded(&mut open, &name, is_directory),
                 None => open.differs(&name, DifferenceKind::OnlyStored, None, Some(link)),
@@ -363,7 +364,8 @@ impl FolderWalk {
             || is_repository_name(name) && self.filter.excludes_repository(&open.child(name))
     }
 
-    /// Counts an excluded entry that the store has. `--only` is no pattern, so what that leaves out is not listed.
+    /// Counts an excluded entry that exists in the store. An entry outside `--only` is not listed in
+    /// `stored_but_excluded`, because no pattern matches it.
     fn note_excluded(&self, open: &mut OpenPair, name: &str, is_directory: bool) {
         let path = open.child(name);
         open.totals.excluded += 1;
@@ -371,7 +373,7 @@ impl FolderWalk {
         open.totals.stored_but_excluded.extend(is_matched.then_some(path));
     }
 
-    /// Returns the stored name for which an entry stands on a disk that cannot spell it.
+    /// Returns the stored name of an entry that has a substitute name on disk.
     fn stored_name(&self, open: &OpenPair, name: &str) -> Option<String> {
         let mut path = open.child(name);
         self.stand_ins.as_ref()?.to_stored_names(&self.top, &mut path);
@@ -434,11 +436,11 @@ enum Admitted {
         status: FileStatus,
         is_opaque: bool,
     },
-    /// A pattern or `--only` leaves it out.
+    /// A pattern or `--only` excludes the entry.
     Excluded {
         is_directory: bool,
     },
-    /// It is a special or online-only file, or belongs to the daemon.
+    /// The entry is a special or online-only file, or belongs to the daemon.
     NeverRead,
 }
 
@@ -458,7 +460,8 @@ impl PageOutcome {
 struct StoredEntries(BTreeMap<String, (String, ChildLink)>);
 
 impl StoredEntries {
-    /// A name that the disk lacks may be there in another Unicode form, so it is found by its composed form.
+    /// Indexes `links` by name. A name that is not in `listing` may be on disk in another Unicode form, so it is
+    /// indexed by its composed form.
     fn of(links: Vec<(String, ChildLink)>, listing: &DirectoryListing) -> Self {
         let key = |name: &str| if listing.has(name) { name.to_owned() } else { composed(name).into_owned() };
         Self(links.into_iter().map(|(name, link)| (key(&name), (name, link))).collect())
@@ -473,7 +476,7 @@ impl StoredEntries {
     }
 }
 
-/// Returns an evenly distributed number that stays the same for a path.
+/// Returns a stable, evenly distributed hash of a path.
 fn share_of(path: &[String]) -> u64 {
     blake3::hash(path.join("/").as_bytes()).as_bytes().first_chunk().copied().map_or(0, u64::from_le_bytes)
 }

@@ -1,4 +1,5 @@
-//! Plans commits for disks that exist only as maps. A file's content is one number, and 0 is an empty file.
+//! Tests commit planning against in-memory maps that stand in for disks. A file's content is one number, and 0 is an
+//! empty file.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -57,7 +58,7 @@ fn scan(record: &TwoWayRecord, files: &Files) -> FolderScan {
     FolderScan { directories: directories.into_values().collect(), ..FolderScan::default() }
 }
 
-/// Commits a disk, and returns the number of files that the guard has counted.
+/// Commits the content of a simulated disk, and returns the number of files that the deletion guard has counted.
 fn send(record: &mut TwoWayRecord, state: &mut Arc<TwoWayState>, files: &Files, handling: LossHandling) -> u64 {
     let layout = StateLayout::of(state.clone());
     let scan = scan(record, files);

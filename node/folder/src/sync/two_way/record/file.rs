@@ -1,5 +1,6 @@
-//! The file of a record: one table of `redb`. It is open only during a round, so that an idle disk can be ejected, and
-//! only for reading until something changes, so that a scan wakes no disk to write.
+//! Stores a two-way folder's record in a `redb` file with a single table. The file is open only during a round, so that
+//! an idle disk can be ejected. It is opened read-only until something changes, so that a scan does not wake a disk to
+//! write.
 
 use std::{
     collections::BTreeMap,
@@ -19,14 +20,15 @@ use redb::{
 pub(super) const FILE: &str = "record";
 const NEW_FILE: &str = "record.new";
 const TABLE: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("rows 1");
-/// The inner pages of a million files. The system caches the rest.
+/// The size of redb's cache: enough for the inner B-tree pages of a million files. The operating system caches the
+/// rest.
 const CACHE_BYTES: usize = 4 << 20;
 
 /// New values by key. `None` removes a row.
 pub(super) type RowChanges = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
 
-/// Unlike redb's own backend it takes no locks, which on Windows would keep backup programs from reading. The claim on
-/// the private directory keeps other daemons out.
+/// A redb backend that, unlike the default one, takes no file locks, which on Windows would prevent backup programs
+/// from reading the file. The lock on the private directory keeps other daemons out.
 #[derive(Debug)]
 struct UnlockedFile(File);
 
@@ -64,7 +66,7 @@ impl std::fmt::Debug for RecordDatabase {
     }
 }
 
-/// Every method blocks. Damage is an error of the kind `InvalidData`.
+/// The `redb` file of a record. Every method blocks, and reports corruption as an error of kind `InvalidData`.
 #[derive(Debug)]
 pub(in crate::sync::two_way) struct RecordFile {
     pub(super) private: Dir,
@@ -85,7 +87,8 @@ fn builder() -> Builder {
     builder
 }
 
-/// redb verifies its checksums only when it is asked to, and may otherwise panic at damage.
+/// Runs a redb operation, and reports a panic as corruption. redb verifies its checksums only on request, and may
+/// otherwise panic on a damaged file.
 fn guarded<T>(work: impl FnOnce() -> Result<T, redb::Error>) -> io::Result<T> {
     match catch_unwind(AssertUnwindSafe(work)) {
         Ok(Ok(result)) => Ok(result),
@@ -113,7 +116,8 @@ impl RecordFile {
         Ok(Self { private: private.open_directory(".")?, database: Mutex::new(RecordDatabase::Closed) })
     }
 
-    /// Reads the whole file, and ends a commit that a crash has interrupted. The caller has claimed the directory.
+    /// Verifies the whole file, and recovers from a commit that a crash has interrupted. The caller must hold the
+    /// directory's lock.
     pub(super) fn verify(&self) -> io::Result<()> {
         let database = &mut *lock(&self.database);
         *database = RecordDatabase::Closed;
@@ -134,7 +138,7 @@ impl RecordFile {
         Ok(RecordDatabase::Writing(builder.create_with_backend(UnlockedFile(file))?, id))
     }
 
-    /// Returns the rows whose keys begin with `prefix`, in order and without it.
+    /// Returns the rows whose keys begin with `prefix`, in key order and with the prefix removed.
     pub(super) fn rows(&self, prefix: &[u8]) -> io::Result<Vec<(Vec<u8>, Vec<u8>)>> {
         let database = &mut *lock(&self.database);
         guarded(|| {
@@ -159,7 +163,7 @@ impl RecordFile {
         })
     }
 
-    /// Opens the file for [`write`](Self::write), and returns whether it was not yet.
+    /// Opens the file for [`write`](Self::write). Returns `false` if it was already open for writing.
     pub(super) fn begin_writing(&self) -> io::Result<bool> {
         let database = &mut *lock(&self.database);
         if matches!(database, RecordDatabase::Writing(..)) {
@@ -169,7 +173,7 @@ impl RecordFile {
         Ok(true)
     }
 
-    /// Makes all `changes` durable, or none.
+    /// Writes all `changes` atomically and durably.
     pub(super) fn write(&self, changes: &RowChanges) -> io::Result<()> {
         match &*lock(&self.database) {
             RecordDatabase::Writing(open, id) if self.status()?.id == *id => guarded(|| commit(open, changes)),
@@ -177,7 +181,8 @@ impl RecordFile {
         }
     }
 
-    /// Puts a file with these `rows` in place of any other. Until the rename, a crash leaves the old one.
+    /// Replaces any existing file with a new one that has these `rows`. A crash before the final rename leaves the old
+    /// file intact.
     pub(super) fn create(&self, rows: &RowChanges) -> io::Result<()> {
         let database = &mut *lock(&self.database);
         *database = RecordDatabase::Closed;

@@ -1,4 +1,4 @@
-//! Reads the record of version 0.2: frames of changes, each whole or ignored.
+//! Reads the record format of release 0.2: a log of frames of changes. Each frame is either applied in full or ignored.
 
 use std::io::{self, BufReader, Read as _};
 
@@ -10,7 +10,7 @@ use super::{
 };
 
 pub(super) const MAGIC: &[u8; 16] = b"p2p-node sync 1\n";
-/// A frame's length, and the start of its hash.
+/// The size of a frame header, which consists of the frame's length and a prefix of its hash.
 const HEADER_BYTES: usize = 16;
 
 pub(super) fn header(changes: &[u8]) -> Vec<u8> {
@@ -24,14 +24,14 @@ pub(super) fn is_in(private: &Dir) -> io::Result<bool> {
     Ok(start == MAGIC)
 }
 
-/// Calls `apply` for each change. Fails if more than the last frame is damaged. Blocks.
+/// Calls `apply` for each change. Fails if any frame other than the last is damaged. Blocks.
 pub(super) fn read(private: &Dir, mut apply: impl FnMut(RecordChange)) -> io::Result<()> {
     let file = private.open_file(FILE)?;
     let size = file.status()?.size;
     let mut file = BufReader::new(file);
     file.seek_relative(MAGIC.len() as i64)?;
     let mut end = MAGIC.len() as u64;
-    // An empty frame ends those that were written together.
+    // An empty frame marks the end of the initial frames, which were written together. A log without it is damaged.
     let mut has_base = false;
     while end + HEADER_BYTES as u64 <= size {
         let mut start = [0; HEADER_BYTES];

@@ -1,7 +1,8 @@
-//! Loads and saves a record as rows (`SPEC.md`, "The record of a two-way folder").
+//! Loads and saves a two-way folder's record as key-value rows (`SPEC.md`, "The record of a two-way folder").
 //!
-//! The directories are in memory. Their files are read when a round looks at them. If that fails, the directory seems
-//! empty and every later flush fails; no commit, move or swap happens before its intent is flushed.
+//! All directories are kept in memory, and their files are loaded on demand. If loading fails, the directory appears
+//! empty and every later flush fails. That is safe, because no commit, move or swap happens before its intent is
+//! flushed.
 
 use std::{collections::BTreeSet, io, sync::Arc, sync::OnceLock};
 
@@ -16,7 +17,7 @@ use super::{
     old_log,
 };
 
-/// The first bytes of the keys.
+/// The first byte of a row's key, which identifies the kind of row.
 const DIRECTORY: u8 = b'd';
 const EQUAL_FILE: u8 = b'e';
 const FILE: u8 = b'f';
@@ -24,32 +25,34 @@ const HEAD: u8 = b'h';
 pub(super) const INTENT: u8 = b'i';
 pub(super) const DISPLACED: u8 = b'x';
 
-/// Size from which a file can be found by its content. A smaller one is fetched about as fast as it is copied.
+/// Files of at least this size are indexed by content, so that they can be copied locally. A smaller file is fetched
+/// about as fast as it is copied.
 pub(in crate::sync::two_way) const MIN_REUSED_BYTES: u64 = 64 << 10;
 
 #[derive(Serialize, Deserialize)]
 struct RecordHead {
-    /// New with each flush. Size and time alone would not tell a backup that was put back on FAT.
+    /// A random value that changes with each flush. On FAT, size and time alone would not reveal that the file was
+    /// restored from a backup.
     mark: u64,
     name: String,
     is_joined: bool,
     seen: VersionVector,
 }
 
-/// How a record relates to its file.
+/// The persistence state of a record: its file and its unsaved changes.
 #[derive(Default, Debug)]
 pub(super) struct RecordStorage {
-    /// Set during a round.
+    /// The record's file. It is set only during a round.
     file: Option<Arc<RecordFile>>,
-    /// That of the saved head, if there is one.
+    /// The `mark` of the saved `RecordHead`, or `None` if the record has never been saved.
     mark: Option<u64>,
-    /// The file as the last round left it.
+    /// The status of the file at the end of the last round.
     status: Option<FileStatus>,
-    /// Why rows could not be read or written.
+    /// The first error in reading or writing rows. Once it is set, every flush fails.
     fault: OnceLock<String>,
     pub(super) has_changes: bool,
     unsaved: RowChanges,
-    /// The directories that have changed, or whose files have. Those files stay in memory until they are saved.
+    /// The directories that have changed, or whose files have changed. Their files stay in memory until they are saved.
     pub(super) unsaved_directories: BTreeSet<DirectoryKey>,
 }
 
@@ -61,7 +64,7 @@ fn equal_files(id: &ContentId) -> Vec<u8> {
     [&[EQUAL_FILE], &id[..8]].concat()
 }
 
-/// Splits the rest of a key into its number and its name.
+/// Splits a key, without its first byte, into its number and its name.
 fn split_key(rest: &[u8]) -> io::Result<(u64, &str)> {
     let (number, name) = rest.split_first_chunk().ok_or_else(damaged)?;
     Ok((u64::from_be_bytes(*number), str::from_utf8(name).map_err(|_| damaged())?))
@@ -120,7 +123,7 @@ impl RecordStorage {
 
 /// Every method may block.
 impl TwoWayRecord {
-    /// Returns a record that has nothing, and replaces the `file` when it is flushed.
+    /// Returns an empty record, which replaces `file` when it is first flushed.
     pub(in crate::sync::two_way) fn new(name: &str, file: Arc<RecordFile>) -> Self {
         let mut record = Self::in_memory();
         record.name = name.to_owned();
@@ -128,7 +131,8 @@ impl TwoWayRecord {
         record
     }
 
-    /// Checks and loads a record, and converts one of version 0.2. The caller has claimed its directory.
+    /// Verifies and loads a record, converting it if it is in the format of release 0.2. The caller must hold the
+    /// directory's lock.
     pub(in crate::sync::two_way) fn load(file: Arc<RecordFile>) -> io::Result<Self> {
         if !old_log::is_in(&file.private)? {
             file.verify()?;
@@ -167,7 +171,8 @@ impl TwoWayRecord {
         Ok(record)
     }
 
-    /// Goes on after [`close`](Self::close). Returns `None` if a backup may have been put back meanwhile.
+    /// Reopens a record after [`close`](Self::close). Returns `None` if the file has changed in the meantime, for
+    /// example because it was restored from a backup.
     pub(in crate::sync::two_way) fn reopen(mut self, file: Arc<RecordFile>) -> Option<Self> {
         if !self.storage.status?.has_same_content(&file.status().ok()?)
             || self.storage.mark? != head_of(&file).ok()?.mark
@@ -178,7 +183,7 @@ impl TwoWayRecord {
         Some(self)
     }
 
-    /// Saves the changes, and lets go of the disk and of all files.
+    /// Saves the changes, closes the record's file, and drops the notes of all files from memory.
     pub(in crate::sync::two_way) fn close(&mut self) -> io::Result<()> {
         self.flush()?;
         for directory in self.directories.values_mut() {
@@ -191,12 +196,12 @@ impl TwoWayRecord {
         Ok(())
     }
 
-    /// Returns whether it has never been saved.
+    /// Returns whether the record has never been saved.
     pub(in crate::sync::two_way) fn is_new(&self) -> bool {
         self.storage.mark.is_none()
     }
 
-    /// Makes the changes durable. What they say of the disk must be durable already.
+    /// Makes the changes durable. The changes on disk that they describe must already be durable.
     pub(in crate::sync::two_way) fn flush(&mut self) -> io::Result<()> {
         let storage = &mut self.storage;
         if let Some(why) = storage.fault.get() {
@@ -213,7 +218,7 @@ impl TwoWayRecord {
         let head = RecordHead { mark, name: self.name.clone(), is_joined: self.is_joined, seen: self.seen.clone() };
         storage.set_row(vec![HEAD], Some(&head));
         if let Err(why) = storage.write() {
-            // redb refuses all further writes, without saying why.
+            // Remember the cause, because redb refuses all further writes without giving it.
             storage.fault = reason(&why).into();
             return Err(why);
         }
@@ -241,7 +246,8 @@ impl TwoWayRecord {
         })
     }
 
-    /// As [`files`](Self::files) after a [`peek`](Self::peek), while a round may be changing them.
+    /// Like [`files`](Self::files), but for a record from [`peek`](Self::peek), whose saved rows a round may be
+    /// changing concurrently.
     pub(in crate::sync::two_way) fn saved_files(&self, key: DirectoryKey) -> io::Result<NotedFiles> {
         if self.is_new() { Ok(self.files(key).clone()) } else { self.storage.read_files(key) }
     }

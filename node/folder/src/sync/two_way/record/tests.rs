@@ -1,4 +1,4 @@
-//! Tests of a record with its file.
+//! Tests saving and loading a two-way folder's record.
 
 use std::{fs, io, path::PathBuf, sync::Arc};
 
@@ -9,7 +9,8 @@ use super::{
     *,
 };
 
-/// The name `n`; the directory `d_`, which stands for `d:`; and the file `f` in it.
+/// Returns a log in the format of release 0.2. It has the name `n`, a directory `d:` that is called `d_` on disk, and
+/// the file `f` in that directory.
 fn old_log() -> Vec<u8> {
     let directory =
         b"\x04\x01\x01\x00\x02d_\x02d:\x01\x09\x00\x01\x02\x07\x01\x02\x07\x01\x00\x00\x00\x02d:\x00\x00\x00";
