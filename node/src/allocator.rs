@@ -1,6 +1,7 @@
-//! The program's allocator: mimalloc, whose large zeroed tables take memory only where they are written.
+//! The global allocator: mimalloc, wrapped so that large zeroed tables use memory only for the pages that are written.
 //!
-//! mimalloc clears such a table by writing all of it. sled's page table has 6 MiB, of which it uses a few pages.
+//! mimalloc zeroes such a table by writing all of it, which makes it resident. For example, sled's page table is 6 MiB,
+//! of which only a few pages are used.
 
 #![allow(unsafe_code)]
 
@@ -8,7 +9,8 @@ use std::alloc::{GlobalAlloc, Layout};
 
 use mimalloc::MiMalloc;
 
-// See `build.rs`. The linker meets it first, and so takes nothing from the crate's own archive.
+// Links the mimalloc that `build.rs` compiles. The linker sees it first, so it takes nothing from the archive of
+// `libmimalloc-sys`.
 #[cfg(small_allocator_pages)]
 #[link(name = "mimalloc_small_pages", kind = "static", modifiers = "+whole-archive")]
 unsafe extern "C" {}
@@ -17,7 +19,7 @@ const MIN_TABLE_BYTES: usize = 2 << 20;
 
 pub struct SparseTableAllocator;
 
-// SAFETY: every block is mimalloc's, and a released page reads as the zeros that it had.
+// SAFETY: every block comes from mimalloc, and a released page still reads as zeros.
 unsafe impl GlobalAlloc for SparseTableAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         unsafe { MiMalloc.alloc(layout) }
@@ -25,7 +27,7 @@ unsafe impl GlobalAlloc for SparseTableAllocator {
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         let block = unsafe { MiMalloc.alloc_zeroed(layout) };
-        // A buffer of bytes is about to be filled.
+        // Skip byte buffers (alignment 1), which are about to be filled anyway.
         if layout.size() >= MIN_TABLE_BYTES && layout.align() > 1 && !block.is_null() {
             release_zeros(unsafe { std::slice::from_raw_parts_mut(block, layout.size()) });
         }

@@ -101,7 +101,7 @@ pub fn main() -> ExitCode {
         output::report(json, &error)
     });
     if is_double_clicked && code != 0 {
-        // The window would close with the error in it.
+        // Wait for Enter, or the console window would close before the user can read the error.
         output::note("Press Enter to close this window.");
         let _any_line = std::io::stdin().lines().next();
     }
@@ -170,10 +170,11 @@ fn run_client_command(command: CliCommand, global: &GlobalOptions) -> Result<(),
     outcome
 }
 
-/// Runs a client's command line on the caller's runtime, so that a test on a paused clock can type what a user would.
+/// Runs a client command line on the caller's runtime, so that a test on a paused clock can run commands as a user
+/// would.
 ///
 /// # Errors
-/// Fails if the program would exit with another code than 0.
+/// Fails if the program would exit with a non-zero code.
 #[cfg(feature = "simulated")]
 pub async fn run_in_process(args: Vec<OsString>, stdout: std::fs::File) -> Result<()> {
     let cli = help::parse(normalise_args(&args)).map_err(|why| Error::usage(format!("Usage: {why}")))?;
@@ -243,7 +244,7 @@ fn dispatch(
         // Results are flushed before any error is printed, and a failed flush fails the command.
         let written = output.flush();
         let mut outcome = outcome.and(written);
-        // The usual advice would found a network.
+        // While the setup page is open, the usual hint to start a daemon would create a new network.
         if let Err(CliFailure::Error(error)) = &mut outcome
             && error.kind == Kind::NoDaemon
             && open::question::is_open(client()?.data_dir())
@@ -261,7 +262,8 @@ fn dispatch(
     })
 }
 
-/// `service` and `open` start and await their daemon themselves.
+/// Returns whether a command should first wait for a daemon that is starting. `service` and `open` start and await the
+/// daemon themselves.
 fn uses_daemon(command: &CliCommand) -> bool {
     match command {
         CliCommand::Add(arguments) => !arguments.only_hash,

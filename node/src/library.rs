@@ -54,7 +54,8 @@ impl Node {
     /// Like [`start`](Self::start), with further options.
     ///
     /// # Errors
-    /// As for `start`, or the data directory of a lasting machine is to be ephemeral.
+    /// Fails in the same cases as `start`, or if ephemeral mode is requested for the data directory of a permanent
+    /// machine.
     pub async fn start_with(settings: Settings, options: NodeOptions) -> Result<Self, NodeError> {
         LocalNode::start_with(settings, options).await.map(Self)
     }

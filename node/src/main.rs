@@ -11,17 +11,17 @@ static ALLOCATOR: allocator::SparseTableAllocator = allocator::SparseTableAlloca
 
 /// Index of `mi_option_purge_delay`: how long freed pages are kept, in milliseconds.
 const PURGE_DELAY: i32 = 15;
-/// Index of `mi_option_page_reclaim_on_free`: whether a thread that frees a block takes its page over.
+/// Index of `mi_option_page_reclaim_on_free`: whether a thread that frees a block takes ownership of the block's page.
 const PAGE_RECLAIM_ON_FREE: i32 = 35;
-/// Index of `mi_option_page_full_retain`: full pages of each size that a thread keeps to itself.
+/// Index of `mi_option_page_full_retain`: the number of full pages of each size class that a thread keeps for itself.
 const PAGE_FULL_RETAIN: i32 = 36;
 
 /// mimalloc's options by index, since the crate does not export them.
 const ALLOCATOR_OPTIONS: [(i32, c_long); 3] = [
-    // It saves 20 to 50 MiB after a 1 GiB file at the same speed; at 10 ms, page faults cost speed.
+    // A delay of 100 ms saves 20 to 50 MiB after a 1 GiB file, at the same speed. At 10 ms, page faults cost speed.
     (PURGE_DELAY, 100),
-    // Most blocks are freed by another thread than their maker. With pages that any thread can fill again, a first sync
-    // takes 15 MiB less.
+    // Most blocks are freed by a different thread from the one that allocated them. These two options let any thread
+    // reuse their pages, which saves 15 MiB in a first sync.
     (PAGE_RECLAIM_ON_FREE, -1),
     (PAGE_FULL_RETAIN, 0),
 ];

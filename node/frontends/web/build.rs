@@ -1,4 +1,4 @@
-//! Lists the files of `src/page`, which the program embeds as they are.
+//! Build script that lists the files in `src/page`, so that the program embeds them unmodified.
 
 use std::{env, fs, io, path::PathBuf};
 
@@ -7,7 +7,7 @@ fn main() -> io::Result<()> {
     let mut rows = Vec::new();
     for entry in fs::read_dir("src/page")? {
         let name = entry?.file_name().to_string_lossy().into_owned();
-        // Editors leave such files.
+        // Skip hidden files and editors' backup files.
         if !name.starts_with(['.', '#']) && !name.ends_with('~') {
             rows.push(format!(
                 "({name:?}, include_bytes!(concat!(env!(\"CARGO_MANIFEST_DIR\"), \"/src/page/\", {name:?}))),"

@@ -1,13 +1,13 @@
-//! The tree of boxes that MP4, HEIF and Canon's CR3 files consist of (ISO/IEC 14496-12, 4.2).
+//! Parses and writes the nested boxes that MP4, HEIF and Canon CR3 files consist of (ISO/IEC 14496-12, 4.2).
 
 use std::ops::Range;
 
 use crate::excerpts::{FileExcerpts, Parsed, big_endian};
 
-/// Boxes that are passed in search of one.
+/// Maximum number of sibling boxes examined when searching for a box.
 const MAX_SIBLINGS: usize = 64;
 
-/// Where a box is. It never reaches beyond its parent.
+/// The type and position of a box. Its content never extends beyond its parent.
 pub(crate) struct MediaBox {
     pub(crate) kind: [u8; 4],
     pub(crate) start: u64,
@@ -15,7 +15,8 @@ pub(crate) struct MediaBox {
 }
 
 impl MediaBox {
-    /// Reads the `header` of a box at `start`, in a parent that has `left` more bytes.
+    /// Parses the `header` of a box at offset `start`. `left` is the number of bytes from there to the end of the
+    /// parent.
     pub(crate) fn parse(header: &[u8], start: u64, left: u64) -> Option<Self> {
         let kind = *header.get(4..)?.first_chunk()?;
         let stated = big_endian(&header[..4]);
@@ -25,7 +26,7 @@ impl MediaBox {
             1 => big_endian(header.get(8..16)?),
             size => size,
         };
-        // A recording that was cut off announces more than it has.
+        // Clamp the size, because a truncated recording declares more bytes than it has.
         let size = size.min(left);
         if size < header_bytes {
             return None;
@@ -34,7 +35,8 @@ impl MediaBox {
     }
 }
 
-/// Finds the first box of a `kind`: four letters, or `uuid` with the 16 bytes that such a box starts with.
+/// Finds the first box of the given `kind` in the range `within`. `kind` is a four-letter type, or `uuid` followed by
+/// the 16-byte UUID that the box's content starts with.
 pub(crate) fn find_box(file: &FileExcerpts, within: &Range<u64>, kind: &[u8]) -> Parsed<Option<MediaBox>> {
     let uuid = &kind[4..];
     let mut start = within.start;
@@ -50,7 +52,7 @@ pub(crate) fn find_box(file: &FileExcerpts, within: &Range<u64>, kind: &[u8]) ->
     Ok(None)
 }
 
-/// Returns a box around `content`, which has less than 4 GiB.
+/// Wraps `content`, which must be smaller than 4 GiB, in a box.
 pub(crate) fn new_box(kind: &[u8; 4], content: &[u8]) -> Vec<u8> {
     [&(8 + content.len() as u32).to_be_bytes(), kind, content].concat()
 }

@@ -1,6 +1,7 @@
-//! Has libheif's or ffmpeg's program turn one file into a JPEG or PNG.
+//! Converts a picture or video to a JPEG or PNG by running libheif's or ffmpeg's command-line tool.
 //!
-//! The program works in a private directory that has only that file, under a fixed name, and that goes when it ends.
+//! The tool runs in a private directory that contains only the input file, under a fixed name. The directory is deleted
+//! afterwards.
 
 use std::{
     env, fs, io,
@@ -23,24 +24,25 @@ use crate::{
     ConverterFailure, MediaFormat, PictureError, ThumbnailSize, heif::keep_only_primary, thumbnail::MAX_PIXELS,
 };
 
-/// Leaves background work a tenth of a busy processor.
+/// The nice value of background work, which gives it about a tenth of a busy processor.
 pub const BACKGROUND_NICENESS: u8 = 10;
-/// A JPEG of 50 megapixels has about half of this.
+/// Maximum size of the converter's output. A 50-megapixel JPEG is about half this size.
 pub(crate) const MAX_OUTPUT_BYTES: u64 = 32 << 20;
-/// The first lines that a program prints have the cause.
+/// How much of the converter's error output is kept. Its first lines contain the cause.
 const MAX_COMPLAINT_BYTES: u64 = 4096;
-/// Linux keeps it in memory, so no plaintext of an encrypted file reaches a disk.
+/// The preferred location for temporary files. Linux keeps it in memory, so no plaintext of an encrypted file reaches a
+/// disk.
 const MEMORY_DIRECTORY: &str = "/dev/shm";
-/// Homebrew's and MacPorts' programs are not in the `PATH` of a service.
+/// The directories in which Homebrew and MacPorts install programs. They are not in the `PATH` of a service.
 const MACOS_DIRECTORIES: [&str; 3] = ["/opt/homebrew/bin", "/usr/local/bin", "/opt/local/bin"];
 const WORK: &str = "work";
 const INPUT: &str = "input";
 const JPEG_OUTPUT: &str = "output.jpg";
-/// libheif numbers its outputs if a file has several pictures.
+/// The name of the first output if the input has several pictures, in which case libheif numbers its outputs.
 const FIRST_JPEG_OUTPUT: &str = "output-1.jpg";
 const PNG_OUTPUT: &str = "output.png";
 
-/// A program that decodes further formats.
+/// An external program that decodes formats that have no built-in decoder.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Converter {
     /// For HEIC and AVIF.
@@ -50,12 +52,12 @@ pub enum Converter {
 }
 
 impl Converter {
-    /// Returns those that are not installed now.
+    /// Returns the converters that are not currently installed.
     pub fn missing() -> Vec<Self> {
         [Self::Libheif, Self::Ffmpeg].into_iter().filter(|converter| converter.find().is_none()).collect()
     }
 
-    /// Returns the name of its project.
+    /// Returns the name of the project that provides the converter.
     pub fn name(self) -> &'static str {
         match self {
             Self::Libheif => "libheif",
@@ -65,7 +67,7 @@ impl Converter {
 
     fn find(self) -> Option<PathBuf> {
         let names: &[&str] = match self {
-            // It was renamed in version 1.18.
+            // `heif-convert` was renamed to `heif-dec` in libheif 1.18.
             Self::Libheif => &["heif-dec", "heif-convert"],
             Self::Ffmpeg => &["ffmpeg"],
         };
@@ -79,12 +81,12 @@ impl Converter {
     }
 }
 
-/// Whether a page waits for a thumbnail.
+/// Whether a user is waiting for a thumbnail, which determines its priority and time limit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ThumbnailUrgency {
-    /// A page has asked for it.
+    /// A page has requested the thumbnail.
     Awaited,
-    /// It is made ahead, at a low priority.
+    /// The thumbnail is generated in advance, at a low priority.
     Background,
 }
 
@@ -107,20 +109,22 @@ pub struct Conversion {
 }
 
 impl Conversion {
-    /// Looks for the program. It works below `scratch` unless the system has a directory in memory.
+    /// Finds the converter for `format`. Temporary files are created below `scratch`, unless the system has a
+    /// memory-backed directory.
     ///
     /// # Errors
-    /// Fails if it is not installed.
+    /// Fails if the converter is not installed.
     pub fn new(format: MediaFormat, scratch: PathBuf) -> Result<Self, PictureError> {
         let converter = if format.demuxer().is_some() { Converter::Ffmpeg } else { Converter::Libheif };
         let program = converter.find().ok_or(PictureError::NotInstalled(converter))?;
         Ok(Self { format, converter, program, scratch })
     }
 
-    /// Returns a picture that is large enough for `size`. Dropping the future ends the program.
+    /// Converts `file` to a picture that is large enough for a thumbnail of `size`. Dropping the future kills the
+    /// converter.
     ///
     /// # Errors
-    /// Fails if the program does, or exceeds a limit.
+    /// Fails if the converter fails or exceeds a limit.
     #[boxed]
     pub async fn run(
         self,
@@ -177,12 +181,12 @@ impl Conversion {
         command.args(["-nostdin", "-filter_threads", "1", "-threads", "1", "-max_pixels", &MAX_PIXELS.to_string()]);
         command.args(["-loglevel", "error"]);
         if self.format == MediaFormat::Tiff {
-            // Only some versions turn a TIFF.
+            // Disable rotation, because only some ffmpeg versions apply a TIFF's orientation.
             command.arg("-noautorotate");
         }
-        // Left to guess the format, ffmpeg would follow a playlist to other files.
+        // Specify the format. If ffmpeg guessed it, a playlist could make it open other files.
         command.args(["-protocol_whitelist", "file", "-f", demuxer, "-i", INPUT]);
-        // `sar` is the width of a pixel, which a camcorder does not make square.
+        // `sar` is the pixel aspect ratio, which is needed because camcorders record non-square pixels.
         let (short, long) = size.max_sides();
         let scale = format!("min(1,min({short}/min(iw*sar,ih),{long}/max(iw*sar,ih)))");
         command.arg("-vf").arg(format!("scale='max(1,round(iw*sar*{scale}))':'max(1,round(ih*{scale}))'"));
@@ -191,8 +195,9 @@ impl Conversion {
     }
 }
 
-/// ffmpeg leaves a strip that it cannot unpack black, and reports success. `-err_detect explode` is no remedy: with it,
-/// ffmpeg refuses each TIFF that has a field which it does not know.
+/// Returns whether ffmpeg's error output shows that it could not decompress some strips of a TIFF. It leaves these
+/// strips black and still reports success. `-err_detect explode` does not help, because ffmpeg then refuses every TIFF
+/// with a field that it does not know.
 fn has_lost_strips(complaint: &[u8]) -> bool {
     let complaint = String::from_utf8_lossy(complaint);
     ["Decoded only", "Uncompressing failed"].iter().any(|part| complaint.contains(part))
@@ -202,7 +207,7 @@ async fn read_complaint(printed: Option<ChildStderr>) -> io::Result<Vec<u8>> {
     let mut complaint = Vec::new();
     if let Some(mut printed) = printed {
         (&mut printed).take(MAX_COMPLAINT_BYTES).read_to_end(&mut complaint).await?;
-        // A full pipe would halt the program.
+        // Discard the remaining output, because a full pipe would block the converter.
         tokio::io::copy(&mut printed, &mut tokio::io::sink()).await?;
     }
     Ok(complaint)
@@ -213,7 +218,7 @@ fn stage(scratch: &Path, file: &[u8]) -> io::Result<TempDir> {
     let has_space = disk_space(memory).is_ok_and(|space| space.free_bytes >= file.len() as u64 + MAX_OUTPUT_BYTES);
     let parent = if cfg!(target_os = "linux") && has_space && is_writable(memory) { memory } else { scratch };
     let directory = TempDir::with_prefix_in("p2p-thumbnail-", parent)?;
-    // Other users can read a temporary directory itself.
+    // Use a private subdirectory, because other users can read the temporary directory itself.
     let work = directory.path().join(WORK);
     create_new_private_directory(&work)?;
     fs::write(work.join(INPUT), file)?;

@@ -1,4 +1,4 @@
-//! The width and height of a picture, read from its headers.
+//! Reads the width and height of a picture from its headers.
 
 use std::io::BufReader;
 
@@ -9,9 +9,9 @@ use crate::{FileExcerpts, MediaFormat, MissingExcerpt, metadata::orientation};
 /// The size of a picture in pixels, as it is displayed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PictureDimensions {
-    /// After any rotation.
+    /// The width, after any rotation.
     pub width: usize,
-    /// After any rotation.
+    /// The height, after any rotation.
     pub height: usize,
 }
 

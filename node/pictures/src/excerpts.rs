@@ -1,14 +1,16 @@
-//! The parts of a file that have been fetched. A parser that needs another part says which, and is then run again.
+//! Lets parsers work on the parts of a file that have been fetched so far. A parser that needs another part returns its
+//! range, and is run again once that part has been fetched.
 
 use std::{
     io::{self, Read, Seek, SeekFrom},
     ops::Range,
 };
 
-/// The size of a part. A JPEG's Exif block comes first or second, and has 64 KiB at most, so the first part has it.
+/// The size of one fetched part. The first part always contains a JPEG's Exif block, which is the first or second
+/// segment and at most 64 KiB long.
 pub const EXCERPT_BYTES: u64 = 128 * 1024;
-/// Where a caller gives up. A photo needs one or two parts, a long video one more for each track, and a RAW file up to
-/// three for each of its directories.
+/// Maximum number of parts that a caller fetches before giving up. A photo needs one or two parts, a long video one
+/// more for each track, and a RAW file up to three for each of its directories.
 pub const MAX_EXCERPTS: usize = 32;
 
 /// The bytes that a parser needs next: [`EXCERPT_BYTES`] at most, all within the file.
@@ -17,16 +19,16 @@ pub struct MissingExcerpt(pub Range<u64>);
 
 pub(crate) type Parsed<T> = Result<T, MissingExcerpt>;
 
-/// Some parts of a file.
+/// The parts of a file that have been fetched.
 #[derive(Debug)]
 pub struct FileExcerpts {
     pub(crate) size: u64,
-    /// With their offsets. They may overlap.
+    /// Each part with its offset in the file. Parts may overlap.
     parts: Vec<(u64, Vec<u8>)>,
 }
 
 impl FileExcerpts {
-    /// Starts with nothing of a file of `size` bytes.
+    /// Creates an empty set of parts for a file of `size` bytes.
     pub fn new(size: u64) -> Self {
         Self { size, parts: Vec::new() }
     }
@@ -36,7 +38,8 @@ impl FileExcerpts {
         self.parts.push((offset, bytes));
     }
 
-    /// Returns `length` bytes from `offset`, but no more than the file or one part has.
+    /// Returns `length` bytes at `offset`, truncated to the end of the file and to the size of one part. Fails with the
+    /// missing range if they have not been fetched.
     pub(crate) fn get(&self, offset: u64, length: u64) -> Parsed<&[u8]> {
         let available = self.size.saturating_sub(offset).min(EXCERPT_BYTES);
         let length = length.min(available) as usize;
@@ -63,7 +66,8 @@ impl FileExcerpts {
         self.parts.iter().filter_map(|(start, bytes)| Some(start + memchr::memmem::find(bytes, marker)? as u64)).min()
     }
 
-    /// Runs a library's parser, which expects a whole file.
+    /// Runs a third-party parser that expects a whole file. If it reads a part that has not been fetched, returns that
+    /// range instead of its result.
     pub(crate) fn read_with<T>(&self, parse: impl FnOnce(&mut ExcerptReader) -> T) -> Parsed<T> {
         let mut reader = ExcerptReader { file: self, position: 0, missing: None };
         let parsed = parse(&mut reader);
@@ -113,7 +117,7 @@ pub(crate) fn after_each<'a>(bytes: &'a [u8], marker: &'a [u8]) -> impl Iterator
     memchr::memmem::find_iter(bytes, marker).map(move |at| &bytes[at + marker.len()..])
 }
 
-/// Reads a number of up to eight bytes.
+/// Decodes a big-endian number of up to eight bytes.
 pub(crate) fn big_endian<'a>(bytes: impl IntoIterator<Item = &'a u8>) -> u64 {
     bytes.into_iter().fold(0, |number, byte| number << 8 | u64::from(*byte))
 }

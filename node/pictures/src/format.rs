@@ -1,4 +1,4 @@
-//! Tells pictures and videos by their names, for lists, and their formats by their content, for decoding.
+//! Recognises pictures and videos: by file name for listings, and by content for decoding.
 
 use crate::{
     Converter,
@@ -17,7 +17,7 @@ const VIDEO: &[&str] = &["mp4", "m4v", "mov", "3gp", "webm", "mkv", "avi", "ogv"
 const HEIF_BRANDS: [&[u8]; 6] = [b"mif1", b"heic", b"heix", b"avif", b"avis", b"mif2"];
 
 fn has_extension(name: &str, known: &[&str]) -> bool {
-    // macOS keeps the attributes of `a.jpg` in `._a.jpg`.
+    // Skip files such as `._a.jpg`, in which macOS keeps the attributes of `a.jpg`.
     if name.starts_with("._") {
         return false;
     }
@@ -44,7 +44,8 @@ impl Converter {
     }
 }
 
-/// A format that another program decodes. None of them makes it open further files, as a playlist would.
+/// A format that an external program decodes. None of these formats can make the program open other files, as a
+/// playlist could.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum MediaFormat {
     /// HEIC or AVIF.
@@ -64,14 +65,15 @@ pub enum MediaFormat {
 }
 
 impl MediaFormat {
-    /// Finds the format from the first bytes, or asks for them. A RAW file may pass for TIFF or MP4.
+    /// Detects the format from the file's first bytes, or requests them if they are missing. A RAW file may be detected
+    /// as TIFF or MP4.
     pub(crate) fn of(file: &FileExcerpts) -> Result<Option<Self>, MissingExcerpt> {
         let head = file.head()?;
         let has = |offset: usize, magic: &[u8]| head.get(offset..).is_some_and(|rest| rest.starts_with(magic));
         let has_packets = |first: usize, length: usize| (0..8).all(|packet| has(first + packet * length, b"G"));
         let format = if has(4, b"ftyp") {
             let mut brands = head.chunks(4).take(big_endian(&head[..4]) as usize / 4);
-            // A burst or an animation is a track, which ffmpeg reads and libheif before 1.20 does not.
+            // A burst or an animation is stored as a video track, which ffmpeg can read but libheif before 1.20 cannot.
             let is_still = !has(8, b"msf1") && !has(8, b"avis") && brands.any(|brand| HEIF_BRANDS.contains(&brand));
             if is_still { Self::Heif } else { Self::Mp4 }
         } else if image::guess_format(head).is_ok_and(|format| format.reading_enabled()) {
@@ -94,7 +96,7 @@ impl MediaFormat {
         Ok(Some(format))
     }
 
-    /// Returns ffmpeg's name for it, unless libheif decodes it.
+    /// Returns the name of ffmpeg's demuxer for this format, or `None` if libheif decodes it.
     pub(crate) fn demuxer(self) -> Option<&'static str> {
         match self {
             Self::Heif => None,

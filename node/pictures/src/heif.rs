@@ -1,10 +1,10 @@
-//! Hides from libheif all of a HEIC or AVIF file that its primary picture does not need (ISO/IEC 23008-12).
+//! Rewrites a HEIC or AVIF file so that libheif sees only the items that its primary picture needs (ISO/IEC 23008-12).
 //!
-//! libheif 1.15 refuses a whole file if Exif, a thumbnail or a gain map belongs to two items, or to one whose type it
-//! does not know, such as the tone map (`tmap`) of iOS 18. Its program also decodes every other picture and the depth
-//! map, and fails if one of them does. So this stays useful with a newer libheif.
+//! libheif 1.15 refuses a whole file if its Exif data, a thumbnail or a gain map belongs to two items, or to an item of
+//! an unknown type, such as the tone map (`tmap`) of iOS 18. The rewrite also helps with newer versions, because
+//! libheif's tool decodes every other picture and the depth map, and fails if any of them fails.
 //!
-//! Only the index of the items (`meta`) is rewritten. It is padded to its old length, so all offsets still hold.
+//! Only the item index (the `meta` box) is rewritten. It is padded to its old length, so all offsets stay valid.
 
 use std::{collections::HashSet, iter};
 
@@ -14,13 +14,13 @@ use crate::{
     thumbnail::MAX_PIXELS,
 };
 
-/// Bounds the time and the memory. The index of 200 megapixels in tiles has 40 KiB.
+/// Maximum size of the index, which bounds time and memory. The index of a tiled 200-megapixel picture is 40 KiB.
 const MAX_INDEX_BYTES: usize = 1 << 20;
-/// A crop of an overlay of grids with transparency has five levels.
+/// Maximum depth of references between items. A crop of an overlay of grids with transparency has five levels.
 const MAX_LEVELS: usize = 8;
-/// The ends of the names for transparency, in HEVC and in AV1.
+/// The suffixes of the auxiliary type names that denote transparency, for HEVC and for AV1.
 const ALPHA_NAMES: [&[u8]; 2] = [b":2015:auxid:1\0", b":auxiliary:alpha\0"];
-/// The version and the flags that most boxes start with.
+/// Length of the version and flags that most boxes start with.
 const VERSION_BYTES: usize = 4;
 
 /// A box with its bytes.
@@ -46,7 +46,8 @@ fn take_number(bytes: &mut &[u8], width: usize) -> Option<u64> {
     Some(big_endian(bytes.split_off(..width)?))
 }
 
-/// Passes a box's version, and returns the width of its ids, which have 32 bits from version `wide_from`.
+/// Consumes a box's version and flags, and returns the width of its ids in bytes: 4 from version `wide_from` on, and
+/// otherwise 2.
 fn take_id_width(bytes: &mut &[u8], wide_from: u8) -> Option<usize> {
     Some(if bytes.split_off(..VERSION_BYTES)?[0] < wide_from { 2 } else { 4 })
 }
@@ -55,28 +56,29 @@ fn push_number(bytes: &mut Vec<u8>, number: u64, width: usize) {
     bytes.extend(&number.to_be_bytes()[8 - width..]);
 }
 
-/// An entry of `iinf`.
+/// An entry of the item information box (`iinf`).
 struct HeifItem<'a> {
     id: u64,
     kind: &'a [u8],
     entry: &'a [u8],
 }
 
-/// An entry of `iref`. `dimg` leads from a picture to its parts, and `auxl` from a mask or map to its pictures.
+/// An entry of the item reference box (`iref`). A `dimg` reference leads from a picture to its parts, and an `auxl`
+/// reference from a mask or map to its pictures.
 struct HeifReference {
     kind: [u8; 4],
     from: u64,
     to: Vec<u64>,
 }
 
-/// An entry of `ipma`.
+/// An entry of the `ipma` box, which associates an item with a property.
 struct HeifAssociation {
     item: u64,
-    /// The place in `ipco`, from 1.
+    /// The one-based index of the property in the `ipco` box.
     property: usize,
 }
 
-/// The content of `meta`.
+/// The parsed content of the `meta` box.
 struct HeifIndex<'a> {
     boxes: &'a [u8],
     items: Vec<HeifItem<'a>>,
@@ -85,7 +87,8 @@ struct HeifIndex<'a> {
     properties: Vec<IndexBox<'a>>,
 }
 
-/// Returns `None`, and leaves the file for libheif to judge, if its index is not understood.
+/// Rewrites the index of `file` in place, so that it lists only what the primary picture needs. If the index cannot be
+/// parsed, returns `None` and leaves the file unchanged for libheif to handle.
 pub fn keep_only_primary(file: &mut [u8]) -> Option<()> {
     let IndexBox { place, content } = child(file, b"meta")?;
     if content.len() > MAX_INDEX_BYTES {
@@ -97,7 +100,8 @@ pub fn keep_only_primary(file: &mut [u8]) -> Option<()> {
         index.extend(new_box(b"free", &vec![0; old.len().checked_sub(index.len() + 8)?]));
     }
     old.copy_from_slice(&index);
-    // The program refuses a main brand that is newer than itself. This one only says that there is a still picture.
+    // Set the major brand to `mif1`, which only declares a still picture. libheif's tool refuses brands that are newer
+    // than itself.
     file.get_mut(8..12)?.copy_from_slice(b"mif1");
     Some(())
 }
@@ -125,11 +129,12 @@ impl<'a> HeifIndex<'a> {
         if self.items.iter().find(|item| item.id == id)?.kind != b"tmap" {
             return Some(id);
         }
-        // A tone map is made of the ordinary picture and a gain map, in this order.
+        // A tone map references the ordinary picture and then a gain map. Use the ordinary picture.
         self.references.iter().find(|parts| parts.from == id && parts.kind == *b"dimg")?.to.first().copied()
     }
 
-    /// Returns the phone's own thumbnail of a picture that is too large to decode, such as one of 200 megapixels.
+    /// Returns `picture`, or its embedded thumbnail if the picture is too large to decode, for example at 200
+    /// megapixels.
     fn within_limit(&self, picture: u64) -> u64 {
         let thumbnail = self.references.iter().find(|small| small.kind == *b"thmb" && small.to.contains(&picture));
         match thumbnail {
@@ -179,7 +184,7 @@ impl<'a> HeifIndex<'a> {
         let mut index = vec![0; VERSION_BYTES];
         let mut seen = HashSet::new();
         for IndexBox { place, content } in children(self.boxes) {
-            // A damaged index that repeats a box would multiply the work.
+            // Skip repeated boxes, with which a damaged index could multiply the work.
             if !seen.insert(place.kind) {
                 continue;
             }
@@ -192,7 +197,7 @@ impl<'a> HeifIndex<'a> {
                 b"iref" => self.write_references(&mut rewritten, width, &needed),
                 b"iprp" => rewritten = self.needed_properties(content, &needed),
                 b"hdlr" | b"dinf" | b"iloc" | b"idat" => rewritten = content.to_vec(),
-                // Groups, such as the alternatives of `altr`, name items that are gone.
+                // Drop all other boxes. Groups, such as the alternatives in `altr`, would refer to removed items.
                 _ => continue,
             }
             index.extend(new_box(&place.kind, &rewritten));
@@ -205,7 +210,8 @@ impl<'a> HeifIndex<'a> {
         push_number(list, items.clone().count() as u64, width);
         for item in items {
             let mut entry = item.entry.to_vec();
-            // The flag "hidden". Without it, the program would also write each tile as a picture of its own.
+            // Set the "hidden" flag on all but the primary item. Otherwise libheif's tool would also write each tile as
+            // a separate picture.
             entry[3] = u8::from(item.id != primary);
             list.extend(new_box(b"infe", &entry));
         }
@@ -227,8 +233,8 @@ impl<'a> HeifIndex<'a> {
         }
     }
 
-    /// Returns the content of `iprp`. libheif parses unused properties too, so those become padding, which keeps the
-    /// places of the others.
+    /// Returns the rewritten content of the `iprp` box. libheif parses even unused properties, so they are turned into
+    /// padding, which preserves the indices of the others.
     fn needed_properties(&self, old: &[u8], needed: &HashSet<u64>) -> Vec<u8> {
         let pairs = self.associations.iter().filter(|pair| needed.contains(&pair.item));
         let used: HashSet<_> = pairs.map(|pair| pair.property).collect();
@@ -252,7 +258,7 @@ fn parse_items(mut list: &[u8]) -> Option<Vec<HeifItem<'_>>> {
         let mut rest = entry.content;
         let width = take_id_width(&mut rest, 3)?;
         let id = take_number(&mut rest, width)?;
-        // Entries before version 2 have no type, and are no pictures.
+        // Entries before version 2 have no type, and are not pictures.
         items.push(HeifItem { id, kind: rest.get(2..6).unwrap_or_default(), entry: entry.content });
     }
     Some(items)

@@ -1,8 +1,9 @@
-//! Thumbnails and dates of photos and videos.
+//! Generates thumbnails and reads the capture dates of photos and videos.
 //!
-//! A [`ThumbnailSource`] says which bytes of a file are needed. Like dates, it is read from [`FileExcerpts`], so no
-//! video or RAW file is needed whole. A format that has no decoder here then goes through a [`Conversion`]. A
-//! [`ThumbnailPlan`] reads only headers, so a caller knows what a picture costs before it is decoded.
+//! A [`ThumbnailSource`] determines which bytes of a file are needed. Like the dates, it is parsed from
+//! [`FileExcerpts`], so a video or RAW file never has to be read whole. A format without a built-in decoder then goes
+//! through a [`Conversion`]. A [`ThumbnailPlan`] reads only headers, so a caller knows how much memory a picture needs
+//! before decoding it.
 
 mod boxes;
 mod convert;

@@ -1,4 +1,4 @@
-//! What a camera or an editor has noted in a picture: Exif (CIPA DC-008) and XMP.
+//! Reads the capture time and orientation from a picture's Exif (CIPA DC-008) and XMP metadata.
 
 use std::{
     io::{BufRead, BufReader, Cursor, Seek},
@@ -17,26 +17,27 @@ use crate::{
     tiff_fields::{EXIF_DIRECTORY, TiffDirectory},
 };
 
-/// The times that a picture may have, the best first. The last is that of an edit.
+/// The Exif tags that can hold a picture's time, in order of preference. The last tag is the time of the latest edit.
 const TIME_TAGS: [Tag; 3] = [Tag::DateTimeOriginal, Tag::DateTimeDigitized, Tag::DateTime];
 const XMP_TIMES: [&[u8]; 3] = [b":DateTimeOriginal", b"photoshop:DateCreated", b":CreateDate"];
-/// As in `2026:05:03 09:00:01`.
+/// Length of an Exif time, such as `2026:05:03 09:00:01`.
 const TIME_BYTES: usize = 19;
 
-/// In the order of [`TIME_TAGS`].
+/// A picture's Exif times, in the order of [`TIME_TAGS`].
 pub(crate) type ExifTimes = [Option<DateTime>; 3];
 
-/// What a photo or video says about itself.
+/// The capture time and length in the metadata of a photo or video.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub struct CaptureFacts {
-    /// By the camera's clock.
+    /// When the photo or video was taken, by the camera's clock.
     pub taken: Option<DateTime>,
-    /// Of an MP4 or MOV video.
+    /// The length of an MP4 or MOV video.
     pub length: Option<Duration>,
 }
 
 impl CaptureFacts {
-    /// Reads them, or asks for more of the file. A video that has its time in UTC counts as taken in `zone`.
+    /// Reads the facts, or requests more of the file. If a video stores its time in UTC, the time is converted to
+    /// `zone`.
     pub fn of(file: &FileExcerpts, zone: &TimeZone) -> Result<Self, MissingExcerpt> {
         if let Some(layout) = RawLayout::of(file)? {
             return Ok(Self { taken: layout.time_taken(file)?, length: None });
@@ -55,7 +56,7 @@ impl CaptureFacts {
 pub(crate) fn best_time(file: &FileExcerpts, [original, digitized, edited]: ExifTimes) -> Parsed<Option<DateTime>> {
     let head = file.head()?;
     let mut time = original.or(digitized).or_else(|| xmp_time(head));
-    // A JPEG has all its metadata before its pixels.
+    // Other formats may have XMP at the end of the file, but a JPEG has all its metadata before its pixels.
     if time.is_none() && !head.starts_with(b"\xff\xd8") {
         time = xmp_time(file.tail()?);
     }
@@ -64,7 +65,7 @@ pub(crate) fn best_time(file: &FileExcerpts, [original, digitized, edited]: Exif
 
 fn read_exif(mut file: impl BufRead + Seek) -> Option<Exif> {
     let read = exif::Reader::new().continue_on_error(true).read_from_container(&mut file);
-    // Editors often leave one broken field.
+    // Accept a partial result, because editors often leave one broken field.
     read.or_else(|error| error.distill_partial_result(drop)).ok()
 }
 
@@ -75,10 +76,11 @@ fn exif_times(file: &FileExcerpts) -> Parsed<ExifTimes> {
     } else if let Some(exif) = read_exif(Cursor::new(head)) {
         Some(exif)
     } else if head.starts_with(b"\x89PNG") {
-        // Going from chunk to chunk would fetch all pixels.
+        // Search the end of the file for the Exif chunk, because walking through all PNG chunks would fetch all the
+        // pixels.
         after_each(file.tail()?, b"eXIf").last().and_then(|block| read_exif(Cursor::new(block)))
     } else if head.starts_with(b"RIFF") {
-        // In WebP, a chunk's length follows its name.
+        // In WebP, the chunk's name is followed by a four-byte length, which is skipped.
         after_each(file.tail()?, b"EXIF").take(4).find_map(|chunk| read_exif(Cursor::new(chunk.get(4..)?)))
     } else {
         None
@@ -97,19 +99,22 @@ fn times_in(exif: Option<Exif>) -> ExifTimes {
     })
 }
 
-/// Has the library find the block, but prefers the first that comes into view. The library refuses one of over 128 KiB,
-/// as Xiaomi's phones write it, and takes that of the last picture in a file.
+/// Reads the Exif block of a HEIF file. Uses the first block in the fetched parts if there is one, and otherwise lets
+/// the library find it. The library refuses blocks over 128 KiB, which Xiaomi's phones write, and picks the block of
+/// the last picture in a file.
 fn heif_exif(file: &FileExcerpts) -> Parsed<Option<Exif>> {
     const LABEL_BYTES: u64 = 6;
     let starts = [b"Exif\0\0II*\0", b"Exif\0\0MM\0*"].into_iter().filter_map(|start| file.find(start));
     match starts.min() {
-        // The times come first. Half a part is usually within the one that is there already.
+        // The times are near the start of the block, so read only half an excerpt, which has usually been fetched
+        // already.
         Some(start) => Ok(read_exif(Cursor::new(file.get(start + LABEL_BYTES, EXCERPT_BYTES / 2)?))),
         None => file.read_with(|reader| read_exif(BufReader::new(reader))),
     }
 }
 
-/// TIFF/EP, and so Android's DNG, has all times in the first directory, and not in that of Exif.
+/// Reads the times from the Exif directory, or else from the first directory, where TIFF/EP and thus Android's DNG
+/// files store them.
 pub(crate) fn tiff_times(first: TiffDirectory) -> Parsed<ExifTimes> {
     let mut times = ExifTimes::default();
     for directory in [first.child(EXIF_DIRECTORY)?, first] {
@@ -130,12 +135,13 @@ fn xmp_time(bytes: &[u8]) -> Option<DateTime> {
     })
 }
 
-/// Reads the time at the start of `text`, with any separators. The zeros of a clock that was never set are no time.
+/// Parses the time at the start of `text`, accepting any separators. Returns `None` for the all-zero time of a clock
+/// that was never set.
 pub(crate) fn parse_time(text: &[u8]) -> Option<DateTime> {
     let text = str::from_utf8(text.get(..TIME_BYTES)?).ok()?;
     let year = text.get(..4)?.parse().ok().filter(|year| *year > 0)?;
     let field = |at: usize| text.get(at..at + 2)?.parse().ok();
-    // XMP may leave out the seconds, and go on with the zone, as in `09:00+02:00`.
+    // XMP may omit the seconds and continue with the time zone, as in `09:00+02:00`.
     let has_seconds = text.get(16..17) == text.get(13..14);
     let seconds = if has_seconds { field(17)? } else { 0 };
     DateTime::new(year, field(5)?, field(8)?, field(11)?, field(14)?, seconds, 0).ok()

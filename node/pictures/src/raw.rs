@@ -1,4 +1,4 @@
-//! The preview and the date that a camera has put into a RAW file. The sensor's data is never decoded.
+//! Extracts the embedded preview and the capture time from a camera's RAW file. The sensor data is never decoded.
 
 mod canon;
 mod preview;
@@ -17,12 +17,12 @@ use crate::{
     tiff_fields::{TiffDirectory, is_tiff},
 };
 
-/// Olympus and Panasonic have changed the number in TIFF's header.
+/// The magic numbers that Olympus and Panasonic use in place of the standard TIFF header.
 const MAKERS_HEADERS: [&[u8]; 4] = [b"IIRO", b"IIRS", b"MMOR", b"IIU\0"];
-/// Where a RAF file states the offset of its JPEG, and then the length.
+/// The position in a RAF file of the offset of its embedded JPEG, which is followed by the JPEG's length.
 const RAF_JPEG_FIELDS: u64 = 84;
 
-/// How a RAW file is built.
+/// The container format of a RAW file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum RawLayout {
     /// DNG, CR2, NEF, ARW, ORF, RW2, PEF and most others.
@@ -33,7 +33,7 @@ pub(crate) enum RawLayout {
 }
 
 impl RawLayout {
-    /// Goes by the content, because a thumbnail is cached by it, whatever the file's name.
+    /// Detects the layout from the file's content. The file name is not used, because thumbnails are cached by content.
     pub(crate) fn of(file: &FileExcerpts) -> Parsed<Option<Self>> {
         let head = file.head()?;
         let has = |offset: usize, magic: &[u8]| head.get(offset..).is_some_and(|rest| rest.starts_with(magic));
@@ -67,7 +67,8 @@ impl RawLayout {
         Ok(previews.choose(size).map(|pieces| ThumbnailSource { pieces, converted_from: None, turn }))
     }
 
-    /// A preview lies as the sensor did, and most have no Exif of their own.
+    /// Reads the orientation from the RAW file itself. Previews are stored unrotated, and most have no Exif data of
+    /// their own.
     fn orientation(self, file: &FileExcerpts) -> Parsed<Option<Orientation>> {
         match self {
             Self::Tiff => TiffDirectory::first(file, 0)?.orientation(),

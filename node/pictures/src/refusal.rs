@@ -1,6 +1,8 @@
-//! Why a file has no thumbnail, in words that follow "there is no thumbnail, because".
+//! Errors that explain why a file has no thumbnail. Each message completes the sentence "there is no thumbnail,
+//! because".
 //!
-//! What a decoder itself says is left out: it names parts of a format, and a guest with a link reads these too.
+//! A decoder's own message is never included, because it is too technical, and visitors of a share link see these
+//! errors too.
 
 use std::io;
 
@@ -13,56 +15,57 @@ use crate::Converter;
 /// Why a picture has no thumbnail.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum PictureError {
-    /// It has too many pixels, or its decoding would take too much memory.
+    /// The picture has too many pixels, or decoding it would take too much memory.
     #[error("it has too many pixels")]
     TooLarge,
-    /// No decoder knows it.
+    /// No decoder recognises the format.
     #[error("its format cannot be shown")]
     UnknownFormat,
-    /// Its compression or its colours have no decoder.
+    /// The TIFF uses a compression or colour model that is not supported.
     #[error("it is a kind of TIFF that cannot be shown")]
     UnusualTiff,
-    /// It has only the sensor's data, or a preview in HEVC or JPEG XL.
+    /// The RAW file has only sensor data, or a preview in HEVC or JPEG XL.
     #[error("this RAW file has no preview that can be shown")]
     NoPreview,
-    /// It has no bytes.
+    /// The file is empty.
     #[error("the file is empty")]
     Empty,
-    /// It breaks the rules of its format.
+    /// The file is not valid in its format.
     #[error("it is damaged or incomplete")]
     Damaged,
-    /// Its format needs this program.
+    /// The format needs this converter, which is not installed.
     #[error("{} is not installed", .0.name())]
     NotInstalled(Converter),
-    /// The program ran, or should have.
+    /// The converter failed, or could not be started.
     #[error("{name} {1}", name = .0.name())]
     NotConverted(Converter, ConverterFailure),
 }
 
-/// How a [`Converter`] failed, in words that follow its name.
+/// How a [`Converter`] failed. Each message completes a sentence that starts with the converter's name.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ConverterFailure {
     /// A plugin is missing, or the program is too old.
     #[error("has no decoder installed for this kind of file")]
     NoDecoder,
-    /// Such as a video that has only sound.
+    /// The file contains no picture, such as a video with only sound.
     #[error("found no picture in it")]
     NoPicture,
-    /// It ended with an error that is none of the others.
+    /// The converter exited with an error that matches no other variant.
     #[error("could not read it: it is damaged, incomplete or of an unusual kind")]
     Unreadable,
-    /// It reached the time limit.
+    /// The converter reached the time limit.
     #[error("took too long to read it")]
     TooSlow,
-    /// A signal ended it, or it got no more memory.
+    /// The converter was killed by a signal, or ran out of memory.
     #[error("crashed, or exceeded the memory or time limit for a thumbnail")]
     Stopped,
-    /// The system refused to start it, or to store its files.
+    /// The converter could not be started, or its temporary files could not be written.
     #[error("could not be run ({0})")]
     NotRun(String),
 }
 
-/// Parts of the messages of libheif and ffmpeg, in lower case. The first that matches counts.
+/// Lower-case substrings of libheif's and ffmpeg's error messages, with the failures that they indicate. The first
+/// match is used.
 const COMPLAINTS: [(&str, ConverterFailure); 10] = [
     ("unsupported codec", ConverterFailure::NoDecoder),
     ("no decoding plugin", ConverterFailure::NoDecoder),
@@ -77,7 +80,7 @@ const COMPLAINTS: [(&str, ConverterFailure); 10] = [
 ];
 
 impl ConverterFailure {
-    /// Both programs have one exit code for all failures, so only what they print tells them apart.
+    /// Classifies a failure by the converter's error output. Both converters use one exit code for all failures.
     pub(crate) fn from_complaint(printed: &[u8]) -> Self {
         let printed = String::from_utf8_lossy(printed).to_lowercase();
         for (part, failure) in COMPLAINTS {

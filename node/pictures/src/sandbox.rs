@@ -1,7 +1,9 @@
-//! Confines a converter on Linux: seccomp denies it sockets, Landlock other files, and limits bound what it uses.
+//! Sandboxes a converter on Linux: seccomp blocks sockets, Landlock restricts file access, and resource limits bound
+//! its memory, CPU time and output.
 //!
-//! None of this needs a privilege or a namespace, so it works in a container and in the systemd units. All of it happens
-//! in the child: a unit that forbids one of these system calls then ends the child, and not the daemon.
+//! None of this needs privileges or namespaces, so it works in containers and in the systemd units. All restrictions
+//! are applied in the child process, so a unit that forbids one of these system calls kills the child and not the
+//! daemon.
 
 use std::{env, io, path::Path, sync::LazyLock};
 
@@ -17,9 +19,9 @@ use tokio::process::Command;
 use crate::convert::{BACKGROUND_NICENESS, MAX_OUTPUT_BYTES, ThumbnailUrgency};
 
 const LIMITS: [(Resource, u64); 4] = [
-    // Bytes. Unlike the address space, this leaves out the code of ffmpeg's two hundred libraries.
+    // In bytes. Unlike a limit on the address space, this does not count the code of ffmpeg's two hundred libraries.
     (Resource::Data, 1 << 30),
-    // Seconds. This also ends a program whose daemon was killed.
+    // In seconds. This also stops a converter that keeps running after the daemon was killed.
     (Resource::Cpu, 60),
     (Resource::Fsize, MAX_OUTPUT_BYTES),
     // A core dump would put the picture on the disk.
@@ -42,19 +44,21 @@ const SYSTEM_PATHS: [&str; 12] = [
     "/usr/local/lib64",
 ];
 
-/// They fail with `EPERM`. A ring could open a socket too.
+/// A seccomp filter under which these system calls fail with `EPERM`. `io_uring_setup` is included because io_uring can
+/// open sockets too.
 const DENIED_CALLS: &str = r#"{"converter": {"mismatch_action": "allow", "match_action": {"errno": 1}, "filter": [
     {"syscall": "socket"}, {"syscall": "socketpair"}, {"syscall": "io_uring_setup"},
     {"syscall": "kill"}, {"syscall": "ptrace"}, {"syscall": "process_vm_readv"}, {"syscall": "process_vm_writev"}
 ]}}"#;
 
-/// There is none for 32-bit processors.
+/// The compiled seccomp filter. `None` on 32-bit processors, for which it is not available.
 static FILTER: LazyLock<Option<BpfProgram>> = LazyLock::new(|| {
     let processor = TargetArch::try_from(env::consts::ARCH).ok()?;
     compile_from_json(DENIED_CALLS.as_bytes(), processor).ok()?.remove("converter")
 });
 
-/// Lets `command` read only installed software and `work`, and write only there, as far as the kernel can.
+/// Restricts `command` to reading installed software and the directory `work`, and to writing only in `work`, as far as
+/// the kernel supports this.
 pub(crate) fn confine(command: &mut Command, program: &Path, work: &Path, urgency: ThumbnailUrgency) -> io::Result<()> {
     let program = program.canonicalize()?;
     let own_libraries = program.with_file_name("../lib");
@@ -73,7 +77,7 @@ pub(crate) fn confine(command: &mut Command, program: &Path, work: &Path, urgenc
         if urgency == ThumbnailUrgency::Background {
             lower_thread_priority(BACKGROUND_NICENESS);
         }
-        // An old kernel, or a container's own filter, may refuse these two.
+        // Ignore failures of Landlock and seccomp, which an old kernel or a container's own filter may refuse.
         let _unsupported = restrict_files(&allowed);
         if let Some(filter) = filter {
             let _unsupported = apply_filter(filter);

@@ -1,4 +1,4 @@
-//! Pictures as cameras and programs save them.
+//! Tests thumbnails and dates on synthetic pictures that imitate what cameras and programs save.
 
 mod damage;
 mod heif;
@@ -109,7 +109,7 @@ fn dated(time: &str) -> Vec<u8> {
     with_exif(Tag::DateTimeOriginal, Value::Ascii(vec![time.into()]))
 }
 
-/// Runs a parser that may ask for three parts.
+/// Runs a parser on `file`, allowing it to request up to three parts.
 fn parse<T>(file: &[u8], parser: impl Fn(&FileExcerpts) -> Result<T, MissingExcerpt>) -> T {
     parse_within(3, file, parser)
 }
@@ -127,7 +127,7 @@ fn parse_within<T>(parts: usize, file: &[u8], parser: impl Fn(&FileExcerpts) -> 
     parser(&excerpts).expect("no further part is needed")
 }
 
-/// Goes the daemon's way, for a file that needs no other program.
+/// Generates and decodes a thumbnail by the same steps as the daemon, for a file that needs no external converter.
 fn shown(file: &[u8], size: ThumbnailSize) -> Result<RgbImage, PictureError> {
     let source = parse_within(MAX_EXCERPTS, file, |file| ThumbnailSource::of(file, size))?;
     if source.converted_from.is_some() {
@@ -144,7 +144,7 @@ fn shown(file: &[u8], size: ThumbnailSize) -> Result<RgbImage, PictureError> {
     Ok(image::load_from_memory(&jpeg).expect("a JPEG").into_rgb8())
 }
 
-/// Checks that a file shows a [`marked`] picture of 48 × 32 pixels, turned to the right.
+/// Checks that a file's thumbnail is a [`marked`] picture of 48 × 32 pixels, rotated clockwise.
 fn assert_turned_right(name: &str, file: &[u8]) {
     let picture = shown(file, ThumbnailSize::Small).unwrap_or_else(|why| panic!("{name}: {why}"));
     assert_eq!(picture.dimensions(), (32, 48), "{name}");
@@ -172,13 +172,13 @@ fn zone_is_not_taken_for_seconds() {
     assert_eq!(time_taken(b"GIF89a xmp:CreateDate='2026-05-03T09:00+05:00'").expect("a time"), "2026-05-03T09:00:00");
 }
 
-/// Returns the time on a machine that is two hours ahead of UTC.
+/// Returns the capture time as read on a machine that is two hours ahead of UTC.
 fn time_taken(file: &[u8]) -> Option<String> {
     let facts = parse(file, |file| CaptureFacts::of(file, &tz::offset(2).to_time_zone()));
     Some(facts.taken?.to_string())
 }
 
-/// 2019-07-14 12:00 UTC, counted from 1904.
+/// 2019-07-14 12:00 UTC, in seconds since 1904.
 const NOON: u32 = 3_645_950_400;
 
 fn movie(frame_bytes: usize, created: u32, notes: &[u8]) -> Vec<u8> {

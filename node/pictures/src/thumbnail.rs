@@ -1,4 +1,5 @@
-//! Makes a small, upright JPEG of a picture. It has the colour profile of the original, and no other metadata.
+//! Decodes a picture and encodes a small, upright JPEG of it. The thumbnail keeps the original's colour profile, but no
+//! other metadata.
 
 use std::io::Cursor;
 
@@ -13,32 +14,35 @@ use zune_jpeg::{
 
 use crate::{PictureError, metadata::orientation, tiff_fields::is_tiff, tiff_pixels::TiffPage};
 
-/// Covers phones with 108 megapixels.
+/// Maximum number of pixels in a picture, enough for phones with 108-megapixel cameras.
 pub(crate) const MAX_PIXELS: u64 = 120_000_000;
-/// As in a JPEG. Decoders keep several rows beside the picture, which the estimates leave out.
+/// Maximum width or height, the same as JPEG's limit. It bounds the extra rows that decoders buffer, which the memory
+/// estimates ignore.
 const MAX_SIDE_PIXELS: u32 = 65_535;
 /// The most memory that the decoding of one picture may take.
 pub const MAX_DECODED_BYTES: u32 = 128 << 20;
-/// The profiles of phones and screens have under 4 KiB.
+/// Maximum size of a colour profile that is copied to the thumbnail. The profiles of phones and screens are under 4
+/// KiB.
 const MAX_PROFILE_BYTES: usize = 8 * 1024;
-/// A thumbnail may be this much smaller than asked for. That can save three quarters of the pixels, and the resizing.
+/// A thumbnail may be as small as this fraction of the requested size. This can save decoding three quarters of the
+/// pixels, and the resizing step.
 pub(crate) const TOLERATED_SCALE: f64 = 0.75;
 pub(crate) const JPEG_START: [u8; 3] = [0xff, 0xd8, 0xff];
 const QUALITY: u8 = 80;
 
 type Result<T> = std::result::Result<T, PictureError>;
 
-/// What a thumbnail is for.
+/// The size of a thumbnail, by its use.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ThumbnailSize {
-    /// A square tile, which shows the middle of it.
+    /// For a square tile in a grid, which shows the middle of the picture.
     Small,
-    /// The whole screen.
+    /// For viewing at full screen.
     Large,
 }
 
 impl ThumbnailSize {
-    /// Returns the most pixels of the short side, and of the long one.
+    /// Returns the maximum lengths in pixels of the short side and the long side.
     pub(crate) fn max_sides(self) -> (f64, f64) {
         match self {
             Self::Small => (384.0, 1024.0),
@@ -53,28 +57,28 @@ impl ThumbnailSize {
         by_short_side.min(max_long_side / f64::from(width.max(height)))
     }
 
-    /// No picture is enlarged.
+    /// Returns the scale for a thumbnail. It is at most 1, so that pictures are never enlarged.
     fn scale(self, width: u32, height: u32) -> f64 {
         self.fit(width, height).min(1.0)
     }
 }
 
-/// How a thumbnail is made.
+/// The parameters and the memory estimate for generating one thumbnail.
 #[derive(Clone, Copy, Debug)]
 pub struct ThumbnailPlan {
     size: ThumbnailSize,
-    /// The smaller scale at which a JPEG is decoded.
+    /// The reduced scale at which a JPEG is decoded, if any.
     jpeg_scale: Option<JpegScale>,
     turn: Orientation,
-    /// An estimate of the bytes that the decoding takes: [`MAX_DECODED_BYTES`] at most.
+    /// The estimated memory needed for decoding, in bytes. At most [`MAX_DECODED_BYTES`].
     pub memory: u32,
 }
 
 impl ThumbnailPlan {
-    /// Reads the headers of `file`.
+    /// Plans a thumbnail from the headers of `file`.
     ///
     /// # Errors
-    /// Fails if they show that it can have no thumbnail.
+    /// Fails if the headers show that no thumbnail can be generated.
     pub fn new(file: &[u8], size: ThumbnailSize) -> Result<Self> {
         if file.starts_with(&JPEG_START) {
             return Self::of_jpeg(file, size);
@@ -82,7 +86,8 @@ impl ThumbnailPlan {
         if is_tiff(file) {
             let page = TiffPage::open(file)?;
             let memory = check_limits((page.width, page.height), page.memory())?;
-            // The source knows the orientation. The library for Exif would copy the whole file to find it.
+            // The orientation is supplied by `ThumbnailSource`, because the Exif library would copy the whole file to
+            // find it.
             return Ok(Self { size, jpeg_scale: None, turn: Orientation::NoTransforms, memory });
         }
         let decoder = other_decoder(file)?;
@@ -102,10 +107,10 @@ impl ThumbnailPlan {
         let scale = scales.into_iter().find(|(divisor, _)| 1.0 / f64::from(*divisor) >= least);
         let pixels = u64::from(width) * u64::from(height);
         let decoded_pixels = pixels / u64::from(scale.map_or(1_u32, |(divisor, _)| divisor * divisor));
-        // A pixel is held as planes and as RGB. A coefficient has two bytes.
+        // Each decoded pixel is held both in planes and as RGB. Each buffered DCT coefficient takes two more bytes.
         let coefficient_bytes = match (decoder.buffers_all_coefficients(), info.components, info.sample_ratio) {
             (Some(false), ..) => 0,
-            // The two colour components have a quarter of the pixels each.
+            // With this subsampling, each of the two chroma components has a quarter of the pixels.
             (_, 3, SampleRatios::HV) => 3,
             (_, components, _) => 2 * u64::from(components),
         };
@@ -113,7 +118,7 @@ impl ThumbnailPlan {
         Ok(Self { size, jpeg_scale: scale.map(|(_, scale)| scale), turn: orientation(file), memory })
     }
 
-    /// Replaces the orientation that the file states, if another is given.
+    /// Overrides the orientation that the file declares, if `turn` is given.
     #[must_use]
     pub fn turned(self, turn: Option<Orientation>) -> Self {
         Self { turn: turn.unwrap_or(self.turn), ..self }
@@ -155,7 +160,8 @@ impl ThumbnailPlan {
             return Ok((DynamicImage::from_decoder(decoder)?, profile));
         }
         let mut decoder = jpeg_decoder(file, self.jpeg_scale);
-        // Cameras write odd headers, which do no harm. Broken data would be shown as grey.
+        // Parse the headers leniently, because cameras write odd but harmless ones. Decode the data strictly, because
+        // damaged data would otherwise appear as grey.
         decoder.decode_headers()?;
         decoder.set_options(decoder.options().set_strict_mode(true));
         let pixels = decoder.decode()?;
@@ -175,7 +181,7 @@ fn check_limits((width, height): (u32, u32), memory: u64) -> Result<u32> {
 }
 
 fn jpeg_decoder(jpeg: &[u8], scale: Option<JpegScale>) -> JpegDecoder<ZCursor<&[u8]>> {
-    // The default limit would refuse panoramas.
+    // Raise the dimension limits, because the defaults would refuse panoramas.
     let options = DecoderOptions::default().set_max_width(u16::MAX.into()).set_max_height(u16::MAX.into());
     let options = options.jpeg_set_out_colorspace(ColorSpace::RGB).jpeg_set_scale(scale);
     JpegDecoder::new_with_options(ZCursor::new(jpeg), options)
@@ -189,7 +195,8 @@ fn other_decoder(file: &[u8]) -> Result<impl ImageDecoder> {
     Ok(reader.into_decoder()?)
 }
 
-/// A JPEG has no transparency, and the colour of a transparent pixel is usually black.
+/// Blends a picture onto a white background. JPEG has no transparency, and transparent pixels would usually appear
+/// black.
 fn on_white(picture: DynamicImage) -> RgbImage {
     if !picture.color().has_alpha() {
         return picture.into_rgb8();

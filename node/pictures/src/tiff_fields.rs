@@ -1,6 +1,7 @@
-//! The directories of fields that TIFF, Exif and most RAW files consist of (TIFF 6.0, section 2).
+//! Parses the directories of tagged fields (IFDs) that TIFF, Exif and most RAW files consist of (TIFF 6.0, section 2).
 //!
-//! The libraries for TIFF and Exif need the whole file, or refuse the headers and notes of camera makers.
+//! The existing TIFF and Exif libraries either need the whole file, or refuse camera manufacturers' headers and maker
+//! notes.
 
 use std::ops::Range;
 
@@ -28,20 +29,20 @@ pub(crate) const UNCOMPRESSED: u64 = 1;
 pub(crate) const OLD_JPEG: u64 = 6;
 pub(crate) const JPEG: u64 = 7;
 
-/// A tag, a type, a count, and the values or their offset.
+/// Size of a field, which consists of a tag, a type, a count, and the values or their offset.
 pub(crate) const FIELD_BYTES: usize = 12;
-/// Cameras write about a hundred.
+/// Maximum number of fields read from one directory. Cameras write about a hundred.
 const MAX_FIELDS: u64 = 1024;
 
 pub(crate) fn is_tiff(file: &[u8]) -> bool {
     file.starts_with(b"II*\0") || file.starts_with(b"MM\0*")
 }
 
-/// How the numbers and offsets in a part of a file are read.
+/// The byte order and base offset for reading a TIFF structure within a file.
 #[derive(Clone, Copy)]
 pub(crate) struct TiffBlock<'a> {
     pub(crate) file: &'a FileExcerpts,
-    /// What offsets count from.
+    /// The file position that offsets are relative to.
     pub(crate) base: u64,
     pub(crate) is_little_endian: bool,
 }
@@ -56,14 +57,14 @@ impl<'a> TiffBlock<'a> {
         if self.is_little_endian { big_endian(bytes.iter().rev()) } else { big_endian(bytes) }
     }
 
-    /// Reads a number at a place in the file. Beyond its end, that is 0.
+    /// Reads a number of `width` bytes at the file position `place`. Returns 0 beyond the end of the file.
     pub(crate) fn read(self, place: u64, width: u64) -> Parsed<u64> {
         Ok(self.decode(self.file.get(place, width)?))
     }
 
-    /// Reads the directory at a place in the file.
+    /// Reads the directory at the file position `place`.
     pub(crate) fn directory(self, place: u64) -> Parsed<TiffDirectory<'a>> {
-        // The offset 0 stands for none.
+        // An offset of 0 means that there is no directory.
         let count = if place == self.base { 0 } else { self.read(place, 2)?.min(MAX_FIELDS) };
         let start = place + 2;
         Ok(TiffDirectory {
@@ -74,11 +75,11 @@ impl<'a> TiffBlock<'a> {
     }
 }
 
-/// A directory. One that is absent or beyond the end of the file has no fields.
+/// A directory of fields. A directory that is absent or lies beyond the end of the file is empty.
 #[derive(Clone, Copy)]
 pub(crate) struct TiffDirectory<'a> {
     pub(crate) block: TiffBlock<'a>,
-    /// Of the fields, in the file.
+    /// The file position of the first field.
     start: u64,
     fields: &'a [[u8; FIELD_BYTES]],
 }
@@ -86,12 +87,12 @@ pub(crate) struct TiffDirectory<'a> {
 /// Where the values of a field are in the file.
 pub(crate) struct TiffValues {
     pub(crate) place: Range<u64>,
-    /// Of each, in bytes. At 4 or less, no sum of offsets can overflow.
+    /// The size of each value in bytes. It is at most 4, so offset calculations cannot overflow.
     width: u64,
 }
 
 impl<'a> TiffDirectory<'a> {
-    /// Follows the TIFF header at `base`.
+    /// Reads the first directory, which the TIFF header at `base` points to.
     pub(crate) fn first(file: &'a FileExcerpts, base: u64) -> Parsed<Self> {
         let block = TiffBlock::at(file, base)?;
         block.directory(base + block.read(base + 4, 4)?)
@@ -117,7 +118,8 @@ impl<'a> TiffDirectory<'a> {
         }
     }
 
-    /// Returns the most values that a field with one of these tags has, or `None` if not all fields were read.
+    /// Returns the largest value count among the fields whose tag satisfies `has_tag`, or `None` if the directory has
+    /// too many fields to read.
     pub(crate) fn most_values(self, has_tag: impl Fn(u64) -> bool) -> Option<u64> {
         if self.fields.len() as u64 == MAX_FIELDS {
             return None;
@@ -130,7 +132,7 @@ impl<'a> TiffDirectory<'a> {
         self.values(tag).is_some()
     }
 
-    /// Finds a field of bytes, text or whole numbers.
+    /// Locates the values of the field `tag`, if they are bytes, text or integers.
     pub(crate) fn values(self, tag: u16) -> Option<TiffValues> {
         let index = self.fields.iter().position(|field| self.block.decode(&field[..2]) == u64::from(tag))?;
         let field = &self.fields[index];
@@ -149,7 +151,7 @@ impl<'a> TiffDirectory<'a> {
         Some(TiffValues { place: start..start + length, width })
     }
 
-    /// Returns the first `limit` values of a field as they are stored, but no more than an excerpt has.
+    /// Returns the raw bytes of the first `limit` values of a field, truncated to the size of one excerpt.
     pub(crate) fn bytes(self, tag: u16, limit: u64) -> Parsed<&'a [u8]> {
         let Some(TiffValues { place, width }) = self.values(tag) else { return Ok(&[]) };
         self.block.file.get(place.start, (place.end - place.start).min(limit * width))
@@ -164,7 +166,7 @@ impl<'a> TiffDirectory<'a> {
         Ok(self.numbers(tag, 1)?.pop())
     }
 
-    /// Returns the part of the file whose offset and length two fields state.
+    /// Returns the file range whose offset and length are stored in the fields `offset_tag` and `length_tag`.
     pub(crate) fn range(self, offset_tag: u16, length_tag: u16) -> Parsed<Option<Range<u64>>> {
         let Some(offset) = self.number(offset_tag)? else { return Ok(None) };
         let Some(length) = self.number(length_tag)? else { return Ok(None) };

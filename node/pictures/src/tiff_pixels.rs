@@ -1,8 +1,10 @@
-//! Decodes the first page of a TIFF, one strip or tile at a time (TIFF 6.0, and its Technical Note 2 for JPEG).
+//! Decodes the first page of a TIFF one *chunk* (strip or tile) at a time (TIFF 6.0, and its Technical Note 2 for
+//! JPEG).
 //!
-//! `image` would need two copies of all pixels, which a page at 600 dpi has no room for. Two compressions bypass `tiff`
-//! until it is mended: 0.11.3 lets each JPEG in a file say how much memory it takes, and fails with "no lzw end code
-//! found" on LZW tiles at a page's white right margin (7 of 16 such tiles that ImageMagick wrote).
+//! The `image` crate would need two copies of all pixels, which exceeds the memory limit for a page at 600 dpi. JPEG
+//! and tiled LZW are decoded here until the `tiff` crate is fixed. Its version 0.11.3 lets each embedded JPEG determine
+//! how much memory is allocated, and fails with "no lzw end code found" on LZW tiles at a page's white right margin (7
+//! of 16 such tiles that ImageMagick wrote).
 
 use std::io::Cursor;
 
@@ -20,19 +22,20 @@ use zune_jpeg::{
 
 use crate::{PictureError, thumbnail::MAX_PIXELS, tiff_fields::JPEG};
 
-/// Of a larger picture, rows and columns are skipped. About a screen's worth is always left.
+/// Maximum number of decoded pixels kept. A larger picture is subsampled by skipping rows and columns, which always
+/// leaves enough to fill a screen.
 const MAX_KEPT_PIXELS: u64 = 16 << 20;
-/// They are parsed again for each chunk. A full set has 1 KiB.
+/// Maximum size of the shared JPEG tables, which are parsed again for each chunk. A full set is 1 KiB.
 const MAX_TABLE_BYTES: usize = 4096;
-/// A JPEG may be padded to whole blocks.
+/// A JPEG chunk's width and height may be padded to a multiple of this block size.
 const JPEG_BLOCK_SIDE: usize = 16;
-/// Bounds the time. 120 megapixels in tiles of 32 × 32 are fewer.
+/// Maximum number of strips or tiles, which bounds the decoding time. 120 megapixels in tiles of 32 × 32 stay below it.
 const MAX_CHUNKS: u64 = 1 << 17;
 const LZW: u64 = 5;
 
 type Result<T> = std::result::Result<T, PictureError>;
 
-/// What the samples of a pixel mean.
+/// The colour model of a pixel's samples.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum TiffColours {
     Grey,
@@ -42,7 +45,7 @@ enum TiffColours {
 }
 
 impl TiffColours {
-    /// One more sample than the colours need is the opacity, and white shows through.
+    /// Converts a pixel's samples to RGB. An extra sample is treated as opacity, and the pixel is blended onto white.
     fn to_rgb(self, samples: &[u8]) -> [u8; 3] {
         let times = |a: u8, b: u8| (u16::from(a) * u16::from(b) / 255) as u8;
         match (self, samples) {
@@ -67,13 +70,14 @@ struct TiffChunk {
     row_bytes: usize,
 }
 
-/// What decodes the chunks of a page.
+/// The decoder that is used for the chunks of a page.
 enum TiffCoding {
-    /// The `tables` that they share are a JPEG without a picture, or empty.
+    /// JPEG. `tables` holds the tables that all chunks share, as a JPEG without picture data, or is empty.
     Jpeg {
         tables: Vec<u8>,
     },
-    /// With differences, each sample counts from that of the pixel to its left (section 14).
+    /// LZW. With `has_differences`, each sample is stored as the difference from the pixel to its left (TIFF 6.0,
+    /// section 14).
     Lzw {
         has_differences: bool,
     },
@@ -90,15 +94,15 @@ pub(crate) struct TiffPage<'a> {
     chunk_height: u32,
     colours: TiffColours,
     bits: u8,
-    /// Red, green and blue may each have chunks of their own.
+    /// The number of colour planes: 3 if red, green and blue are stored in separate chunks, and otherwise 1.
     planes: u32,
-    /// Of a pixel in a chunk: 1 to 5.
+    /// The number of samples for each pixel in a chunk, from 1 to 5.
     samples: usize,
     coding: TiffCoding,
-    /// Of the chunks, in the file.
+    /// The file offset of each chunk.
     offsets: Vec<u64>,
     lengths: Vec<u64>,
-    /// Zero stands for white.
+    /// Whether a sample of zero means white.
     is_negative: bool,
 }
 
@@ -115,7 +119,8 @@ impl<'a> TiffPage<'a> {
             _ => return Err(PictureError::UnusualTiff),
         };
         let is_planar = stated.num_samples() > 1 && decoder.find_tag_unsigned(Tag::PlanarConfiguration)? == Some(2_u16);
-        // The library also holds samples that it does not return.
+        // Limit the stored samples per pixel, because the library also allocates memory for samples that it does not
+        // return.
         let stored_samples = decoder.find_tag_unsigned(Tag::SamplesPerPixel)?.unwrap_or(1_u16);
         if stored_samples > stated.num_samples() + 1 || (is_planar && colours != TiffColours::Rgb) {
             return Err(PictureError::UnusualTiff);
@@ -138,7 +143,7 @@ impl<'a> TiffPage<'a> {
             width: decoder.dimensions()?.0,
             height,
             chunk_width: chunk.0,
-            // A single strip may state any number of rows.
+            // Clamp a strip to the page's height, because a single strip may declare any number of rows.
             chunk_height: if is_tiled { chunk.1 } else { chunk.1.min(height) },
             colours,
             bits: stated.bit_depth(),
@@ -154,7 +159,8 @@ impl<'a> TiffPage<'a> {
         Ok(page)
     }
 
-    /// Tiles may reach far beyond the page, and chunks may overlap, so the page's size alone bounds nothing.
+    /// Checks that the decoding work is bounded. The page's size alone does not bound it, because tiles may extend far
+    /// beyond the page and chunks may overlap.
     fn check_work(&self) -> Result<()> {
         if self.chunk_pixels() == 0 {
             return Err(PictureError::Damaged);
@@ -183,7 +189,7 @@ impl<'a> TiffPage<'a> {
         self.height.div_ceil(self.chunk_height)
     }
 
-    /// Returns the distance between the rows, and between the columns, that are kept.
+    /// Returns the subsampling step: every `step`-th row and column is kept.
     fn step(&self) -> u32 {
         (u64::from(self.width) * u64::from(self.height) / MAX_KEPT_PIXELS).isqrt() as u32 + 1
     }
@@ -191,7 +197,7 @@ impl<'a> TiffPage<'a> {
     /// Estimates the bytes that [`Self::decode`] takes.
     pub(crate) fn memory(&self) -> u64 {
         let kept = u64::from(self.width.div_ceil(self.step())) * u64::from(self.height.div_ceil(self.step()));
-        // Samples of another width are held before and after their conversion.
+        // Samples that are not 8 bits wide are held in memory both before and after their conversion.
         let sample_bytes = if self.bits == 8 { 1 } else { 3 };
         3 * kept + self.chunk_pixels() * self.samples as u64 * sample_bytes
     }
@@ -241,7 +247,7 @@ impl<'a> TiffPage<'a> {
 
     fn decode_jpeg(&self, tables: &[u8], index: u32) -> Result<TiffChunk> {
         let own = self.stored_chunk(index).ok_or(PictureError::Damaged)?;
-        // The marker that ends the tables goes, and so does the one that starts the chunk.
+        // Join the tables and the chunk into one JPEG, dropping the tables' end marker and the chunk's start marker.
         let jpeg = match tables.strip_suffix(b"\xff\xd9") {
             Some(tables) => [tables, own.get(2..).unwrap_or_default()].concat(),
             None => own.to_vec(),
@@ -253,7 +259,7 @@ impl<'a> TiffPage<'a> {
         decoder.decode_headers()?;
         // Only the TIFF's fields say what the samples mean, so the decoder must not convert them.
         let stored = decoder.input_colorspace().unwrap_or(ColorSpace::Unknown);
-        // A progressive JPEG, which TIFF does not allow, would take thrice the estimated memory.
+        // Reject a progressive JPEG, which TIFF does not allow, and which would take three times the estimated memory.
         if stored.num_components() != self.samples || decoder.buffers_all_coefficients() != Some(false) {
             return Err(PictureError::UnusualTiff);
         }
@@ -271,7 +277,7 @@ impl<'a> TiffPage<'a> {
         let row_samples = row_bytes / sample_bytes;
         let count = bytes.len() / sample_bytes;
         let mut left = vec![0_u16; self.samples];
-        // Each sample's upper byte is written to a place that has been read already.
+        // Convert in place: each sample's high byte is written to a position that has already been read.
         for at in 0..count {
             let mut sample =
                 if sample_bytes == 2 { decode([bytes[2 * at], bytes[2 * at + 1]]) } else { u16::from(bytes[at]) << 8 };
@@ -291,7 +297,7 @@ impl<'a> TiffPage<'a> {
             DecodingResult::U16(samples) => samples.into_iter().map(|sample| (sample >> 8) as u8).collect(),
             _ => return Err(PictureError::UnusualTiff),
         };
-        // The library leaves out what reaches beyond the page.
+        // The library omits the part of a chunk that lies beyond the page's edge.
         let left = index % self.chunks_across() * self.chunk_width;
         Ok(self.unpack(bytes, self.chunk_width.min(self.width - left)))
     }
@@ -305,7 +311,8 @@ impl<'a> TiffPage<'a> {
         bytes
     }
 
-    /// Gives samples of fewer than 8 bits a byte each. Their rows of `width` pixels are padded to whole bytes.
+    /// Expands samples of fewer than 8 bits to one byte each. In the input, each row of `width` pixels is padded to
+    /// whole bytes.
     fn unpack(&self, bytes: Vec<u8>, width: u32) -> TiffChunk {
         let row_bytes = width as usize * self.samples;
         let bits = self.bits;
@@ -321,7 +328,7 @@ impl<'a> TiffPage<'a> {
     }
 }
 
-/// Returns `length` bytes, or fewer if the codes end early.
+/// Decompresses LZW `codes` to `length` bytes, or fewer if the codes end early.
 fn expand_lzw(mut codes: &[u8], length: usize) -> Result<Vec<u8>> {
     let mut decoder = weezl::decode::Decoder::with_tiff_size_switch(BitOrder::Msb, 8);
     let mut bytes = vec![0; length];

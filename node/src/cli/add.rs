@@ -1,4 +1,4 @@
-//! `add PATH…`.
+//! `add PATH…`: adds files and folders, or only hashes or lists them.
 
 mod photo_dates;
 
@@ -43,7 +43,8 @@ const MAX_PATTERN_BYTES: usize = 16 * 1024;
 /// Allowed range of a fixed chunk size, in bytes.
 const CHUNK_SIZES: std::ops::RangeInclusive<u64> = 1024..=p2p_protocol::MAX_CHUNK_BYTES as u64;
 
-/// Leaves room for comments and UTF-16. The path may be that of a device without an end.
+/// Maximum size of a pattern file, with allowance for comments and UTF-16. A limit is needed because the path may be a
+/// device that never ends.
 const MAX_PATTERN_FILE_BYTES: u64 = 1 << 20;
 
 /// Arguments of `add`.
@@ -157,7 +158,8 @@ fn with_home(pattern: &str) -> String {
     shell::in_home(pattern).unwrap_or_else(|| pattern.to_owned())
 }
 
-/// Mentions those of the patterns `given` on the command line that are `unmatched`. A file may list many that are.
+/// Warns about each pattern `given` on the command line that is `unmatched`. Patterns from files are not checked,
+/// because a file may list many that do not apply.
 pub(super) fn warn_unmatched(given: &[String], unmatched: impl Fn(&String) -> bool) {
     for pattern in given.iter().filter(|pattern| !pattern.is_empty() && unmatched(&with_home(pattern))) {
         output::warn(&format!("--exclude {pattern} matches nothing."));
@@ -191,7 +193,7 @@ pub struct PublishArgs {
 }
 
 impl PublishArgs {
-    /// Says what a lower `--keep` drops, and asks on a terminal.
+    /// Says which versions a lower `--keep` would delete and, on a terminal, asks for confirmation.
     pub(super) async fn confirm_keep(&self, client: &ApiClient, global: &GlobalOptions) -> Result<()> {
         let (Some(name), Some(1..)) = (&self.name, self.keep) else { return Ok(()) };
         let preview = DropPreviewRequest { reference: name.clone(), keep: self.keep };
@@ -271,7 +273,8 @@ pub(super) async fn run(
             Some(client) => {
                 let meter = ProgressMeter::new("add", &shown, global);
                 meter.measure(&absolute(path)?, read_options(&options, true), client.data_dir());
-                // A daemon that read its own mount could wait for itself.
+                // Paths in the store's own mount are read by this process, because a daemon that read its own mount
+                // could deadlock.
                 let is_mounted =
                     std::path::absolute(path).is_ok_and(|path| p2p_node_platform::is_in_store_mount(&path));
                 let outcome = if (remote || is_mounted || console::descriptor(path).is_some()) && !is_stdin(path) {
@@ -321,7 +324,7 @@ pub(super) async fn run(
     first_error.map_or(Ok(()), |kind| Err(CliFailure::Reported(kind)))
 }
 
-/// Names the logs that hold a part of a database among `paths`, and are not among them.
+/// Warns about each database in `paths` whose log file holds part of its data but is not in `paths`.
 fn warn_of_left_logs(paths: &[PathBuf]) {
     let given: HashSet<_> = paths.iter().collect();
     for path in paths {
@@ -436,7 +439,7 @@ struct DryRunReport<'a> {
     size: u64,
     /// Unreadable paths.
     skipped: Vec<SkippedFile>,
-    /// Notes on paths that are left out automatically.
+    /// Notes about paths that are excluded automatically.
     notes: Vec<String>,
 }
 

@@ -1,4 +1,4 @@
-//! The daemon's receivers of alerts: a program, an address and the desktop. And that of its heartbeat.
+//! Sets up the daemon's alert receivers (a program, a URL and desktop notifications) and its heartbeat URL.
 
 mod webhook;
 
@@ -13,7 +13,7 @@ use p2p_node_daemon::{
 };
 use p2p_node_platform::{desktop, process::run_helper};
 
-/// Gives the node the receivers that the settings ask for.
+/// Registers the alert receivers and the heartbeat URL that the settings configure.
 pub(super) fn start(node: &LocalNode, settings: &Settings) {
     node.send_alerts(receivers(settings));
     if let Some(url) = settings.heartbeat_url.clone() {
@@ -39,6 +39,6 @@ fn receivers(settings: &Settings) -> BTreeMap<&'static str, AlertSender> {
 }
 
 fn json_line(event: &AlertEvent) -> String {
-    // Strings always encode.
+    // Serialisation cannot fail, because the event contains only strings.
     serde_json::to_string(event).unwrap_or_default() + "\n"
 }

@@ -1,4 +1,4 @@
-//! `backup [add|run|verify|prune|rm|restore]`.
+//! `backup [add|run|verify|prune|rm|restore]`: manages backups outside the network.
 
 mod location;
 pub(super) mod words;
@@ -102,7 +102,8 @@ pub enum BackupCommand {
 }
 
 impl BackupCommand {
-    /// Returns the verb of a command that the members of the daemon's group may not give.
+    /// Returns the verb that describes this command if only root and the daemon's own user may run it, and `None` if
+    /// members of the daemon's group may run it too.
     fn owners_verb(&self) -> Option<&'static str> {
         match self {
             Self::Add { .. } => Some("add"),
@@ -130,7 +131,7 @@ pub(super) async fn run(
         && client.is_remote().await?
         && !p2p_node_platform::is_superuser()
     {
-        // The daemon refuses it too, but knows neither the command nor the way out.
+        // The daemon would refuse this too, but its error names neither the command nor the remedy.
         return Err(Error::refused(format!("Only root and the daemon's own user can {verb} a backup"))
             .hint("run this command with sudo")
             .into());
@@ -206,7 +207,7 @@ impl BackupClient<'_> {
         describe(result).iter().try_for_each(|line| self.output.line(&text::escape(line)))
     }
 
-    /// Ends with an error whose details are on standard output already.
+    /// Fails with an error whose details have already been printed to standard output.
     fn fail(&mut self, failure: &Error) -> Result<(), CliFailure> {
         self.output.flush()?;
         self.output.print_error_to_stderr(failure);

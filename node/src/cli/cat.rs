@@ -1,4 +1,4 @@
-//! `cat REF`.
+//! `cat REF`: writes a stored file's bytes to standard output.
 
 use std::io::Write as _;
 
@@ -46,7 +46,7 @@ pub(super) async fn run(args: CatArgs, client: &ApiClient) -> Result<(), CliFail
     Ok(())
 }
 
-/// Asks for the logs of a database. An older daemon knows none.
+/// Asks the daemon for the log files of a database. Returns `None` if the daemon is too old to support the request.
 pub(super) async fn database_logs(client: &ApiClient, reference: &str) -> Result<Option<ReferencedLogs>> {
     match client.call(&DatabaseLogsRequest { reference: reference.to_owned() }).await {
         Ok(mut lines) => lines.next(|_| {}).await,
@@ -54,7 +54,7 @@ pub(super) async fn database_logs(client: &ApiClient, reference: &str) -> Result
     }
 }
 
-/// Says so if the bytes at `reference` are only a part of a database.
+/// Warns if `reference` is a database that is incomplete without its log files.
 pub(super) async fn warn_of_logs(client: &ApiClient, reference: &str) {
     let Ok(Some(found)) = database_logs(client, reference).await else { return };
     let names = Vec::from_iter(found.logs.iter().filter_map(|log| log.reference.rsplit('/').next()));

@@ -1,8 +1,8 @@
-//! Colour for errors, warnings and the verdict. Only a terminal gets it, and `NO_COLOR` turns it off.
+//! Colours errors, warnings and the health verdict. Colour is used only on a terminal, and `NO_COLOR` turns it off.
 
 use console::{Style, Term};
 
-/// What a piece of text means to the reader.
+/// The severity of a piece of text, which determines its colour.
 #[derive(Clone, Copy)]
 pub(super) enum Tone {
     Good,

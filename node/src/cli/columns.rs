@@ -34,7 +34,7 @@ impl Columns {
         Self { layout, line_width, widths: vec![0; layout.len()], buffered: Some(Vec::new()), shortened: false }
     }
 
-    /// Writes each row at once, for a list that has no end.
+    /// Disables buffering, so that each row is written immediately. Used for endless lists.
     pub(super) fn unbuffered(self) -> Self {
         Self { buffered: None, ..self }
     }

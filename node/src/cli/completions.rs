@@ -24,13 +24,13 @@ pub struct ManArgs {
     pub directory: PathBuf,
 }
 
-/// Writes the pages.
+/// Writes the manual pages.
 pub(super) fn man(args: &ManArgs, program: Command) -> Result<(), CliFailure> {
     let cannot = |why| Error::failed(format!("The pages cannot be written to {}: {why}", args.directory.display()));
     Ok(clap_mangen::generate_to(program, &args.directory).map_err(cannot)?)
 }
 
-/// Prints the script.
+/// Prints the completion script.
 pub(super) fn run(args: CompletionsArgs, mut program: Command, output: &mut Printer) -> Result<(), CliFailure> {
     // The script is buffered because the generator panics on a closed pipe.
     let mut script = Vec::new();

@@ -1,4 +1,4 @@
-//! `conflicts [PATH] [--keep MACHINE | --keep-both]`.
+//! `conflicts [PATH] [--keep MACHINE | --keep-both]`: lists or resolves conflicts in two-way folders.
 
 use clap::Args;
 use p2p_node_api::{
@@ -30,7 +30,7 @@ pub struct ConflictsArgs {
     pub keep_both: bool,
 }
 
-/// Prints one line per file, or ends one conflict.
+/// Prints one line per conflicting file, or resolves one conflict.
 pub(super) async fn run(
     ConflictsArgs { reference, keep, keep_both }: ConflictsArgs,
     client: &ApiClient,
@@ -68,7 +68,7 @@ pub(super) async fn run(
     Ok(())
 }
 
-/// Prints the CID of the new version, as other edits do.
+/// Resolves a conflict and prints the CID of the new version, as other edits do.
 async fn resolve(
     request: &ResolveConflictRequest,
     client: &ApiClient,

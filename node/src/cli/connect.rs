@@ -1,4 +1,4 @@
-//! `connect MULTIADDR`.
+//! `connect MULTIADDR`: connects to a machine by its address.
 
 use clap::Args;
 use libp2p::Multiaddr;

@@ -1,4 +1,4 @@
-//! `copies NAME [K]` and `copies --all [K]`.
+//! `copies NAME [K]` and `copies --all [K]`: show or set the number of copies.
 
 use clap::Args;
 use p2p_node_api::{client::ApiClient, commands::copies::CopiesRequest};

@@ -1,4 +1,4 @@
-//! `daemon`: settings, the node, the local API, signals.
+//! `daemon`: loads the settings, runs the node and its listeners, and handles signals.
 
 use std::{
     fs,
@@ -498,7 +498,8 @@ async fn serve_node(
     outcome
 }
 
-/// Gives the last changes half of the 10 s that a container has between its two signals.
+/// After a stop signal, saves the last changes of the synced folders. This may take up to 5 s, half of the 10 s that a
+/// container gets between `SIGTERM` and `SIGKILL`.
 async fn save_after_signal(node: &LocalNode) -> Result<(), CliFailure> {
     let saving = tokio::time::timeout(Duration::from_secs(5), node.status().prepare_to_stop());
     let saved = saving.await.unwrap_or_else(|_| Err(Error::failed("The synced folders were not saved in time")));

@@ -1,4 +1,4 @@
-//! `diff REF [REF]`.
+//! `diff REF [REF]`: lists the files that differ between two versions.
 
 use clap::Args;
 use p2p_node_api::{client::ApiClient, commands::diff::DiffRequest};

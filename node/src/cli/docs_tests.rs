@@ -1,4 +1,4 @@
-//! Every `p2p-node` command that the users' pages show is one that the command line accepts.
+//! Checks that the command-line parser accepts every `p2p-node` command shown in the user documentation.
 
 use std::{ffi::OsString, fs, path::Path};
 
@@ -24,7 +24,8 @@ fn words(text: &str) -> Vec<OsString> {
     words.into_iter().chain([word]).filter(|word| !word.is_empty()).map(OsString::from).collect()
 }
 
-/// Returns the commands on a page, and whether each must be whole. One in a sentence may leave its arguments out.
+/// Returns the commands on a page, each with whether it must be complete. A command quoted within a sentence may omit
+/// its arguments.
 fn commands(page: &str) -> Vec<(String, bool)> {
     let mut found = Vec::new();
     for (number, part) in page.split("```").enumerate() {
@@ -33,10 +34,11 @@ fn commands(page: &str) -> Vec<(String, bool)> {
             found.extend(spans.filter(|span| span.starts_with(PROGRAM)).map(|span| (span.replace('\n', " "), false)));
             continue;
         }
-        // Other blocks also have output and settings, so there a command must begin its line.
+        // Code blocks other than shell scripts also contain output and settings, so there a command is only recognised
+        // at the start of a line or after a pipe.
         let is_script = part.starts_with("sh\n");
         for line in part.lines().map(|line| line.trim_start_matches("$ ")) {
-            // The examples in help texts have their comments after a gap.
+            // In the examples from help texts, a comment is separated from the command by several spaces.
             let code = line.split(if is_script { " # " } else { "  " }).next().unwrap_or_default();
             let starts =
                 code.match_indices(PROGRAM).filter(|(at, _)| is_script || *at == 0 || code[..*at].ends_with("| "));
@@ -61,7 +63,7 @@ fn every_command_in_the_docs_parses() {
             let Err(error) = Cli::try_parse_from(normalise_args(&words(&command))) else { continue };
             let lacks_value = error.to_string().contains("none was supplied");
             let is_short = lacks_value || error.kind() == ErrorKind::MissingRequiredArgument;
-            // The reference's lines of usage have placeholders in brackets.
+            // Skip the reference's usage lines, which have placeholders in brackets.
             let is_usage = command.contains(" [") || command.contains(" <");
             if error.use_stderr() && !is_usage && (is_whole || !is_short) {
                 wrong.push(format!("{}: {command}: {}", page.display(), error.kind()));

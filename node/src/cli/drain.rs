@@ -1,4 +1,4 @@
-//! `drain`.
+//! `drain`: hands this machine's copies over to the other machines before it is retired.
 
 use std::{convert::Infallible, time::Duration};
 
@@ -91,7 +91,8 @@ pub(super) async fn run(
     output.line(&summary(&drained, others))
 }
 
-/// Once a drain has taken a while, names the absent machines that still have their share.
+/// If a drain takes a while, warns about the offline machines that are still responsible for copies and may be delaying
+/// it.
 async fn explain_wait(client: &ApiClient) -> Infallible {
     tokio::time::sleep(Duration::from_secs(10)).await;
     let status =

@@ -1,4 +1,4 @@
-//! `mkdir REF…`, `mv SOURCE… DEST` and `release NAME`.
+//! `mkdir REF…`, `mv SOURCE… DEST` and `release NAME`: commands that edit stored folders.
 
 use clap::Args;
 use p2p_node_api::{

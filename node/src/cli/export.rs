@@ -1,4 +1,4 @@
-//! `export REF` and `import FILE`.
+//! `export REF` and `import FILE`: write and read CAR archives.
 
 use std::{
     fs::File,
@@ -71,7 +71,8 @@ pub(super) async fn run(args: ExportArgs, client: &ApiClient) -> Result<(), CliF
     }
     let cannot = |why: io::Error| Error::failed(format!("cannot write {}: {why}", path.display()));
     let directory = path.parent().unwrap_or(Path::new("/"));
-    // The request precedes the temporary file, which an interrupt during the peer lookup would leave behind.
+    // Send the request before creating the temporary file, because an interrupt during the peer lookup would leave the
+    // file behind.
     let mut content = send_request(client, &request).await?;
     // The umask decides the permissions, as for any new file.
     let created = tempfile::Builder::new().prefix(".export").make_in(directory, |path| File::create_new(path));
@@ -88,7 +89,8 @@ pub(super) async fn run(args: ExportArgs, client: &ApiClient) -> Result<(), CliF
         _ = tokio::signal::ctrl_c() => return Err(Error::failed("The export was interrupted").into()),
     }
     let persisted = match file.persist_noclobber(&path) {
-        // exFAT and some shares have neither an exclusive rename nor hard links.
+        // Fall back to a plain rename, because exFAT and some network shares support neither an exclusive rename nor
+        // hard links.
         Err(refused) if args.force || path.symlink_metadata().is_err() => refused.file.persist(&path),
         persisted => persisted,
     };

@@ -1,4 +1,4 @@
-//! `find TEXT [REF]`.
+//! `find TEXT [REF]`: searches the paths of stored files and folders.
 
 use clap::Args;
 use p2p_node_api::{

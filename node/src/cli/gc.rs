@@ -1,4 +1,4 @@
-//! `gc`.
+//! `gc`: runs garbage collection and reports the space that was freed.
 
 use p2p_node_api::{
     client::ApiClient,

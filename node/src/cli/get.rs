@@ -1,4 +1,4 @@
-//! `get REF`.
+//! `get REF`: downloads a file or folder.
 
 use std::{path::PathBuf, time::Instant};
 
@@ -91,7 +91,8 @@ pub(super) async fn run(
         })?;
     }
     let umask = Some(umask());
-    // A daemon that wrote into its own mount could wait for itself.
+    // A destination in the store's own mount is written by this process, because a daemon that wrote to its own mount
+    // could deadlock.
     let is_mounted = p2p_node_platform::is_in_store_mount(output_path.as_ref().unwrap_or(&directory));
     if is_mounted || client.is_remote().await? {
         let (existing, records) = (overwrite_policy(force, merge), remote::scan_directory());
@@ -180,7 +181,7 @@ fn print_result(got: &Got, keep_going: bool, output: &mut Printer) -> Result<(),
         return Ok(());
     }
     let message = if keep_going {
-        // The user must look for each of these elsewhere, so none is left out.
+        // List every skipped file, because the user has to recover each of them from somewhere else.
         let lines: String = got.skipped.chunks(1).map(format_skipped).collect();
         format!("Some files could not be read or written unchanged; the rest was written:{lines}")
     } else {

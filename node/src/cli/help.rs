@@ -1,4 +1,4 @@
-//! The layout of the help: `-h` lists the main commands and options, and `--help` all of them, under headings.
+//! Lays out the help text. `-h` lists the main commands and options, and `--help` lists all of them under headings.
 
 mod options;
 
@@ -13,7 +13,7 @@ use p2p_node_daemon::error::Kind;
 
 use super::{args::Cli, text};
 
-/// Columns of the help without a terminal, and at most.
+/// The width of the help in columns when there is no terminal, and its maximum width.
 const DEFAULT_WIDTH: usize = 100;
 const MAX_WIDTH: usize = 110;
 
@@ -29,7 +29,8 @@ const GROUPS: [(&str, &[&str]); 6] = [
 /// The number of groups that `-h` shows.
 const SHORT_GROUPS: usize = 2;
 
-/// What people mean by words that are no command. Clap would suggest one with similar letters.
+/// Words that are not commands, each with the command that the user probably means. Clap would only suggest a command
+/// with a similar spelling.
 const MEANT: [(&[&str], &str); 9] = [
     (&["join"], "network join"),
     (&["code", "invite"], "network code"),
@@ -96,8 +97,8 @@ pub(super) fn exit_codes() -> String {
     format!("Exit codes:\n  0  success{}", failures.concat())
 }
 
-/// Returns the grammar with the layout of the short or the long help. Clap has one template for both, and one heading
-/// for all commands.
+/// Returns the command definition with the template for the short or the long help. The template is built here because
+/// clap uses one template for both, and one heading for all commands.
 fn with_layout(is_long: bool, width: usize) -> Command {
     let program = options::arrange(Cli::command()).term_width(width);
     let mut template = "{about-with-newline}\n{usage-heading} {usage}\n".to_owned();

@@ -1,4 +1,4 @@
-//! `history NAME`.
+//! `history NAME`: lists the versions of a stored file or folder.
 
 use clap::Args;
 use p2p_node_api::{client::ApiClient, commands::history::HistoryRequest};

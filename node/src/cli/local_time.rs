@@ -8,7 +8,7 @@ pub(super) fn format(rfc3339: &str) -> String {
     rfc3339.parse().map_or_else(|_| super::text::escape(rfc3339), |time| relative_to(time, &ZonedDateTime::now()))
 }
 
-/// Formats Unix milliseconds as "2026-03-01 17:49", also today.
+/// Formats Unix milliseconds as "2026-03-01 17:49", including the date even if it is today.
 pub(super) fn in_full(milliseconds: i64) -> String {
     let time = Timestamp::from_millisecond(milliseconds).unwrap_or_default();
     time.to_zoned_datetime(ZonedDateTime::now().time_zone().clone()).strftime("%Y-%m-%d %H:%M").to_string()

@@ -27,11 +27,13 @@ fn filter(global: &GlobalOptions, daemon: bool) -> String {
         (2, _) => "debug,p2p_node=trace,p2p_protocol=trace",
         (3.., _) => "trace",
     };
-    // The library of backups names files, which may be encrypted, and warns of what the backup's own result says.
+    // Silence the backup library. It logs file names, which may belong to encrypted folders, and its warnings duplicate
+    // the backup's own result.
     if level < -1 { chosen.to_owned() } else { format!("{chosen},rustic_core=off") }
 }
 
-/// Keeps each event on one line, whatever file names it has. The formatter writes an event in one call.
+/// A writer that escapes line breaks, so that each log event stays on one line whatever file names it contains. It
+/// relies on the formatter writing each event in one call.
 struct OneLine<W>(W);
 
 impl<'a, W: fmt::MakeWriter<'a>> fmt::MakeWriter<'a> for OneLine<W> {
@@ -74,7 +76,7 @@ pub(super) fn start(global: &GlobalOptions, daemon: Option<(LogFormat, &LogBuffe
         None => EnvFilter::new(filter(global, daemon.is_some())),
     };
     let (format, recent) = daemon.map_or((LogFormat::Text, None), |(format, recent)| (format, Some(recent.clone())));
-    // An internal error would be printed, and printing to a closed stderr panics.
+    // Disable reports of internal logging errors, because printing them to a closed stderr would panic.
     let plain = || fmt::layer().log_internal_errors(false).with_target(global.verbose > 0);
     let journal = console::is_journal();
     let mut layers = vec![match format {

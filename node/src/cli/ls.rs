@@ -1,4 +1,4 @@
-//! `ls [REF]`.
+//! `ls [REF]`: lists stored, pinned or removed files and folders.
 
 use std::cmp::Reverse;
 
@@ -116,7 +116,7 @@ where
 async fn list_removed(long: bool, client: &ApiClient, output: &mut Printer) -> Result<Columns, CliFailure> {
     let mut lines = client.call(&LsRemovedRequest { versions: true, paths: true }).await?;
     warn_version_mismatch(lines.version_difference());
-    // Names are not shortened: a version's three times can leave no room for them.
+    // Do not shorten names to fit the line, because the three timestamps of a version could leave no space for them.
     let mut columns = Columns::new(&['<', '>', '<', '<', '<']);
     // What was found is printed even if a folder cannot be read.
     while let Some(line) = lines.next(|_| {}).await.inspect_err(|_| drop(columns.finish(output)))? {
@@ -145,7 +145,8 @@ async fn list_removed(long: bool, client: &ApiClient, output: &mut Printer) -> R
     Ok(columns)
 }
 
-/// Says when a dropped version was saved, which tells the good ones from those of ransomware.
+/// Formats the time at which a deleted version was saved, which helps to distinguish good versions from those written
+/// by ransomware.
 fn saved(line: &RemovedLine) -> String {
     match &line.saved {
         Some(time) => format!("saved {}; ", local_time::format(time)),
@@ -157,7 +158,7 @@ fn is_ahead(time: &str) -> bool {
     time.parse().is_ok_and(|time: jiff::Timestamp| time > jiff::Timestamp::now())
 }
 
-/// Says how long a deleted path stays.
+/// Describes how long a deleted path can still be restored.
 fn fate(until: &str) -> String {
     if is_ahead(until) {
         format!("kept until {}", local_time::format(until))
@@ -174,11 +175,11 @@ async fn list_removed_inside(
 ) -> Result<Columns, CliFailure> {
     let mut columns = Columns::new(&['>', '>', '<', '<']);
     let mut is_empty = true;
-    // The JSON lines are paths alone.
+    // Deleted versions are only listed for people. The JSON output contains only deleted paths.
     if !output.is_json() {
         let answer = client.call(&LsRemovedRequest { versions: true, paths: false }).await?;
         let mut lines = all_results(answer, |_| {}).await?;
-        // Versions that were dropped together come in any order.
+        // Sort by version, because versions that were deleted together arrive in arbitrary order.
         lines.sort_by_key(|line| Reverse(line.version));
         for line in lines {
             if line.scope == RemovalScope::Version && line.name == format!("{reference}@{}", line.version) {
@@ -241,7 +242,8 @@ async fn list_directory(
     Ok(columns)
 }
 
-/// Formats the size of a path in an earlier version. That of a folder includes its listings, so it is an upper bound.
+/// Formats the size of a path in an earlier version. A folder's size includes its directory listings, so it is shown as
+/// an upper bound.
 pub(super) fn size_of_path(bytes: u64, kind: EntryKind) -> String {
     let size = human_size(bytes);
     if kind == EntryKind::Directory { format!("<{size}") } else { size }

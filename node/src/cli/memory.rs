@@ -1,15 +1,17 @@
-//! Gives a resting daemon's free memory back to the system.
+//! Returns an idle daemon's free memory to the operating system.
 
 use std::{
     cell::Cell,
     time::{Duration, Instant},
 };
 
-/// Rare enough that a busy daemon does not pay for page faults.
+/// Minimum time between two releases on one thread, so that a busy daemon does not keep paying for page faults.
 const INTERVAL: Duration = Duration::from_secs(2);
 
-/// Call this before other threads start. Libraries in C use the system's allocator, and glibc would keep a heap for
-/// each thread, whose end it does not trim: over 3 MiB each once zstd has run there.
+/// Limits glibc's allocator to one arena. Call this before other threads start.
+///
+/// C libraries use the system allocator, and glibc would otherwise keep an arena for each thread and never trim its
+/// end. That costs over 3 MiB for each thread on which zstd has run.
 pub(super) fn use_one_system_heap() {
     // SAFETY: the call only stores an integer in the allocator's options.
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
@@ -19,7 +21,8 @@ pub(super) fn use_one_system_heap() {
     }
 }
 
-/// Call this when a thread runs out of work. mimalloc itself collects a thread's pages only while that allocates.
+/// Releases this thread's free pages, at most once per `INTERVAL`. Call this when a thread runs out of work, because
+/// mimalloc only collects a thread's pages while that thread allocates.
 pub(super) fn release_free_pages() {
     thread_local!(static LAST: Cell<Instant> = Cell::new(Instant::now()));
     if LAST.get().elapsed() >= INTERVAL {

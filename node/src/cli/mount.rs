@@ -1,4 +1,4 @@
-//! `mount DIR [REF]`.
+//! `mount DIR [REF]`: mounts the stored files on a local directory.
 
 #[cfg(target_os = "linux")]
 mod linux;

@@ -7,9 +7,10 @@ use p2p_node_daemon::{
     identity::{self, network},
 };
 
-/// Fails if `marker` shows that the daemon has run before but `data_dir` is no data directory.
+/// Fails if `marker` shows that the daemon has run before, but `data_dir` has neither a network file nor an identity.
 pub(super) fn check(marker: &Path, data_dir: &Path) -> Result<()> {
-    // A disk that has lost one of the two is mounted, and needs other advice.
+    // If either file exists, the disk is mounted. A missing file is then a different problem, which needs different
+    // advice.
     let is_mounted = [network::FILE, identity::FILE].iter().any(|file| data_dir.join(file).exists());
     if !marker.exists() || is_mounted {
         return Ok(());

@@ -114,7 +114,7 @@ struct CreateReport<'a> {
     code: &'a str,
     /// The recovery code, which is not shown again.
     recovery: &'a str,
-    /// The content that was taken along. Present only with `--keep-content`.
+    /// The content that was migrated to the new network. Present only with `--keep-content`.
     #[serde(skip_serializing_if = "Option::is_none")]
     content: Option<MigratedContent>,
 }
@@ -124,7 +124,7 @@ struct CreateReport<'a> {
 struct JoinReport<'a> {
     /// Name of the network.
     name: &'a str,
-    /// The content that was taken along. Present only with `--keep-content`.
+    /// The content that was migrated to the new network. Present only with `--keep-content`.
     #[serde(skip_serializing_if = "Option::is_none")]
     content: Option<MigratedContent>,
 }

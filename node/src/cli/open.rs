@@ -1,4 +1,5 @@
-//! `open`: shows the dashboard, and starts what that takes. A menu entry and a double click run it.
+//! `open`: opens the dashboard in a browser, first starting the daemon or the setup page if necessary. The desktop menu
+//! entry and a double click on the program run this command.
 
 mod launch;
 pub(super) mod question;
@@ -43,12 +44,12 @@ pub struct OpenArgs {
 /// Output of `open --json`.
 #[derive(Serialize)]
 struct OpenedPage {
-    /// The link, which logs a browser in.
+    /// The dashboard's login link.
     url: String,
-    /// The same page, without the token.
+    /// A link to the same page that does not contain the token.
     #[serde(skip)]
     for_browser: String,
-    /// Whether this machine has no network yet, so that the page asks for one.
+    /// Whether this machine has no network yet, so that the link opens the setup page.
     new: bool,
 }
 
@@ -79,13 +80,14 @@ pub(super) async fn run(
         output::warn(&message);
         tell_desktop(format!("{message}. Run `p2p-node open` in a terminal to print the link.")).await;
     } else if !output.is_json() && !io::stdout().is_terminal() {
-        // A desktop writes the output of a menu entry into a log, and the link is a secret.
+        // Do not print the secret link, because desktops write the output of a menu entry to a log.
         return Ok(());
     }
     if output.is_json() { output.json(&page) } else { output.line(&page.url) }
 }
 
-/// A menu entry has no terminal in which a failure would be seen.
+/// Shows `message` as a desktop notification if there is no terminal, as when the program was started from a menu
+/// entry.
 async fn tell_desktop(message: String) {
     if !io::stderr().is_terminal() && desktop::has_display() && desktop::can_notify() {
         let _also_printed = desktop::notify(message).await;
@@ -99,7 +101,8 @@ fn load_settings(directory: &Path) -> Result<Settings> {
 async fn prepare(client: &ApiClient, global: &GlobalOptions) -> Result<OpenedPage> {
     let directory = client.data_dir();
     match client.check().await {
-        // The system's service is root's to start, as the error says.
+        // Start only this user's own daemon. The system service must be started by root, which the error message
+        // explains.
         Err(why) if why.kind == Kind::NoDaemon && directory == data_dir(global)? => {
             system_service::refuse_root(directory)?;
             let launcher = DaemonLauncher::new(directory)?;

@@ -1,4 +1,4 @@
-//! The line on standard error about versions of a name that were changed apart.
+//! Warns on standard error when a name has concurrent versions that the current version does not include.
 
 use p2p_node_api::{client::ApiClient, commands::names::OthersRequest};
 use p2p_node_daemon::report::OtherVersion;
@@ -6,7 +6,8 @@ use p2p_protocol::Cid;
 
 use super::{output, text};
 
-/// Asks for the versions that `reference` passes over. An older daemon knows none.
+/// Asks the daemon for the concurrent versions that `reference` ignores. Returns an empty list if the daemon is too old
+/// to support the request.
 pub(super) async fn query(client: &ApiClient, reference: &str) -> Vec<OtherVersion> {
     let mut others = Vec::new();
     if reference.split(['/', '#']).next().is_some_and(|base| base.parse::<Cid>().is_err())

@@ -231,8 +231,8 @@ pub(super) fn warn_version_mismatch(difference: Option<String>) {
     }
 }
 
-/// Prints the hint on a line of its own for a person. A log keeps each error on one line, except for the most common
-/// one, whose hint is a command to copy.
+/// Prints an error to stderr. On a terminal, the hint gets its own line. In a log, each error stays on one line, except
+/// for the common "no daemon" error, whose hint is a command to copy.
 fn print_error(error: &Error) {
     match &error.hint {
         Some(hint) if io::stderr().is_terminal() || error.kind == Kind::NoDaemon => {

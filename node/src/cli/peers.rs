@@ -1,4 +1,4 @@
-//! `peers`.
+//! `peers`: lists the connected machines.
 
 use clap::Args;
 use p2p_node_api::{

@@ -1,4 +1,4 @@
-//! `pin REF` and `unpin REF`.
+//! `pin REF` and `unpin REF`: start and stop keeping a full copy on this machine.
 
 use clap::Args;
 use p2p_node_api::{

@@ -84,7 +84,8 @@ impl ProgressMeter {
                     bar.set_style(style(true));
                     bar.set_length(total.max(now.bytes));
                 }
-                // A chunk counts as pending twice while it passes from the reader to the sender.
+                // Never move the bar backwards. A chunk is briefly counted as pending twice while it passes from the
+                // reader to the sender.
                 bar.set_position(done_bytes(now).max(bar.position()));
                 bar.set_message(self.message(now));
             }
@@ -122,7 +123,7 @@ impl ProgressMeter {
     }
 }
 
-/// For an add, these are the bytes that have reached the other machines.
+/// Returns the bytes that are finished. For an add, these are the bytes that have reached the other machines.
 fn done_bytes(now: &ProgressReport) -> u64 {
     now.bytes.saturating_sub(now.pending_bytes)
 }

@@ -1,4 +1,4 @@
-//! Asks the person at a terminal before a command does what is hard to undo.
+//! Asks the user for confirmation on the terminal before a command does something that is hard to undo.
 
 use std::io::{self, IsTerminal as _};
 
@@ -19,7 +19,7 @@ pub(super) fn is_possible() -> bool {
 /// Returns whether the answer to `question` is yes.
 pub(super) async fn ask(question: &str) -> bool {
     eprint!("{} [y/N] ", text::escape(question));
-    // A thread of the runtime would keep the process from ending after Ctrl-C.
+    // Read on a plain thread. A blocked thread of the runtime would prevent the process from exiting after Ctrl-C.
     let (reply, answer) = tokio::sync::oneshot::channel();
     std::thread::spawn(move || reply.send(io::stdin().lines().next()));
     matches!(answer.await, Ok(Some(Ok(line))) if matches!(&*line.trim().to_lowercase(), "y" | "yes"))
@@ -30,7 +30,8 @@ pub(super) async fn confirm(effect: &str) -> Result<()> {
     if ask(&format!("{effect} Continue?")).await { Ok(()) } else { Err(Error::refused("Nothing was changed")) }
 }
 
-/// Says how many versions `rm --now` or `--keep` is about to drop. On a terminal it asks, unless `yes` has answered.
+/// Says how many versions `rm --now` or `--keep` is about to delete. On a terminal it asks for confirmation, unless
+/// `yes` is set.
 pub(super) async fn confirm_drop(
     request: DropPreviewRequest,
     yes: bool,
@@ -41,7 +42,8 @@ pub(super) async fn confirm_drop(
     if global.json || !asks && global.quiet > 0 {
         return Ok(());
     }
-    // The command itself reports a wrong reference, and works with an older daemon.
+    // Ignore a failed preview. The command itself reports an invalid reference, and still works with an older daemon
+    // that has no preview.
     let preview = async { single_result(client.call(&request).await?, |_| {}).await }.await;
     let Ok(preview) = preview else { return Ok(()) };
     if preview.versions == 0 {

@@ -71,7 +71,7 @@ pub(super) async fn add(
     }
 }
 
-/// Returns the directory for this user's folder records.
+/// Returns the directory in which this user's scan records are cached, so that unchanged files need not be read again.
 pub(super) fn scan_directory() -> Option<PathBuf> {
     Some(directories::BaseDirs::new()?.cache_dir().join(OTHER_USER_SCANS))
 }
@@ -193,7 +193,7 @@ pub(super) async fn get(client: &ApiClient, options: GetOptions, fresh: bool, me
     })
 }
 
-/// Writes one file or folder. Also returns the logs that it has if it is a database.
+/// Writes one file or folder. If it is a database, also returns its log files.
 async fn write(
     client: &ApiClient,
     options: GetOptions,
@@ -212,7 +212,7 @@ async fn write(
         return Err(malformed());
     }
     let root = records.next().await?.and_then(|record| ServedChunk::decode(&record)).ok_or_else(malformed)?;
-    // The name may have another version by the end of the download.
+    // Look up the logs before the download, because the name may have a newer version by the time it ends.
     let logs = super::cat::database_logs(client, &options.reference).await?;
 
     let shared = Arc::new(DaemonSession { requests, state: Mutex::default() });
@@ -246,7 +246,8 @@ async fn write(
         && let Some(folder) = identify_async(&written.path).await
         && let Ok(mut answer) = client.call(&RememberRequest { name, base, folder }).await
     {
-        // The files are written, and without the record the next add only continues less.
+        // Ignore errors. The files are already written, and without this record the next add merely does not know which
+        // version they came from.
         let _ = answer.next(|_| {}).await;
     }
     Ok((written, logs))

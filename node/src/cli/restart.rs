@@ -9,15 +9,16 @@ use tokio::time::{Instant, sleep};
 
 use super::output::single_result;
 
-/// Timeout for a restart. A large index takes most of a minute, and twice that under load.
+/// Timeout for a restart. With a large index, a restart takes almost a minute, and twice as long under load.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(120);
 /// Delay between two requests.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Repeats `request` until its answer shows the change. `change` completes "The daemon has not come back …".
+/// Repeats `request` until `is_changed` accepts its response. `change` completes the error message "The daemon has not
+/// come back …".
 ///
 /// # Errors
-/// No such answer came in time.
+/// Fails if no such response arrives within the timeout.
 pub(super) async fn wait<V: ApiCommand<Answer: DeserializeOwned>>(
     client: &ApiClient,
     request: &V,

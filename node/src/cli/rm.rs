@@ -1,4 +1,4 @@
-//! `rm REF…` and `restore REF`.
+//! `rm REF…` and `restore REF`: remove files and folders, and bring them back.
 
 use clap::Args;
 use p2p_node_api::{

@@ -1,4 +1,4 @@
-//! `service install` and `service uninstall`: the user's own daemon, started at login.
+//! `service install` and `service uninstall`: manage the service that starts the user's own daemon at login.
 
 use std::{
     io::{self, IsTerminal as _},
@@ -60,7 +60,7 @@ pub enum ServiceAction {
 struct ServiceLine {
     /// Whether the daemon starts at login.
     installed: bool,
-    /// The file for the service manager, or on Windows the registry value.
+    /// The path of the service definition file or, on Windows, the registry value.
     file: String,
 }
 
@@ -100,7 +100,7 @@ async fn install(
     manager.check()?;
     mount_check::check(&manager.mount_marker(directory), directory)?;
     make_private(directory)?;
-    // The service gets no variable of this shell.
+    // Ignore the environment, because the service will not inherit this shell's variables.
     let saved = Settings::load(directory, None, PartialSettings::default(), |_| None)?;
     let config = directory.join(CONFIG_FILE);
     let client = ApiClient::new(directory);
@@ -140,7 +140,7 @@ async fn install(
     Ok(format!("The daemon is running and will start at each login.\n{}", effect(&client, chosen).await))
 }
 
-/// Stops the daemon of a service that no manager stops, if it runs.
+/// Stops the daemon in `directory` if it is running. This is for a service that has no service manager to stop it.
 async fn stop_unsupervised(directory: Option<PathBuf>) -> Result<()> {
     let Some(client) = directory.as_deref().map(ApiClient::new) else { return Ok(()) };
     if client.check().await.is_ok() { stop::run(&client).await } else { Ok(()) }
@@ -177,7 +177,7 @@ async fn running_options(client: &ApiClient) -> Result<Vec<(String, Vec<String>)
     Ok(options)
 }
 
-/// Says what a role does, with the number of copies if a daemon can tell it.
+/// Describes the effect of a role, including the number of copies if a daemon is running to provide it.
 async fn effect(client: &ApiClient, role: MachineRole) -> String {
     let answer =
         async { single_result(client.call(&RoleRequest { role, apply: false }).await.ok()?, |_| {}).await.ok() };

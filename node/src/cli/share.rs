@@ -1,4 +1,4 @@
-//! `share [REF]`.
+//! `share [REF]`: creates, revokes and lists share links.
 
 use std::time::Duration;
 
@@ -31,7 +31,7 @@ pub struct ShareArgs {
     pub stop: Option<String>,
 }
 
-/// Makes or stops a link, or lists them.
+/// Creates or revokes a share link, or lists the links.
 pub(super) async fn run(
     args: ShareArgs,
     client: &ApiClient,

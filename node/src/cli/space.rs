@@ -1,4 +1,4 @@
-//! `du [NAME]` and `forget NAME --before DATE`.
+//! `du [NAME]` and `forget NAME --before DATE`: show disk usage, and delete old versions.
 
 use clap::Args;
 use p2p_node_api::{
@@ -95,7 +95,8 @@ pub(super) async fn du(
                  versions"
             }
         });
-        // Standard output stays one table. A daemon of an earlier release does not know the request.
+        // Print the disk usage as notes, so that standard output remains a single table. Errors are ignored, because an
+        // older daemon does not support the request.
         if shows_all
             && let Ok(usage) = disk_usage(client).await
             && usage.disk_bytes > 0
@@ -131,7 +132,7 @@ fn disk_lines(usage: &DiskUsageReport) -> String {
     [stored].into_iter().chain(disk_rows(usage)).map(|(title, text)| format!("{title:10}{text}\n")).collect()
 }
 
-/// Drops old versions, and says what that frees.
+/// Deletes old versions, and reports how much space this frees.
 pub(super) async fn forget(args: ForgetArgs, client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
     let before = typed::moment(&args.before)?.first_millisecond();
     let date = local_time::in_full(before);
@@ -177,7 +178,8 @@ fn describe(
     text + &archive_sentences(archives)
 }
 
-/// Says what the archives do with dropped versions. An archive may be behind, so this promises none of them.
+/// Explains, for each archive machine, that it keeps deleted versions for its trash period. An archive may be out of
+/// date, so the text does not promise that it has any particular version.
 pub(super) fn archive_sentences(archives: &[LabelledPeer]) -> String {
     let sentence = |archive: &LabelledPeer| {
         format!(

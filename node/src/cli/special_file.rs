@@ -18,9 +18,9 @@ use super::{
 
 /// An open device, pipe or file descriptor.
 pub(super) struct SpecialOutput<'a> {
-    /// `None`: standard output.
+    /// The open destination, or `None` for standard output.
     file: Option<File>,
-    /// `None`: standard output.
+    /// The destination's path, or `None` for standard output.
     pub(super) path: Option<&'a Path>,
 }
 
@@ -33,7 +33,7 @@ pub(super) fn open(path: &Path) -> Result<Option<SpecialOutput<'_>>, CliFailure>
     if descriptor.is_none() && !is_device(path) {
         return Ok(None);
     }
-    // The shell has already truncated a redirected file if the user asked for that.
+    // Append to a file behind a descriptor, because the shell has already truncated it if the user asked for that.
     let opened = OpenOptions::new().write(true).append(descriptor.is_some() && path.is_file()).open(path);
     Ok(Some(SpecialOutput { file: Some(opened.map_err(|why| cannot_write(path, &why))?), path: Some(path) }))
 }

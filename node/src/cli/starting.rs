@@ -1,6 +1,7 @@
-//! Lets a command wait for a daemon that is starting, as after `p2p-node daemon &`.
+//! Lets a command wait for a daemon that is still starting, for example after `p2p-node daemon &`.
 //!
-//! The store's own lock cannot show that. A program that embeds a node holds it too, and will never answer.
+//! The daemon holds a marker file while it starts. The store's own lock cannot serve this purpose, because a program
+//! that embeds a node also holds that lock but never responds on the socket.
 
 use std::{
     fs::{self, File, TryLockError},
@@ -14,16 +15,19 @@ use tokio::time::{Instant, sleep};
 
 use super::{global::GlobalOptions, output::note, text};
 
-/// In the data directory. Only its lock counts, so one that a kill has left means nothing.
+/// The marker file in the data directory. It only counts while it is locked, so a file left by a killed process is
+/// ignored.
 const MARK_FILE: &str = "starting";
-/// The time that a new process gets to set its mark. Without a daemon, a command must end within two seconds.
+/// How long a command waits for a newly launched daemon to create its marker. It is short, because without a daemon a
+/// command must fail within two seconds.
 const LAUNCH_TIME: Duration = Duration::from_secs(1);
-/// A start that takes longer rebuilds a large index, or hangs.
+/// Maximum wait for a starting daemon. A daemon that takes longer is rebuilding a large index, or has hung.
 const MAX_WAIT: Duration = Duration::from_secs(300);
 const NOTE_AFTER: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// A file that says what a process is doing, until it is dropped or the process ends.
+/// A locked marker file that shows other processes what this process is doing. The lock lasts until the value is
+/// dropped or the process exits.
 pub(super) struct ProcessMark {
     path: PathBuf,
     _locked: File,
@@ -34,13 +38,14 @@ impl ProcessMark {
         Self::set(data_dir.join(MARK_FILE))
     }
 
-    /// Returns `None` if the disk takes no new file, or another process has set it. Neither is this one's to report.
+    /// Creates and locks the marker. Returns `None` if the file cannot be created or another process holds it, since
+    /// both conditions are reported elsewhere.
     pub(super) fn set(path: PathBuf) -> Option<Self> {
         if is_marked(&path) {
             return None;
         }
         let file = File::create(&path).ok()?;
-        // A command holds the lock only while it looks.
+        // This blocks only briefly, because other commands hold the lock just long enough to test it.
         file.lock().ok()?;
         Some(Self { path, _locked: file })
     }
@@ -60,7 +65,7 @@ pub(super) fn is_marked(path: &Path) -> bool {
     File::open(path).is_ok_and(|file| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)))
 }
 
-/// Returns once a daemon answers, or none is starting. The command then finds out which.
+/// Waits until a daemon responds or none is starting. The command's own request then reveals which is the case.
 pub(super) async fn wait(client: &ApiClient, global: &GlobalOptions) -> Result<()> {
     let began = Instant::now();
     let mut is_note_due = global.quiet == 0;

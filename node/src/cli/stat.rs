@@ -1,4 +1,4 @@
-//! `stat REF` and `stat --local`.
+//! `stat REF` and `stat --local`: show where the copies of content are, or list the chunks on this machine.
 
 use std::{collections::BTreeMap, iter};
 

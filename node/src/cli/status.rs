@@ -1,4 +1,4 @@
-//! `status`: whether the files are safe, then the machines, then details.
+//! `status`: shows whether the files are safe, followed by the state of the machines and further details.
 
 mod page;
 
@@ -23,11 +23,13 @@ use super::{
     space, text,
 };
 
-/// How often `--exit-code` asks while the copies are being checked, and the pause between.
+/// How many times `--exit-code` requests the status while the copies are still being checked, and the pause between
+/// requests.
 const CHECKS: u32 = 10;
 const CHECK_PAUSE: Duration = Duration::from_millis(500);
 
-/// How long the shares of the disk are waited for. With millions of chunks, only `du` shows them.
+/// How long to wait for the breakdown of disk usage. With millions of chunks it takes longer, and is then shown only by
+/// `du`.
 const SHARES_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Arguments of `status`.
@@ -102,7 +104,7 @@ async fn test_alert(client: &ApiClient, output: &mut Printer) -> Result<(), CliF
     if errors.iter().any(Option::is_some) { Err(CliFailure::Reported(Kind::Failed)) } else { Ok(()) }
 }
 
-/// Sets the unreadable records aside, and prints where they are.
+/// Moves the unreadable records aside, and prints the files that they were moved to.
 async fn set_aside(client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
     let mut lines = client.call(&SetAsideRequest {}).await?;
     while let Some(line) = lines.next(|_| {}).await? {
@@ -117,7 +119,7 @@ async fn set_aside(client: &ApiClient, output: &mut Printer) -> Result<(), CliFa
     Ok(())
 }
 
-/// Ends the notices, and prints them.
+/// Dismisses the notices, and prints them.
 async fn dismiss(client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
     let mut notices = client.call(&DismissRequest {}).await?;
     while let Some(notice) = notices.next(|_| {}).await? {
@@ -130,12 +132,12 @@ async fn dismiss(client: &ApiClient, output: &mut Printer) -> Result<(), CliFail
     Ok(())
 }
 
-/// Returns the status that needs no other machine, for the warnings after a command.
+/// Returns this machine's status without querying other machines. It is used for the warnings printed after a command.
 pub(super) async fn query(client: &ApiClient) -> Option<StatusReport> {
     single_result(client.call(&StatusRequest::default()).await.ok()?, |_| {}).await.ok()
 }
 
-/// Names the writes that a command could not see.
+/// Warns about each name with unpublished writes, which the command could not see.
 pub(super) fn warn_unpublished(status: &StatusReport) {
     for (name, why) in &status.unpublished.stuck {
         warn(&text::escape(&format!(

@@ -1,4 +1,4 @@
-//! `stop`.
+//! `stop`: stops the daemon and waits for it to exit.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use p2p_node_daemon::error::{Error, Result};
 
 use super::output::warn;
 
-/// Three times as long as a daemon may take.
+/// How long to wait for the daemon to exit: three times as long as it is allowed to take.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Stops the daemon, and returns once another could start on its data directory.
@@ -22,7 +22,7 @@ pub(super) async fn run(client: &ApiClient) -> Result<()> {
         return Err(Error::refused("The daemon belongs to another user, or to the system")
             .hint("stop the system service with `sudo systemctl stop p2p-node`"));
     }
-    // The daemon may be gone before its answer is whole.
+    // The daemon may exit before its response is complete, so an error only counts if it is still running.
     let asking = async { client.call(&StopRequest {}).await?.next(|_| {}).await };
     match asking.await {
         Ok(Some(StopResponse { unsaved })) if !unsaved.is_empty() => warn(&unsaved_warning(&unsaved)),

@@ -1,4 +1,4 @@
-//! `sync`, and `sync DIR` with its options.
+//! `sync` and `sync DIR`: list the synced folders, or start, change, verify and stop syncing a folder.
 
 use std::path::{Path, PathBuf};
 
@@ -92,7 +92,7 @@ pub struct SyncArgs {
     pub replicas: Option<u8>,
 }
 
-/// Prints a line for the given folder, or for each.
+/// Runs `sync`, and prints the state of the given folder or of all synced folders.
 pub(super) async fn run(
     args: SyncArgs,
     client: &ApiClient,
@@ -163,7 +163,7 @@ pub(super) async fn run(
     };
     let line = loop {
         let meter = ProgressMeter::new("sync", &shown.to_string_lossy(), global);
-        // A two-way folder reports its own total.
+        // Measure only a new one-way folder for the progress bar. A two-way folder reports its own total.
         if !request.two_way && !is_synced(&request.path.0, client).await {
             let options =
                 ReadOptions { exclude: request.options.exclude.clone(), keep_going: true, ..ReadOptions::default() };
@@ -270,10 +270,11 @@ fn differing_advice(folder: &SyncLine) -> String {
     )
 }
 
-/// Reads the value of `--only`: a path relative to `folder`, or one that leads into it from here.
+/// Parses a value of `--only` into path components. The value is relative to `folder`, or is a path into `folder` from
+/// the current directory.
 fn path_inside(folder: &Path, typed: &str) -> Result<Vec<String>, Error> {
     let from_here = std::path::absolute(typed).unwrap_or_default();
-    // A path with a drive letter stays absolute without its leading separators.
+    // On Windows, a path with a drive letter is still absolute after its leading separators are trimmed.
     let relative = Path::new(typed.trim_start_matches(std::path::is_separator));
     let inside =
         from_here.strip_prefix(folder).ok().filter(|_| relative.is_absolute() || !folder.join(relative).exists());
@@ -289,7 +290,8 @@ fn path_inside(folder: &Path, typed: &str) -> Result<Vec<String>, Error> {
     }
 }
 
-/// Returns whether a refusal is that of a first contact, and there is a terminal on which to ask.
+/// Returns whether `refusal` asks for permission to merge differing folders on a first sync, and there is a terminal on
+/// which to ask.
 fn is_question(refusal: &Error) -> bool {
     FollowUp::of(refusal) == Some(FollowUp::Merge) && question::is_possible()
 }
@@ -323,7 +325,7 @@ fn print(line: &SyncLine, global: &GlobalOptions, output: &mut Printer) -> Resul
     Ok(())
 }
 
-/// Names the files that have waited longest, as parts of their folder's line.
+/// Describes the files that have been waiting longest, as clauses to append to their folder's status line.
 fn describe_waiting(files: &[WaitingLine]) -> impl Iterator<Item = String> {
     const SHOWN: usize = 3;
     let describe = |WaitingLine { path, reason, since }: &WaitingLine| {
@@ -339,7 +341,8 @@ fn describe_waiting(files: &[WaitingLine]) -> impl Iterator<Item = String> {
     files.iter().take(SHOWN).map(describe).chain((files.len() > SHOWN).then(|| "; --json lists more".to_owned()))
 }
 
-/// Returns a folder's state in a few words. The JSON of a one-way folder says "in step", which scripts may compare.
+/// Returns a folder's state in a few words. The daemon's summary "in step" is reworded only for display, because
+/// scripts may compare it in the JSON of a one-way folder.
 pub(super) fn summary(line: &SyncLine) -> &str {
     match line.state {
         SyncState::InStep if !line.differing.is_empty() => "some files differ from the store",

@@ -1,4 +1,5 @@
-//! Rewrites the references of a command that only this process can read: paths on disk, and times in its zone.
+//! Rewrites the parts of a command's references that only the client process can interpret: local paths, and times in
+//! its time zone.
 
 use jiff::ZonedDateTime;
 use p2p_node_api::{client::ApiClient, commands::interpret::InterpretRequest, wire::WirePath};
@@ -24,14 +25,15 @@ pub(super) async fn rewrite(command: &mut CliCommand, client: impl Fn() -> Resul
         let client = client()?;
         let typed = match interpret(&client, reference).await {
             Err(why) if why.kind == Kind::NoDaemon => return Err(why),
-            // A daemon of version 0.1 reads the reference as it is.
+            // A daemon of version 0.1 cannot interpret references, so they are passed on unchanged.
             Err(_) => return Ok(()),
             Ok(typed) => typed,
         };
         if must_be_plain {
             refuse_two_meanings(&client, reference, &typed).await?;
         }
-        // Nothing is removed on a guess, and no whole name by the path of its folder.
+        // For `rm`, rewrite only a path inside a folder that has no version. A removal must not rely on a guess, and
+        // the path of a synced folder must not remove the whole stored name.
         if !is_removal || typed.version.is_none() && !typed.path.is_empty() {
             *reference = join(typed)?;
         }
@@ -45,7 +47,8 @@ async fn interpret(client: &ApiClient, reference: &str) -> Result<TypedReference
     single_result(client.call(&request).await?, |_| {}).await
 }
 
-/// Fails if a word is a stored name, and also something else in the synced folder in which it was typed.
+/// Fails if `word` is ambiguous: it is a stored name, and also a different entry in the synced folder where the command
+/// was typed.
 async fn refuse_two_meanings(client: &ApiClient, word: &str, as_name: &TypedReference) -> Result<()> {
     let here = format!("./{word}");
     if !std::path::Path::new(&here).exists() {
@@ -54,7 +57,8 @@ async fn refuse_two_meanings(client: &ApiClient, word: &str, as_name: &TypedRefe
     let as_path = interpret(client, &here).await?;
     let [stored, synced] = [as_name, &as_path].map(|typed| format!("{}{}", typed.base, typed.path));
     let is_synced = !synced.starts_with("./");
-    // A word that starts at the top of a folder which is synced under that name means the same either way.
+    // There is no ambiguity if the word starts with the name of the synced folder and both readings lead to the same
+    // path inside it.
     let (top, inside) = word.split_once('/').unwrap_or((word, ""));
     let has_that_name = as_path.base.rsplit('/').next() == Some(top);
     let is_same = stored == synced || has_that_name && as_path.path.trim_matches('/') == inside.trim_matches('/');
@@ -65,7 +69,8 @@ async fn refuse_two_meanings(client: &ApiClient, word: &str, as_name: &TypedRefe
         .hint(format!("use {here} for the second; for the first, run this in another directory")))
 }
 
-/// People on Windows type `Documents\notes.txt`.
+/// Replaces the platform's path separator with `/`, because Windows users type references such as
+/// `Documents\notes.txt`.
 fn use_slashes(reference: &mut String) {
     *reference = reference.replace(std::path::MAIN_SEPARATOR, "/");
 }

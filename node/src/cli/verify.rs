@@ -1,4 +1,4 @@
-//! `verify [REF]`.
+//! `verify [REF]`: checks the data on this machine or one reference across the network, or runs the restore test.
 
 use clap::Args;
 use p2p_node_api::{

@@ -1,4 +1,4 @@
-//! `watch`.
+//! `watch`: prints additions, updates and removals as they happen.
 
 use clap::Args;
 use p2p_node_api::{client::ApiClient, commands::watch::WatchRequest};

@@ -24,7 +24,8 @@ use super::{
     qr_code, text,
 };
 
-/// These take no limits. clap drops a `requires` whose target conflicts with a given option, so it is told both.
+/// The actions that cannot be combined with the options that limit a login. These conflicts are declared in addition to
+/// `requires`, because clap ignores a `requires` whose target conflicts with another given option.
 const OTHER_ACTIONS: [&str; 7] =
     ["open", "password", "new_token", "logins", "end_login", "certificate", "new_certificate"];
 
@@ -94,9 +95,10 @@ pub enum PasswordScope {
 
 /// The ways to log a browser in to a running daemon.
 pub(super) struct DashboardLinks {
-    /// Contains the token, so it is only ever printed.
+    /// The permanent login link. It contains the token, so it is only printed, and not passed to a browser.
     pub(super) link: DashboardLink,
-    /// The link for a browser's command line, which other users can read.
+    /// The link to pass on a browser's command line. Other users can read that, so the link is single-use if the daemon
+    /// supports it.
     pub(super) for_browser: String,
 }
 
@@ -111,7 +113,7 @@ impl DashboardLinks {
     }
 }
 
-/// Prints the link.
+/// Performs the requested action, or by default prints the login link.
 pub(super) async fn run(args: &WebArgs, client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
     let scope = LoginScope {
         only: args.only.clone(),
@@ -207,7 +209,8 @@ async fn make_password(
     if !made.server.is_empty() {
         qr_code::print(&made.app_code);
         output::note(&format!("In a Nextcloud app, the server is {}.", made.server));
-        // It has the password, and a script's standard error ends up in logs.
+        // Show the app link only on a terminal, because it contains the password and a script's standard error often
+        // ends up in logs.
         if output::is_interactive() {
             output::note(&format!("On a phone, scan the code in that app, or open {}", made.app_code));
         }
@@ -218,7 +221,8 @@ async fn make_password(
     output.line(&made.password)
 }
 
-/// A daemon that was started before an upgrade ignores the limits that it does not know.
+/// Checks that the daemon has applied the requested limits. A daemon that was started before an upgrade silently
+/// ignores limits that it does not know.
 fn check_limits(asked: &LoginScope, got: &LoginScope) -> Result<(), Error> {
     if asked.only.is_empty() == got.only.is_empty() && *got == (LoginScope { only: got.only.clone(), ..*asked }) {
         return Ok(());

@@ -18,7 +18,7 @@ use super::{
 
 /// Longest delay of the "Ready." sentence while machines connect. The daemon serves meanwhile.
 const CONNECT_WAIT: Duration = Duration::from_secs(2);
-/// Maximum number of machines named in that sentence.
+/// Maximum number of machines named in the "Ready." sentence.
 const MAX_NAMED: usize = 5;
 
 /// Warns if the network is open, and explains how to join a newly created network.

@@ -1,4 +1,4 @@
-//! `what-if MACHINE…`.
+//! `what-if MACHINE…`: shows what would be lost if the given machines failed.
 
 use clap::Args;
 use p2p_node_api::{client::ApiClient, commands::what_if::WhatIfRequest};
@@ -11,7 +11,7 @@ use super::{
     text,
 };
 
-/// Lost files that the text names. The JSON has more.
+/// Maximum number of lost files listed in the text output. The JSON output lists more.
 const MAX_PATHS: usize = 20;
 
 /// Arguments of `what-if`.
@@ -37,7 +37,7 @@ pub(super) async fn run(
 }
 
 fn describe(report: &WhatIfReport) -> Vec<String> {
-    // An older daemon sends no verdict.
+    // Compute the verdict here, because an older daemon does not send one.
     let verdict = report.judge();
     let ending = if report.lost_paths.is_empty() { '.' } else { ':' };
     let mut lines = vec![format!("{}{ending}", verdict.summary)];

@@ -29,8 +29,8 @@ use super::{
 };
 use crate::commands::ApiCommand;
 
-/// Maximum length of a response line. A result has a few KiB, or a few hundred if it names every peer of a large
-/// network.
+/// Maximum length of a response line. A result is usually a few KiB long, or a few hundred KiB if it lists every peer
+/// of a large network.
 const MAX_LINE_BYTES: usize = 4 * 1024 * 1024;
 /// Timeout for the response headers, which the daemon sends immediately for every command.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(30);

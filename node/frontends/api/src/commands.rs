@@ -88,7 +88,8 @@ pub trait ApiCommand: Serialize + DeserializeOwned + Send + 'static {
     /// The item type of the response.
     type Answer: ResponseItem;
 
-    /// Returns whether this request needs the token, although a phone's login may use the command in other ways.
+    /// Returns whether this particular request needs the owner's token, even though a phone's login may send the same
+    /// command with other arguments.
     fn needs_owner(&self) -> bool {
         false
     }

@@ -67,7 +67,7 @@ impl ResponseItem for ContentPiece {
             ApiEvent::Result(Self(bytes)) => frames::content(bytes),
             ApiEvent::Error(error) => frames::error(&error),
             ApiEvent::End {} => vec![frames::end()],
-            // The reader can count the bytes itself.
+            // Binary responses omit progress events, because the client can count the received bytes itself.
             ApiEvent::Progress(_) => Vec::new(),
         });
         Ok(frames.collect())

@@ -1,4 +1,4 @@
-//! What the fronts that are served over TCP share.
+//! HTTP helpers shared by the frontends that are served over TCP.
 
 pub(crate) mod body;
 pub mod commands;

@@ -52,7 +52,7 @@ const KEEP_ALIVE_TICKS: u32 = 25;
 /// How long the connection of a failed `add -` stays open, so that a client still sending can read the error.
 const LINGER: Duration = Duration::from_secs(5);
 
-/// A [`ResponseStream`] without its type, so that the runtime's task code is not compiled for each command.
+/// A type-erased [`ResponseStream`], so that the runtime's task code is not monomorphised for each command.
 type ErasedStream = Box<dyn Any + Send>;
 
 /// State shared by the routes: the command handler and the shutdown signals.
@@ -60,7 +60,7 @@ type ErasedStream = Box<dyn Any + Send>;
 pub struct ApiState<N> {
     /// Executes the commands.
     pub node: N,
-    /// Says when the server stops.
+    /// The server's shutdown signals.
     pub stop: ServerShutdown,
 }
 

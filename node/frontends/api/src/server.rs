@@ -59,7 +59,8 @@ impl ServerShutdown {
 pub enum Caller {
     /// The user that runs the node, or a TCP client on this machine, which still needs the token.
     Owner,
-    /// Another local user, admitted by group, or another machine. Guests may not make the node access files by path.
+    /// Another local user who is admitted through a group, or a client on another machine. These callers may not make
+    /// the node access files by path.
     Other,
 }
 
@@ -67,7 +68,7 @@ pub enum Caller {
 #[derive(Clone, Copy, Debug)]
 pub struct OverTls;
 
-/// Carries HTTP.
+/// A byte stream that HTTP can be served over.
 pub trait HttpStream: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> HttpStream for S {}
@@ -83,13 +84,15 @@ pub enum OpenedConnection<S> {
 pub trait HttpListener: Send {
     /// An accepted connection.
     type Stream: HttpStream;
-    /// Whether its clients pass on pipes, as `add -` does. Such content may pause for any time.
+    /// Whether clients of this listener may stream a request body from a pipe, as `add -` does. Such a body may pause
+    /// indefinitely, so it has no minimum rate.
     const CARRIES_PIPES: bool = false;
 
     /// Accepts the next connection. Cancel-safe.
     fn accept(&self) -> impl Future<Output = io::Result<(Self::Stream, Caller)>> + Send;
 
-    /// Runs any handshake. That happens in the connection's task, where a silent client holds up no other.
+    /// Performs the listener's handshake, if it has one. This runs in the connection's own task, so a silent client
+    /// cannot block other connections.
     fn open(&self, stream: Self::Stream) -> BoxFuture<'static, io::Result<OpenedConnection<Self::Stream>>> {
         Box::pin(async { Ok(OpenedConnection::Plain(stream)) })
     }
@@ -107,7 +110,8 @@ impl HttpListener for ApiSocket {
 
 /// Serves the commands of `node` and `more` routes on `socket`; see [`accept_loop`].
 pub async fn serve<N: CommandHandler>(socket: ApiSocket, node: N, more: Router, stop: ServerShutdown, grace: Duration) {
-    // The later router answers unknown paths, and only that adds the version.
+    // The command router is merged last so that it handles unknown paths, because only its responses have the version
+    // header.
     let router = more.merge(routes::router(node, stop.clone()));
     accept_loop(socket, router, stop, grace).await;
 }
@@ -209,7 +213,8 @@ mod tests {
 
     use super::*;
 
-    /// Sends `count` pieces of `bytes`, each after `pause` seconds. Returns how many were taken, and the status.
+    /// Sends `count` pieces of `bytes` bytes, each after `pause` seconds. Returns the number of pieces that the server
+    /// accepted, and the response status.
     async fn send(path: &str, carries_pipes: bool, count: usize, bytes: usize, pause: u64) -> (usize, String) {
         let read = |delay: u64| {
             post(async move |body: Body| {

@@ -1,4 +1,4 @@
-//! The local API's socket, and what to tell a user who cannot connect to it.
+//! Connects to the local API's socket, and turns connection failures into errors with hints for the user.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! Connections of the local socket that leave HTTP for a protocol of their own (RFC 9110, section 7.8).
+//! Upgrades connections on the local socket from HTTP to another protocol (RFC 9110, section 7.8).
 
 use axum::{
     Router,
@@ -22,7 +22,7 @@ pub type RawConnection = Box<dyn RawStream>;
 /// Returns the route of `protocol`, which hands its connections to `accept`.
 pub fn router(protocol: &'static str, accept: impl Fn(RawConnection) + Clone + Send + Sync + 'static) -> Router {
     let upgrade = move |request: Request| async move {
-        // It ends once the response is written, or the connection has closed.
+        // This task ends as soon as the response has been written or the connection has closed.
         tokio::spawn(async move { hyper::upgrade::on(request).await.map(|raw| accept(Box::new(TokioIo::new(raw)))) });
         (StatusCode::SWITCHING_PROTOCOLS, [(header::CONNECTION, "upgrade"), (header::UPGRADE, protocol)])
     };

@@ -1,6 +1,7 @@
-//! The drive's address as a client sees it, which a proxy may have moved below a prefix.
+//! Translates between paths on the WebDAV drive and the URLs that a client sees, to which a reverse proxy may have
+//! added a prefix.
 //!
-//! Listings must name their entries by that address. rclone skips all others, and takes the folder for empty.
+//! Listings must use the client's URLs. rclone skips entries with any other URL, and would treat the folder as empty.
 
 use axum::http::{StatusCode, request::Parts};
 use p2p_node_api::http::files::{ReceivedUri, decode_path};
@@ -8,12 +9,12 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_perc
 
 use super::{HttpResult, failure, header_text, nextcloud::RemoteArea};
 
-/// Headers in which proxies give the whole path that they were asked for.
+/// Headers in which reverse proxies pass on the full path of the original request.
 const WHOLE_PATH_HEADERS: [&str; 5] =
     ["x-original-uri", "x-original-url", "x-forwarded-uri", "x-replaced-path", "x-envoy-original-path"];
 /// Headers in which proxies give the prefix that they removed.
 const PREFIX_HEADERS: [&str; 2] = ["x-forwarded-prefix", "x-script-name"];
-/// Maximum length of the top's address, which every entry of a listing repeats.
+/// Maximum length of the URL path of the drive's root. It is bounded because every entry of a listing repeats it.
 const MAX_TOP_BYTES: usize = 1024;
 /// Characters that are percent-encoded in a path: all but the unreserved (RFC 3986, 2.3).
 const ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
@@ -21,7 +22,7 @@ const ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove
 /// Translates between a client's addresses and paths on the drive.
 #[derive(Clone)]
 pub(super) struct DriveAddress {
-    /// The decoded components of the path at which the client finds the top of the drive.
+    /// The decoded components of the URL path at which the client sees the root of the drive.
     top: Vec<String>,
     alias: Option<FolderAlias>,
 }
@@ -31,7 +32,8 @@ pub(super) struct DriveAddress {
 struct FolderAlias {
     alias: &'static str,
     folder: String,
-    /// Whether the request used it. Clients expect the addresses in the response to begin like their own.
+    /// Whether the request's URL used the alias. Clients expect the URLs in the response to have the same prefix as the
+    /// URL that they requested.
     is_requested: bool,
 }
 
@@ -47,17 +49,17 @@ pub(super) fn decoded(address: &str) -> Vec<String> {
 }
 
 impl DriveAddress {
-    /// Finds the address from a request for `path` on the drive.
+    /// Determines the client's URL for the drive's root from a request for `path` on the drive.
     pub(super) fn of(request: &Parts, path: &[String]) -> HttpResult<Self> {
         let header = |name| header_text(&request.headers, name);
         let top_of = |address: &str| Some(decoded(address.split('?').next()?).strip_suffix(path)?.to_vec());
         let top = WHOLE_PATH_HEADERS.into_iter().filter_map(header).find_map(top_of).unwrap_or_else(|| {
             let received = request.extensions.get::<ReceivedUri>().map_or(&request.uri, |original| &original.0);
             let received = top_of(received.path()).unwrap_or_default();
-            // Each of several proxies adds its prefix to a list.
+            // With a chain of proxies, the header is a comma-separated list with one prefix for each proxy.
             let prefixes = PREFIX_HEADERS.into_iter().find_map(header).unwrap_or_default().split(',');
             let prefix: Vec<_> = prefixes.flat_map(|prefix| decoded(prefix.trim())).collect();
-            // Some proxies name their prefix and leave it in the path too.
+            // Some proxies send the prefix header without stripping the prefix from the path.
             let is_included = received.split_last().is_some_and(|(_, above)| above.starts_with(&prefix));
             if is_included { received } else { [prefix, received].concat() }
         });
@@ -82,7 +84,7 @@ impl DriveAddress {
         }
     }
 
-    /// Writes the address of a path.
+    /// Returns the `href` XML element with the client's URL for `path`.
     pub(super) fn href(&self, path: &[String], is_folder: bool) -> String {
         let encode = |name| format!("/{}", utf8_percent_encode(name, ENCODE_SET));
         let mut names = Vec::from_iter(path.iter().map(String::as_str));
@@ -95,7 +97,8 @@ impl DriveAddress {
         format!("<D:href>{parts}{}</D:href>", if is_folder { "/" } else { "" })
     }
 
-    /// Returns the path on the drive that a header names. Some proxies remove their prefix from headers too.
+    /// Converts a URL from a header to a path on the drive. The URL may lack the proxy's prefix, because some proxies
+    /// strip it from headers too.
     pub(super) fn path_of(&self, address: &str) -> HttpResult<Vec<String>> {
         let whole = decoded(address);
         let own = [&self.top[..], &["dav".to_owned()]].into_iter().find(|top| whole.starts_with(top)).map(<[_]>::len);

@@ -1,5 +1,5 @@
-//! The differences between WebDAV clients, in one table. The entries for the phone apps come from their source code;
-//! `docs/dev/devices.md` has the evidence.
+//! Identifies WebDAV clients, and lists their quirks in one table. The entries for the phone apps are based on their
+//! source code; `docs/dev/devices.md` has the evidence.
 
 use axum::http::{HeaderMap, StatusCode};
 use p2p_node_api::http::files::{HttpFailure, header_text};
@@ -19,7 +19,7 @@ pub enum ClientKind {
     Other,
 }
 
-/// How a client must be told of a failure that may go away.
+/// Which HTTP status a client needs in order to retry after a temporary failure.
 #[derive(Clone, Copy)]
 enum TemporaryFailures {
     /// The client handles every status as HTTP defines it.
@@ -30,16 +30,16 @@ enum TemporaryFailures {
     Never503,
 }
 
-/// What the server must know about a client.
+/// The quirks of one kind of client.
 #[derive(Clone, Copy)]
 pub(crate) struct ClientProfile {
     pub(crate) kind: ClientKind,
-    /// A part of its `User-Agent` header, in lower case.
+    /// A substring of the client's `User-Agent` header, in lower case.
     agent: &'static str,
     temporary_failures: TemporaryFailures,
-    /// The folder to which it uploads photos before its user has chosen one.
+    /// The folder that the client uploads photos to until its user chooses another.
     pub(crate) default_folder: Option<&'static str>,
-    /// Whether it may ask for a thumbnail or a video by the file's id.
+    /// Whether the client may request a thumbnail or a video by file id.
     pub(crate) uses_ids: bool,
 }
 

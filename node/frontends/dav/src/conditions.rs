@@ -1,4 +1,5 @@
-//! Conditional requests: the headers of HTTP (RFC 9110, 13) and WebDAV's `If` (RFC 4918, 10.4).
+//! Evaluates conditional requests: the HTTP precondition headers (RFC 9110, 13) and WebDAV's `If` header (RFC 4918,
+//! 10.4).
 
 use axum::http::{Method, StatusCode};
 use p2p_node_vfs::FsEntry;
@@ -11,9 +12,9 @@ const MAX_LISTS: usize = 64;
 /// One list of an `If` header. It holds if all its conditions do.
 #[derive(PartialEq, Eq, Debug)]
 pub struct IfList<'a> {
-    /// The address of the resource, if it is not that of the request.
+    /// The URL of the resource that the list applies to. `None` means the request's own URL.
     pub tag: Option<&'a str>,
-    /// Whether each must be true, and a lock token or an entity tag in quotes.
+    /// For each condition, whether it must match (`false` after `Not`), and its lock token or quoted entity tag.
     pub conditions: Vec<(bool, &'a str)>,
 }
 
@@ -58,13 +59,13 @@ impl DavCall {
         Err(failure(StatusCode::PRECONDITION_FAILED, "the file has changed, or its lock is no longer valid"))
     }
 
-    /// Returns whether the request depends on what is at its path.
+    /// Returns whether the request has a precondition on the current state of the resource at its path.
     pub(super) fn is_conditional(&self) -> bool {
         let names_tag = self.header("if").is_some_and(|lists| lists.contains('['));
         names_tag || ["if-match", "if-none-match", "if-unmodified-since"].iter().any(|name| self.header(name).is_some())
     }
 
-    /// Evaluates the conditional headers of HTTP for what is at the request's path.
+    /// Evaluates the HTTP precondition headers against `entry`, the resource at the request's path.
     pub(super) fn check_validators(&self, entry: Option<&FsEntry>) -> HttpResult<()> {
         let current = entry.and_then(entity_tag);
         let is_listed = |tags: &str| {
@@ -75,7 +76,8 @@ impl DavCall {
         let is_read = matches!(self.request.method, Method::GET | Method::HEAD);
         let has_changed =
             self.header("if-match").map(|tags| !is_listed(tags)).or_else(|| is_newer("if-unmodified-since"));
-        // Programs set times freely, so only the same time shows that a file is the same.
+        // Clients can set any modification time, including an earlier one, so only an exactly equal time counts as "not
+        // modified".
         let has_time =
             || Some(entry?.modified == parse_http_date(self.header("if-modified-since").filter(|_| is_read)?)?);
         match (has_changed, self.header("if-none-match").map(is_listed).or_else(has_time)) {

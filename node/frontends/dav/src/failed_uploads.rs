@@ -1,6 +1,7 @@
-//! Tells the `DELETE` with which rclone cleans up after a failed `PUT` from one that its user has asked for.
+//! Tracks failed uploads, to distinguish the clean-up `DELETE` that rclone sends after a failed `PUT` from a deletion
+//! that its user requested.
 //!
-//! A failed `PUT` leaves nothing behind here, so that request would delete the whole file from before.
+//! On this server a failed `PUT` leaves no partial file, so the clean-up would delete the intact previous file.
 
 use std::{
     collections::HashMap,
@@ -11,12 +12,15 @@ use std::{
 use p2p_node_util::lock;
 use tokio::time::Instant;
 
-/// rclone waits a second, and then tries for as long as its connection is down.
+/// How long after a failed upload a `DELETE` is treated as its clean-up. rclone waits one second, and then retries for
+/// as long as its connection is down.
 const CLEAN_UP_TIME: Duration = Duration::from_secs(120);
-/// Far more than run side by side. The clean-up takes each failure out again.
+/// Maximum number of tracked uploads, far more than run concurrently. rclone's clean-up removes each failed upload from
+/// the table.
 const MAX_UPLOADS: usize = 4096;
 
-/// By path, when each upload failed. `None` while it runs, because a client may know of a broken line first.
+/// The time at which each upload failed, by path. The time is `None` while the upload is running, which also counts as
+/// failed, because the client may notice a broken connection before the server does.
 #[derive(Clone, Default)]
 pub(super) struct FailedUploads(Arc<Mutex<HashMap<Vec<String>, Option<Instant>>>>);
 
@@ -40,7 +44,8 @@ impl FailedUploads {
         WatchedUpload { uploads: self, path }
     }
 
-    /// Returns `true` once after each failure.
+    /// Returns whether an upload to `path` has recently failed, and forgets it, so that each failure is reported only
+    /// once.
     pub(super) fn take(&self, path: &[String]) -> bool {
         lock(&self.0).remove(path).is_some_and(is_recent)
     }

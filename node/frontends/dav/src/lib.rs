@@ -1,9 +1,10 @@
-//! WebDAV at `/dav/` (RFC 4918, classes 1 and 2), with ownCloud's times and checksums. Each name is a folder.
-//! [`nextcloud`] is a second address of the same handlers.
+//! WebDAV server at `/dav/` (RFC 4918, classes 1 and 2), with ownCloud's extensions for modification times and
+//! checksums. Each stored name is a top-level entry of the drive. [`nextcloud`] serves the same handlers at the URLs
+//! that Nextcloud's clients use.
 //!
-//! The `dav-server` crate (0.11) is not used, because it loses data over a store like this: it answers an unreadable
-//! folder as an empty one, deletes the target of a `MOVE` in a step of its own, commits a `PUT` before it checks the
-//! length, and never lets a lock expire.
+//! The `dav-server` crate (0.11) is not used, because it would lose data on this kind of store: it lists an unreadable
+//! folder as empty, deletes the target of a `MOVE` in a separate step, commits a `PUT` before checking its length, and
+//! never lets a lock expire.
 
 mod address;
 pub mod clients;
@@ -50,10 +51,10 @@ use self::{
 };
 
 const METHODS: &str = "OPTIONS, GET, HEAD, PUT, DELETE, MKCOL, COPY, MOVE, PROPFIND, PROPPATCH, LOCK, UNLOCK";
-/// The start of the year 1, before which HTTP has no dates.
+/// The start of the year 1 in Unix seconds, the earliest time that an HTTP date can express.
 const MIN_SECONDS: i64 = -62_135_596_800;
 
-/// One request.
+/// One WebDAV request, with the server state needed to handle it.
 struct DavCall {
     api: ApiState<LocalNode>,
     locks: DavLocks,
@@ -63,9 +64,9 @@ struct DavCall {
     address: DriveAddress,
     client: ClientProfile,
     scope: LoginScope,
-    /// The name, then the path in it. The top of the drive has neither.
+    /// The stored name, followed by the path inside it. Empty for the root of the drive.
     path: Vec<String>,
-    /// Set at the address for Nextcloud's clients.
+    /// Set if the request was made to one of the Nextcloud URLs.
     nextcloud: Option<Arc<NextcloudState>>,
 }
 
@@ -124,7 +125,7 @@ impl DavServer {
     }
 }
 
-/// Returns the name that `path` is in, and the path within it.
+/// Splits `path` into the stored name and the path inside it. Fails for the root of the drive.
 fn split_name(path: &[String]) -> HttpResult<(&String, &[String])> {
     path.split_first().ok_or_else(|| failure(StatusCode::FORBIDDEN, "the top level of the drive cannot be changed"))
 }
@@ -142,15 +143,16 @@ fn not_found(path: &[String]) -> HttpFailure {
     failure(StatusCode::NOT_FOUND, format!("{} does not exist", path.join("/")))
 }
 
-/// Returns the entity tag of a file. It depends on the bytes alone, so that new properties break no conditional write.
-/// A database's covers its log, which a write replaces too.
+/// Returns the entity tag of a file. It depends only on the file's bytes, so that changing properties does not make a
+/// conditional write fail. The tag of a database also covers its log file, because a write replaces the log too.
 fn entity_tag(entry: &FsEntry) -> Option<String> {
     let cid = match entry.log {
         _ if entry.content.size == 0 => "empty".to_owned(),
         Some(log) => blake3::hash(format!("{} {log}", entry.content.cid).as_bytes()).to_string(),
         None => entry.content.cid.to_string(),
     };
-    // Some clients have little space for a condition. These characters hold over 100 bits of the hash.
+    // Shorten the tag, because some clients limit the length of a conditional header. The last 26 characters hold over
+    // 100 bits of the hash.
     (entry.kind == ContentKind::File).then(|| format!("\"{}\"", &cid[cid.len().saturating_sub(26)..]))
 }
 
@@ -159,7 +161,8 @@ fn http_date(seconds: i64) -> String {
     DateTimePrinter::new().timestamp_to_rfc9110_string(&time).unwrap_or_default()
 }
 
-/// Reads a date. `httpdate` knows HTTP's two obsolete forms, but no year before 1970.
+/// Parses an HTTP date into Unix seconds. `httpdate` is only the fallback, because it understands HTTP's two obsolete
+/// formats but not years before 1970.
 fn parse_http_date(text: &str) -> Option<i64> {
     let usual = DateTimeParser::new().parse_timestamp(text.trim()).ok();
     Some(usual.or_else(|| httpdate::parse_http_date(text.trim()).ok()?.try_into().ok())?.as_second())
@@ -209,7 +212,7 @@ impl DavCall {
         }
     }
 
-    /// Refuses a path outside the names of a device's password.
+    /// Refuses a path outside the stored folders that the device's login may access.
     async fn check_scope(&self, path: &[String]) -> HttpResult<()> {
         let Some(name) = path.first() else { return Ok(()) };
         if !self.scope.sees(name) && matches!(self.request.method.as_str(), "PUT" | "MKCOL" | "MOVE") {
@@ -218,8 +221,9 @@ impl DavCall {
         Ok(self.scope.check_new(self.fs(), name).await?)
     }
 
-    /// Refuses a change of a restic repository with the drive's password, which phones have. It would get round
-    /// `--append-only`, and a file manager's hidden files would take the name from restic.
+    /// Refuses changes to a restic repository unless the request has the owner's token. Phones have the drive's
+    /// password, and could otherwise bypass `--append-only`. Also, a file manager that wrote its hidden files there
+    /// would replace restic as the name's writer.
     async fn check_may_change(&self, path: &[String]) -> HttpResult<()> {
         if path.is_empty() || self.request.extensions.get::<OwnerRights>().is_some() {
             return Ok(());
@@ -255,7 +259,7 @@ impl DavCall {
         self.request.extensions.get()
     }
 
-    /// Returns what is at `path`, which is not the top.
+    /// Returns the entry at `path`, which must not be the root of the drive.
     async fn lookup(&self, path: &[String]) -> HttpResult<Option<FsEntry>> {
         let (name, inside) = split_name(path)?;
         match self.fs().view(name).await {

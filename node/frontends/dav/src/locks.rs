@@ -1,4 +1,4 @@
-//! Write locks (RFC 4918, 6 and 7). They are kept in memory, and hold on this machine only.
+//! WebDAV write locks (RFC 4918, 6 and 7). Locks are kept in memory, and apply only to this machine.
 
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -16,7 +16,7 @@ use super::{
 };
 
 const MAX_LOCKS: usize = 4096;
-/// The longest life of a lock that is not refreshed. A program that crashed blocks its file for so long.
+/// Maximum lifetime of a lock that is not refreshed. This is how long a crashed program can keep its file locked.
 pub const MAX_LIFETIME: Duration = Duration::from_secs(3600);
 const MAX_OWNER_BYTES: usize = 2048;
 /// Maximum size of the locks that a listing shows for one entry. The longest lock takes 18 KiB, a usual one 500 bytes.
@@ -25,15 +25,15 @@ const MAX_SHOWN_BYTES: usize = 32 << 10;
 #[derive(Clone, Debug)]
 pub struct DavLock {
     pub token: String,
-    /// In composed Unicode form.
+    /// The locked path, in composed Unicode form.
     pub path: Vec<String>,
-    /// Whether it covers all that is below its path.
+    /// Whether the lock also covers everything below its path.
     pub is_deep: bool,
     pub is_shared: bool,
-    /// XML that the client sent.
+    /// The content of the `owner` XML element that the client sent.
     pub owner: String,
     pub expires: Instant,
-    /// The file as its holder found or last saved it.
+    /// The CID of the file when the lock's holder locked it or last saved it.
     pub read: Option<Cid>,
 }
 
@@ -63,13 +63,13 @@ pub struct DavLocks(Arc<Mutex<Vec<DavLock>>>);
 
 impl DavLocks {
     fn live(&self) -> MutexGuard<'_, Vec<DavLock>> {
-        // Nothing under this lock panics.
+        // Poisoning can be ignored, because no code panics while holding this mutex.
         let (mut locks, now) = (self.0.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
         locks.retain(|lock| lock.expires > now);
         locks
     }
 
-    /// Returns whether `token` is that of a lock on `path`, or on the folder that it is in.
+    /// Returns whether `token` belongs to a lock that covers `path`, or to a lock on its parent folder.
     pub(super) fn is_held(&self, path: &[String], token: &str) -> bool {
         let path = composed_path(path);
         self.live().iter().any(|lock| {
@@ -78,8 +78,8 @@ impl DavLocks {
         })
     }
 
-    /// Checks that `tokens` allow a change of `path`. One that `adds_or_removes` it changes its folder too, and all
-    /// that is below it.
+    /// Checks that `tokens` allow a change to `path`. If `adds_or_removes` is set, the change also affects the parent
+    /// folder and everything below `path`, so their locks are checked too.
     pub fn check(&self, path: &[String], adds_or_removes: bool, tokens: &[&str]) -> HttpResult<()> {
         let (locks, path) = (self.live(), composed_path(path));
         let is_around = |lock: &DavLock| {
@@ -87,7 +87,7 @@ impl DavLocks {
         };
         let concerned: Vec<_> =
             locks.iter().filter(|lock| lock.covers(&path) || adds_or_removes && is_around(lock)).collect();
-        // Locks that overlap are all shared, and any of them suffices.
+        // Only shared locks can overlap, so the token of any one of the overlapping locks is sufficient.
         let opens = |own: &DavLock, lock: &DavLock| {
             tokens.contains(&&*own.token) && (own.covers(&lock.path) || lock.covers(&own.path))
         };
@@ -97,7 +97,7 @@ impl DavLocks {
         }
     }
 
-    /// Tells a write to `path` what the holder of its lock has read there.
+    /// If `path` is locked, records in `transaction` which version of the file the lock's holder last read.
     pub(super) fn tell(&self, transaction: &mut Transaction, path: &[String]) {
         let path = composed_path(path);
         if let Some(root) = self.live().iter().find(|lock| lock.path == path).and_then(|lock| lock.read) {
@@ -105,7 +105,8 @@ impl DavLocks {
         }
     }
 
-    /// Notes that the file `old` at `path` has only got other properties.
+    /// Updates the locks on `path` after the file's CID has changed from `old` to `new` only because its properties
+    /// changed.
     pub(super) fn note_annotated(&self, path: &[String], old: Cid, new: Cid) {
         let path = composed_path(path);
         self.live()
@@ -114,13 +115,13 @@ impl DavLocks {
             .for_each(|lock| lock.read = Some(new));
     }
 
-    /// Notes the file that was saved at `path`.
+    /// Records in the locks on `path` that the file was saved with the CID `root`.
     pub(super) fn note_saved(&self, path: &[String], root: Cid) {
         let path = composed_path(path);
         self.live().iter_mut().filter(|lock| lock.path == path).for_each(|lock| lock.read = Some(root));
     }
 
-    /// Ends the locks at and below a path that is gone.
+    /// Removes the locks at and below a path that no longer exists.
     pub(super) fn forget(&self, path: &[String]) {
         let path = composed_path(path);
         self.live().retain(|lock| !lock.path.starts_with(&path));
@@ -155,7 +156,7 @@ impl DavLocks {
 }
 
 impl DavCall {
-    /// Makes a lock, or without a body refreshes one.
+    /// Handles `LOCK`: creates a lock or, if the request has no body, refreshes an existing lock.
     pub(super) async fn lock(&self) -> HttpResult {
         let (text, tokens, path) = (self.xml_text().await?, self.check_if().await?, composed_path(&self.path));
         let asked =
@@ -188,7 +189,7 @@ impl DavCall {
         let token = format!("opaquelocktoken:{a:08x}-{b:04x}-4{c:03x}-8{d:03x}-{e:012x}");
         let is_deep = self.header("depth") != Some("0");
 
-        // A machine that may not write refuses the lock, so that programs open the file for reading.
+        // Refuse the lock if this machine may not write to the folder, so that programs open the file read-only.
         let (name, inside) = split_name(&self.path)?;
         let mut transaction = self.begin(&self.path).await?;
         self.fs().claim_for_drive(name).await?;
@@ -207,7 +208,7 @@ impl DavCall {
             transaction.expect(inside, If::Absent);
             transaction.put_file(inside, file);
             match transaction.commit(Durability::Journal).await {
-                // Another request has made the file.
+                // `Changed` means that a concurrent request has created the file, which also counts as success.
                 Ok(_) | Err(FsError::Changed(_)) => Ok(answer(StatusCode::CREATED, &lock)),
                 Err(why) => Err(why.into()),
             }
@@ -224,7 +225,7 @@ impl DavCall {
         }
         let is_last = self.locks.live().iter().all(|lock| lock.path.first() != path.first());
         if is_last {
-            // The lock has ended whatever becomes of the claim.
+            // The lock is already removed, so `UNLOCK` succeeds even if the drive's writer claim cannot be released.
             let _still_claimed = self.fs().release_unused_claim(split_name(&self.path)?.0).await;
         }
         Ok(StatusCode::NO_CONTENT.into_response())

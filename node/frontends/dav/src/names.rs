@@ -1,4 +1,5 @@
-//! The top of the drive, whose entries are names. They are made, renamed and removed as on the command line.
+//! Operations on the root of the WebDAV drive, whose entries are the stored names. They are created, renamed and
+//! removed in the same way as on the command line.
 
 use std::{collections::BTreeMap, time::UNIX_EPOCH};
 
@@ -10,11 +11,12 @@ use p2p_protocol::catalogue::ContentKind;
 use super::{DavCall, HttpResult, failure, properties::DavResource};
 
 impl DavCall {
-    /// Returns the top, and `with_members` all names that the password sees.
+    /// Returns the root of the drive and, if `with_members` is set, all stored names that the login may see.
     pub(super) async fn top_resources(&self, with_members: bool) -> HttpResult<Vec<DavResource>> {
         let mut names = BTreeMap::new();
         if with_members {
-            // A client that mirrors the drive would delete what is not listed.
+            // The listing must be complete, because a client that mirrors the drive would delete anything that is
+            // missing.
             let mut versions = self.fs().all_names().await;
             while let Some(version) = versions.try_next().await? {
                 let Some(name) = version.name.filter(|_| version.kind != ContentKind::Symlink) else { continue };
@@ -22,7 +24,7 @@ impl DavCall {
                     continue;
                 }
                 let (path, size) = (vec![name.clone()], (version.kind == ContentKind::File).then_some(version.size));
-                // Only the root of an encrypted name says what it is.
+                // For an encrypted name, only the root chunk reveals whether it is a file or a folder.
                 let root =
                     if version.kind == ContentKind::Sealed { self.entry(&path).await.ok().flatten() } else { None };
                 let modified = (version.time_milliseconds / 1000).cast_signed();
@@ -34,7 +36,7 @@ impl DavCall {
         Ok([DavResource { modified, ..DavResource::default() }].into_iter().chain(names.into_values()).collect())
     }
 
-    /// Returns `name` if it can be published exactly so.
+    /// Validates `name`, and refuses it if leading or trailing whitespace would have to be trimmed to publish it.
     pub(super) fn exact_name(&self, name: &str) -> HttpResult<String> {
         if name.trim() != name {
             return Err(failure(StatusCode::FORBIDDEN, "a name cannot begin or end with a space"));
@@ -46,7 +48,8 @@ impl DavCall {
         let name = self.exact_name(name)?;
         let created = async { self.fs().begin_new(&name).await?.commit(Durability::Copies).await };
         match created.await {
-            // Clients that upload several files at once each make their folder.
+            // A concurrent request may have created the name, because clients that upload in parallel create the folder
+            // once for each file.
             Err(_) if self.entry(std::slice::from_ref(&name)).await?.is_some() => {
                 Err(failure(StatusCode::METHOD_NOT_ALLOWED, "it already exists"))
             }
@@ -54,7 +57,7 @@ impl DavCall {
         }
     }
 
-    /// Publishes what `tree` has at `path` under a new name.
+    /// Publishes the entry at `path` in `tree` as the new stored name `name`.
     pub(super) async fn copy_to_top(&self, tree: &EditableTree, path: &[String], name: &str) -> HttpResult<()> {
         let transaction = self.fs().begin_copy(&self.exact_name(name)?, tree, path).await?;
         Ok(transaction.commit(Durability::Copies).await.map(drop)?)

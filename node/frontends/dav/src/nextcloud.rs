@@ -1,7 +1,8 @@
-//! The drive at the addresses of Nextcloud's clients (`docs/dev/devices.md`).
+//! Serves the WebDAV drive at the URLs that Nextcloud's clients use (see `docs/dev/devices.md`).
 //!
-//! Such a client deletes what a [`listing`] lacks, and skips a folder whose [`tags`] it knows. So whatever is not known
-//! for certain gets 503. Large files come as [`uploads`] in parts.
+//! These clients delete local files that are missing from a [`listing`], and skip a folder whose entity tag (see
+//! [`tags`]) is unchanged. The server therefore responds with 503 whenever it is not certain of the answer. Large files
+//! arrive as multi-part [`uploads`].
 
 mod checksums;
 mod ids;
@@ -44,7 +45,7 @@ const LOG_HEADER_BYTES: u64 = 4;
 
 type PutContent = Box<dyn AsyncRead + Send + Unpin>;
 
-/// What this front remembers for those clients. A restart may forget all but the epoch.
+/// Server state for Nextcloud's clients. Only the restore epoch has to survive a restart.
 pub struct NextcloudState {
     pub(crate) epoch: RestoreEpoch,
     tags: FolderTags,
@@ -52,17 +53,18 @@ pub struct NextcloudState {
     uploads: Arc<PartedUploads>,
 }
 
-/// What an address below `/remote.php` leads to.
+/// The kind of endpoint that a URL below `/remote.php` addresses.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RemoteArea {
     Files,
     Uploads,
-    /// Clients ask here how to log in.
+    /// The endpoint that clients request to find out how to authenticate.
     Probe,
 }
 
 impl RemoteArea {
-    /// Also returns how many components lead to its top.
+    /// Returns the endpoint that `address` belongs to, and the number of path components that precede the endpoint's
+    /// root.
     pub(crate) fn of(address: &[String]) -> Option<(Self, usize)> {
         let start = address.iter().position(|part| part == "remote.php")? + 1;
         match Vec::from_iter(address[start..].iter().map(String::as_str))[..] {
@@ -91,7 +93,9 @@ async fn route(server: DavServer, scope: LoginScope, request: Request) -> HttpRe
     let path = decode_path(components(address).skip(top))?;
     let state = server.nextcloud.clone();
     let mut call = DavCall { nextcloud: Some(state.clone()), ..server.call(scope, request, path)? };
-    // An app starts to upload as soon as its switch is on, and does not send those photos again to a chosen folder.
+    // If the login is limited to one folder, map the app's default upload folder to that folder. An app starts
+    // uploading as soon as automatic upload is enabled, and does not send those photos again when the user later
+    // chooses a folder.
     if let (Some(alias), [only]) = (call.client.default_folder, &call.scope.only[..]) {
         call.address.add_alias(alias, only, &mut call.path);
     }
@@ -105,7 +109,7 @@ async fn route(server: DavServer, scope: LoginScope, request: Request) -> HttpRe
     }
 }
 
-/// Answers in the form from which the clients take the message for their user.
+/// Converts a failure to the XML error format from which Nextcloud's clients extract the message that they show.
 fn explain(why: HttpFailure) -> Response {
     let body = format!(
         r#"{DECLARATION}<d:error xmlns:d="DAV:" xmlns:s="http://sabredav.org/ns"><s:message>{}</s:message></d:error>"#,
@@ -116,7 +120,8 @@ fn explain(why: HttpFailure) -> Response {
     response
 }
 
-/// The desktop client leaves out a file whose time is not strictly within the range of 32 bits.
+/// Formats an HTTP date, clamped to lie strictly inside the unsigned 32-bit range of Unix seconds. The desktop client
+/// skips files with any other time.
 fn client_date(seconds: i64) -> String {
     http_date(seconds.clamp(1, i64::from(u32::MAX) - 1))
 }
@@ -126,7 +131,7 @@ fn unavailable(why: impl Into<String>) -> HttpFailure {
 }
 
 impl NextcloudState {
-    /// Begins with nothing, and deletes the parts that an earlier run has left.
+    /// Creates empty state, and deletes any upload parts left over from an earlier run of the daemon.
     pub fn new(node: &LocalNode) -> Self {
         let epoch = RestoreEpoch::open(node.data_dir());
         Self {
@@ -151,11 +156,12 @@ impl NextcloudState {
         }
         if let Some(name) = call.path.first() {
             call.check_presence(name)?;
-            // The Android app takes 403 for a file that it need not upload.
+            // Respond with 404 instead of 403, which the Android app takes to mean that it need not upload the file.
             if method == Method::HEAD && call.check_scope(&call.path).await.is_err() {
                 return Err(not_found(&call.path));
             }
-            // A login with several folders has no alias. Its app should keep the photo until a folder is chosen.
+            // A login with several folders has no alias for the app's default upload folder. Report a temporary
+            // failure, so that the app retries the photo once the user has chosen a folder.
             if method != "PROPFIND" && call.client.default_folder == Some(name) {
                 call.check_scope(&call.path).await.map_err(HttpFailure::temporary)?;
             }
@@ -185,8 +191,9 @@ impl NextcloudState {
 }
 
 impl DavCall {
-    /// Refuses the log of a database. A sync client sends each changed file alone, so the database beside it may be
-    /// another's by now, and SQLite would ruin that.
+    /// Refuses to store the log file of an SQLite database, and passes any other content through. A sync client uploads
+    /// each changed file separately, so the stored database may by now come from another device, and SQLite would
+    /// corrupt it by applying this log.
     pub(crate) async fn without_log(&self, mut content: PutContent) -> HttpResult<PutContent> {
         if self.nextcloud.is_none() || database_of(&self.path).is_none() {
             return Ok(content);
@@ -201,7 +208,8 @@ impl DavCall {
         Ok(Box::new(Cursor::new(start).chain(content)))
     }
 
-    /// Fails for a name of this login that is absent, and may come back. The device keeps its copy meanwhile.
+    /// Fails with 503 if `name` is one of this login's folders and is missing but may reappear. This makes the device
+    /// keep its local copy.
     fn check_presence(&self, name: &str) -> HttpResult<()> {
         let fs = self.fs();
         if self.scope.only.is_empty() || !self.scope.sees(name) || fs.find_version(name).is_ok() {

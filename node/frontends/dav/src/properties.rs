@@ -1,5 +1,5 @@
-//! `PROPFIND` and `PROPPATCH`. A file's checksum and its clients' own properties are the attributes in its root, so
-//! they move, replicate and are encrypted with it.
+//! Handles `PROPFIND` and `PROPPATCH`. A file's checksums and client-defined properties are stored as attributes in its
+//! root chunk, so they are moved, replicated and encrypted together with the file.
 
 use std::{
     collections::{BTreeMap, HashSet},
@@ -26,7 +26,7 @@ use super::{
 };
 
 const MICROSOFT: &str = "urn:schemas-microsoft-com:";
-/// The properties that a request for all gets, besides those of clients.
+/// The server-maintained properties that a request for all properties returns, in addition to the client-defined ones.
 const LIVE: [&str; 8] = [
     "resourcetype",
     "displayname",
@@ -40,7 +40,8 @@ const LIVE: [&str; 8] = [
 const SUPPORTED_LOCKS: &str = "\
     <D:lockentry><D:lockscope><D:exclusive/></D:lockscope><D:locktype><D:write/></D:locktype></D:lockentry>\
     <D:lockentry><D:lockscope><D:shared/></D:lockscope><D:locktype><D:write/></D:locktype></D:lockentry>";
-/// The size at which a piece of a listing is sent. The entry that fills it has under 160 KiB.
+/// A listing is streamed in pieces, each sent once it reaches this size. The last entry can exceed the size by less
+/// than 160 KiB.
 const PIECE_BYTES: usize = 64 << 10;
 
 /// A namespace and a local name.
@@ -50,13 +51,13 @@ type PropertyName = (String, String);
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct DavAttributes {
-    /// The header `OC-Checksum`, such as `SHA1:` and the digest, then a space and the same for MD5.
+    /// The value of the `OC-Checksum` header: space-separated checksums such as `SHA1:DIGEST MD5:DIGEST`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) checksum: Option<String>,
     /// The header `X-OC-Ctime`: when the file was created on the device, in Unix seconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) created: Option<i64>,
-    /// Each with its content as XML.
+    /// Client-defined properties, each with its content as XML.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     properties: Vec<(PropertyName, String)>,
 }
@@ -72,7 +73,8 @@ impl DavAttributes {
         attributes
     }
 
-    /// Adds the checksums of functions that the file has none for. The others were made from its bytes, and stay.
+    /// Adds the `given` checksums for hash functions that the file has no checksum for yet. Existing checksums are
+    /// kept, because they were computed from the file's bytes.
     pub(super) fn add_checksums(&mut self, given: &str) {
         let mut functions = HashSet::new();
         let all = self.checksum.as_deref().unwrap_or_default().split_whitespace().chain(given.split_whitespace());
@@ -87,20 +89,20 @@ impl DavAttributes {
     }
 }
 
-/// What a listing says about a file or folder.
+/// The properties of a file or folder in a listing.
 #[derive(Default)]
 pub(super) struct DavResource {
     pub(super) path: Vec<String>,
-    /// `None` for a folder.
+    /// The size in bytes, or `None` for a folder.
     pub(super) size: Option<u64>,
     pub(super) modified: i64,
     pub(super) tag: Option<String>,
     pub(super) attributes: DavAttributes,
-    /// Set for Nextcloud's clients.
+    /// The additional properties for sync clients. Set only for Nextcloud's clients.
     pub(super) sync: Option<SyncFacts>,
 }
 
-/// The first is the folder of the others.
+/// The resources of a listing: first the requested resource, then its members if it is a folder.
 pub(super) type DavResources = Box<dyn Iterator<Item = DavResource> + Send>;
 
 impl DavResource {
@@ -117,17 +119,17 @@ impl DavResource {
     }
 }
 
-/// Writes the answers to one `PROPFIND`.
+/// A parsed `PROPFIND` request, with the context needed to write its response.
 pub(super) struct PropertyQuery {
     prefixes: XmlPrefixes,
-    /// `None` asks for all.
+    /// The requested properties, or `None` for all properties.
     names: Option<Vec<PropertyName>>,
     has_values: bool,
     locks: DavLocks,
     address: DriveAddress,
-    /// Bytes that this machine uses and has left.
+    /// The used and the free bytes: those of a limited login's quota, or else of this machine.
     space: (u64, u64),
-    /// Set for Nextcloud's clients.
+    /// The restore epoch. Set only for Nextcloud's clients.
     epoch: Option<String>,
 }
 
@@ -137,7 +139,7 @@ impl PropertyQuery {
     }
 
     fn value(&self, of: &DavResource, wanted: &PropertyName) -> Option<String> {
-        // No client can overrule these with a property of its own.
+        // Look up the sync properties first, so that a client-defined property cannot override them.
         if let Some(value) = of.sync.and_then(|facts| facts.property(of, &wanted.0, &wanted.1)) {
             return Some(value);
         }
@@ -156,7 +158,7 @@ impl PropertyQuery {
             (DAV, "getlastmodified") | (MICROSOFT, "Win32LastModifiedTime") => http_date(of.modified),
             (DAV, "lockdiscovery") => self.locks.discover(&of.path, &self.address),
             (DAV, "supportedlock") => SUPPORTED_LOCKS.to_owned(),
-            // A machine that stores nothing has no figure, and Finder would take 0 for a full disk.
+            // Omit the quota on a machine that stores nothing, because Finder would treat 0 as a full disk.
             (DAV, "quota-used-bytes") if self.space != (0, 0) => self.space.0.to_string(),
             (DAV, "quota-available-bytes") if self.space != (0, 0) => self.space.1.to_string(),
             (OWNCLOUD, "data-fingerprint") => escape(self.epoch.as_ref()?),
@@ -278,7 +280,7 @@ impl DavCall {
         if !text.is_empty() {
             let document = xml::parse(&text, "propfind")?;
             let list = child(document.root_element(), "prop");
-            // A property is answered once, however often it is asked for.
+            // Deduplicate the names, so that each property appears once in the response.
             let mut seen = HashSet::new();
             query.names = list.map(|list| {
                 list.children().filter(Node::is_element).map(name_of).filter(|name| seen.insert(name.clone())).collect()
@@ -288,7 +290,8 @@ impl DavCall {
         Ok(query)
     }
 
-    /// Returns what is at the request's path, and `with_members` what is in it. Each gets its path only when it is due.
+    /// Returns the resource at the request's path and, if `with_members` is set, its members. Each member's full path
+    /// is built lazily, as the iterator reaches it.
     async fn resources(&self, with_members: bool) -> HttpResult<DavResources> {
         if self.path.is_empty() {
             return Ok(Box::new(self.top_resources(with_members).await?.into_iter()));
@@ -328,10 +331,12 @@ impl DavCall {
                     };
                     annotation.metadata.mtime = Some((seconds, 0));
                 }
-                // Explorer gives a copy up if these are refused. A folder's time is ignored for the same reason.
+                // Accept and ignore Microsoft's other properties, because Explorer aborts a copy if they are refused. A
+                // folder's time is accepted and ignored for the same reason.
                 (MICROSOFT, _) => {}
                 _ if !is_file => return StatusCode::FORBIDDEN,
-                // rclone sets its SHA-1 again with each time, and still compares the MD5.
+                // Merge checksums instead of replacing them. rclone sends only its SHA-1 whenever it sets a file's
+                // time, but still compares the MD5 afterwards.
                 (OWNCLOUD, "checksums") => match text {
                     Some(given) => attributes.add_checksums(given),
                     None => attributes.checksum = None,
@@ -351,7 +356,8 @@ impl DavCall {
         }
         let succeeds = statuses.iter().all(StatusCode::is_success);
         if succeeds && is_file && annotation != entry.annotation {
-            // A file without a stored time keeps the date that it is shown with.
+            // If the file has no stored modification time, store the time that listings have shown, so that it does not
+            // change.
             annotation.metadata.mtime.get_or_insert((entry.modified, 0));
             let file = transaction.annotate(&entry, &annotation).await?;
             transaction.expect(inside, If::Is(entry.link.cid));

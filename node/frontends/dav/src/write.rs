@@ -1,4 +1,4 @@
-//! `PUT`, `MKCOL`, `DELETE`, `COPY` and `MOVE`. Within a name each is one write, made wholly or not at all.
+//! Handles `PUT`, `MKCOL`, `DELETE`, `COPY` and `MOVE`. Within one stored name, each request is a single atomic write.
 
 use std::{
     sync::{Arc, Mutex},
@@ -34,7 +34,8 @@ fn only_folders() -> HttpFailure {
     )
 }
 
-/// Makes `transaction` depend on what was `found` at `path`. A folder has no root until its writes are published.
+/// Makes `transaction` conditional on `path` still holding what was `found` there. Folders are not checked, because a
+/// folder has no root CID until its writes are published.
 fn expect(transaction: &mut Transaction, path: &[String], found: Option<&FsEntry>) {
     match found {
         None => transaction.expect(path, If::Absent),
@@ -43,7 +44,7 @@ fn expect(transaction: &mut Transaction, path: &[String], found: Option<&FsEntry
     }
 }
 
-/// Returns whether `path` is `above` or below it, in any Unicode form.
+/// Returns whether `path` equals `above` or lies below it, ignoring Unicode normalisation.
 fn is_within(path: &[String], above: &[String]) -> bool {
     path.len() >= above.len() && path.iter().zip(above).all(|(a, b)| composed(a) == composed(b))
 }
@@ -66,7 +67,8 @@ impl DavCall {
         }
     }
 
-    /// Refuses to drop `entry`, which is at `path`, if it is or has a symbolic link. The client cannot see those.
+    /// Refuses to delete or replace `entry`, which is at `path`, if it is a symbolic link or contains one. Symbolic
+    /// links are hidden from WebDAV clients, so the user would not know that they were lost.
     async fn check_visible(&self, path: &[String], entry: &FsEntry) -> HttpResult<()> {
         let (name, inside) = split_name(path)?;
         let is_link = |_: &[String], entry: &FsEntry| entry.kind == ContentKind::Symlink;
@@ -82,7 +84,7 @@ impl DavCall {
         Err(failure(StatusCode::FORBIDDEN, why))
     }
 
-    /// Checks that the request may put a file at its path, and returns the file that is there.
+    /// Checks that the request may put a file at its path, and returns the existing file there, if any.
     async fn check_put(&self, tokens: &[&str]) -> HttpResult<Option<FsEntry>> {
         let existing = self.lookup(&self.path).await?;
         if existing.as_ref().is_some_and(|existing| existing.kind == ContentKind::Directory) {
@@ -96,7 +98,8 @@ impl DavCall {
         Ok(existing)
     }
 
-    /// Returns the mode of the file that an upload replaces, or of which it is a conflicted copy. That may be private.
+    /// Returns the Unix mode for an upload: that of the file it replaces or, for a conflict copy, of the original file.
+    /// The mode is inherited because that file may be private.
     async fn inherited_mode(&self, existing: Option<&FsEntry>) -> HttpResult<Option<u32>> {
         let mut original = self.path.clone();
         if let Some(name) = original.last_mut() {
@@ -112,7 +115,7 @@ impl DavCall {
         if self.header("content-range").is_some() {
             return Err(failure(StatusCode::BAD_REQUEST, "partial writes are not supported: send the whole file"));
         }
-        // All is checked before the content is read, and again when it is put.
+        // All conditions are checked before the content is read, and again before the file is committed.
         let tokens = self.check_if().await?;
         let mut transaction = self.begin(&self.path).await?;
         let existing = self.check_put(&tokens).await?;
@@ -123,13 +126,14 @@ impl DavCall {
             ));
         }
 
-        // A client that waits for this answer then sends nothing in vain.
+        // Check for space before reading the body, so that a client that waits for `100 Continue` does not upload in
+        // vain.
         self.fs().check_announced(self.number("content-length").unwrap_or(0))?;
 
         let given_time = self.unix_seconds("x-oc-mtime");
         let seconds = given_time.unwrap_or_else(|| UNIX_EPOCH.elapsed().unwrap_or_default().as_secs().cast_signed());
         let metadata = FileMetadata { mode: self.inherited_mode(existing.as_ref()).await?, mtime: Some((seconds, 0)) };
-        // rclone sends SHA-1 and compares MD5, because ownCloud computes that too.
+        // Also compute the MD5. rclone sends a SHA-1 but compares the MD5, because ownCloud's server computes both.
         let (checksum, md5) =
             (self.header("oc-checksum").map(str::to_owned), Arc::new(Mutex::new(md5::Context::new())));
         let mut reader = self.without_log(self.body.reader(self.claims())).await?;
@@ -169,7 +173,8 @@ impl DavCall {
         if given_time.is_some() {
             response.headers_mut().insert("x-oc-mtime", HeaderValue::from_static("accepted"));
         }
-        // The validators must be those of this content, which another request may have replaced by now.
+        // Return the entity tag and time only if the path still has this upload's content. Another request may have
+        // replaced it.
         let stored = self.entry(&self.path).await.ok().flatten().filter(|stored| stored.link.cid == root);
         Ok(stored.iter().fold(response, with_validators))
     }
@@ -185,12 +190,13 @@ impl DavCall {
         given.find(|(name, _)| name.eq_ignore_ascii_case(function)).map(|(_, digest)| digest)
     }
 
-    /// Returns what the request says about its content. Checksums of other functions are kept unchecked.
+    /// Returns the length and checksum that the request declares for its body. Checksums of hash functions other than
+    /// SHA-1 and SHA-256 are not included, and are stored without this check.
     fn claims(&self) -> BodyClaims {
         let known = [("SHA1", &SHA1_FOR_LEGACY_USE_ONLY), ("SHA256", &SHA256)];
         let digest =
             known.into_iter().find_map(|(name, function)| Some((function, self.checksum_of(name)?.to_owned())));
-        // Finder sends its files in chunks, and their length in this header.
+        // Finder uses chunked transfer encoding, and sends the length in this header instead.
         BodyClaims { length: self.number("x-expected-entity-length"), digest }
     }
 
@@ -224,11 +230,13 @@ impl DavCall {
         self.check_validators(Some(&entry))?;
         self.locks.check(&self.path, true, &tokens)?;
         self.check_visible(&self.path, &entry).await?;
-        // `rclone move` deletes each file when it has that one. Its next pass finds the log gone.
+        // `rclone move` deletes each file as soon as it has copied it, so deleting the database now would delete a log
+        // that it has not copied yet. Its next pass finds the log gone, and succeeds.
         if entry.log.is_some() && self.is_rclone() {
             return Err(failure(StatusCode::CONFLICT, "this database has a log, which must be moved or deleted first"));
         }
-        // A sync client's log goes with the upload of its database, and no sooner.
+        // Ignore a sync client's deletion of a database log that still has data. The log is removed only when the
+        // client uploads the database itself.
         if self.nextcloud.is_some() && !self.is_rclone() && self.is_log_with_rows().await? {
             return created_or_replaced(true);
         }
@@ -251,8 +259,9 @@ impl DavCall {
         Ok(self.entry(&database).await?.is_some_and(|database| database.log.is_some()))
     }
 
-    /// Answers a request to delete what is not there, or to move it `to` another path. A log has gone with its
-    /// database, and a client that handles one file after the other must not stop at it.
+    /// Responds to a request to delete a path that does not exist, or to move it to `to`. For a database log, this
+    /// reports success: the log was already deleted or moved together with its database, and a client that handles
+    /// files one at a time must not stop with an error.
     async fn answer_absent(&self, to: Option<&[String]>) -> HttpResult {
         let Some(database) = database_of(&self.path).filter(|path| path.len() > 1 && !self.is_conditional()) else {
             return Err(not_found(&self.path));
@@ -265,7 +274,7 @@ impl DavCall {
         created_or_replaced(to.is_none() || self.nextcloud.is_none())
     }
 
-    /// Copies or moves. No content is read.
+    /// Handles `COPY`, or `MOVE` if `moves` is set. No file content is read.
     pub(super) async fn transfer(&self, moves: bool) -> HttpResult {
         let destination =
             self.header("destination").ok_or_else(|| failure(StatusCode::BAD_REQUEST, "the destination is missing"))?;
@@ -300,7 +309,7 @@ impl DavCall {
         created_or_replaced(existed)
     }
 
-    /// Makes `edit` in place of whatever is at `to`, and returns whether something was.
+    /// Removes any existing entry at `to` and applies `edit`, in one transaction. Returns whether an entry existed.
     async fn place(&self, to: &[String], edit: impl FnOnce(&mut Transaction)) -> HttpResult<bool> {
         let mut transaction = self.begin(to).await?;
         let existing = self.lookup(to).await?;
@@ -325,7 +334,8 @@ impl DavCall {
         }
     }
 
-    /// Copies `entry` from the request's path, and if it `moves` to another name removes it afterwards.
+    /// Copies `entry` from the request's path to `to`, and returns whether it replaced an entry. If `moves` is set,
+    /// which means a move to another stored name, the source is removed afterwards.
     async fn copy(&self, mut entry: FsEntry, to: &[String], moves: bool) -> HttpResult<bool> {
         let fs = self.fs();
         let (source, from) = split_name(&self.path)?;
@@ -368,7 +378,8 @@ impl DavCall {
             self.place(to, put).await?
         };
         let Some(mut departure) = departure else { return Ok(existed) };
-        // Content leaves a name only after a version of the other has it.
+        // Wait until the destination has been published before removing the source, so that the content is always in
+        // some version.
         fs.published(target).await?;
         departure.remove_copied(from, entry.link.cid, &logs);
         match if from.is_empty() { fs.remove_moved(&tree).await } else { departure.commit(Durability::Journal).await } {

@@ -1,4 +1,4 @@
-//! Reads the XML of requests and writes that of responses.
+//! Parses the XML bodies of WebDAV requests, and writes the XML of responses.
 
 use axum::{
     body::Body,
@@ -14,11 +14,12 @@ pub(super) const DAV: &str = "DAV:";
 pub(super) const OWNCLOUD: &str = "http://owncloud.org/ns";
 pub(super) const NEXTCLOUD: &str = "http://nextcloud.org/ns";
 pub(super) const DECLARATION: &str = r#"<?xml version="1.0" encoding="utf-8"?>"#;
-/// Limits of a request. The second also bounds the depth of recursion.
+/// Limits on the size and the node count of a request's XML. `MAX_NODES` also bounds the recursion depth.
 const MAX_BYTES: usize = 64 << 10;
 const MAX_NODES: u32 = 1024;
-/// Maximum size of a request's names when each is written with its namespace, as answers and stored properties have
-/// them. One long namespace could otherwise be repeated a thousand times for each entry of a listing.
+/// Maximum total size of a request's element and attribute names when each is written with its full namespace, as in
+/// responses and stored properties. Otherwise one long namespace could be repeated a thousand times for each entry of a
+/// listing.
 const MAX_SPELLED_BYTES: usize = 64 << 10;
 
 impl DavCall {
@@ -35,7 +36,8 @@ pub fn parse<'a>(text: &'a str, root: &str) -> HttpResult<Document<'a>> {
     let invalid = |why: String| failure(StatusCode::BAD_REQUEST, format!("the request is not a valid {root}: {why}"));
     let options = ParsingOptions { nodes_limit: MAX_NODES, ..ParsingOptions::default() };
     let document = Document::parse_with_options(text, options).map_err(|why| invalid(why.to_string()))?;
-    // The parser allows this, and XML 1.0 does not (Namespaces in XML, section 3).
+    // Reject a prefix that is bound to an empty namespace. The parser allows this, but XML 1.0 does not (Namespaces in
+    // XML, section 3).
     let unbinds = |node: Node<'_, '_>| node.namespaces().any(|of| of.name().is_some() && of.uri().is_empty());
     if !document.root_element().has_tag_name((DAV, root)) || document.descendants().any(unbinds) {
         return Err(invalid("its root or a namespace is wrong".to_owned()));
@@ -84,16 +86,16 @@ pub(super) fn element(namespace: &str, name: &str, inner: &str) -> String {
     }
 }
 
-/// The prefixes in an answer.
+/// The namespace prefixes to use in a response.
 #[derive(Clone, Copy)]
 pub(super) enum XmlPrefixes {
     Plain,
-    /// `d:`, `oc:` and `nc:`. The library of the iOS app looks for those very letters.
+    /// `d:`, `oc:` and `nc:`. The iOS app's library matches these literal prefixes instead of resolving namespaces.
     Nextcloud,
 }
 
 impl XmlPrefixes {
-    /// Like [`element`], for a part of [`multistatus`](Self::multistatus).
+    /// Like [`element`], but may use the prefixes that the enclosing [`multistatus`](Self::multistatus) element binds.
     pub(super) fn element(self, namespace: &str, name: &str, inner: &str) -> String {
         match (self, namespace) {
             (Self::Nextcloud, OWNCLOUD) => format!("<oc:{name}>{inner}</oc:{name}>"),
@@ -102,7 +104,8 @@ impl XmlPrefixes {
         }
     }
 
-    /// Gives WebDAV's own elements their prefix. Text has no `<`.
+    /// Rewrites the `D:` prefix of WebDAV's own elements to the prefix in use. Plain string replacement is safe,
+    /// because escaped text contains no `<`.
     pub(super) fn apply(self, xml: String) -> String {
         match self {
             Self::Plain => xml,
@@ -119,7 +122,7 @@ impl XmlPrefixes {
     }
 }
 
-/// Writes the content of an element so that it means the same in any other place.
+/// Serialises the content of an element with explicit namespaces, so that it can be embedded in any other document.
 pub fn inner_xml(parent: Node<'_, '_>) -> String {
     let write = |node: Node<'_, '_>| {
         if !node.is_element() {

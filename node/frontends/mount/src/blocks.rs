@@ -1,4 +1,4 @@
-//! Reads files in blocks, and ahead of a reader that goes from one block to the next.
+//! Reads files from the daemon in cached blocks, with read-ahead for sequential readers.
 
 use std::{
     collections::VecDeque,
@@ -17,14 +17,14 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::{DaemonLink, MountFaultKind, Result, wire::MountRequest};
 
-/// A leaf is fetched whole in any case.
+/// A block is the size of a leaf chunk, because a leaf is always fetched whole.
 const BLOCK_BYTES: u64 = LEAF_BYTES;
-/// Blocks in memory, of all files. The least recently used leave first.
+/// Maximum number of cached blocks across all files. The least recently used blocks are evicted first.
 const MAX_BLOCKS: usize = 48;
-/// Blocks ahead of one reader: 100 MB/s at a round trip of 80 ms.
+/// Maximum number of blocks read ahead for one reader. This sustains 100 MB/s at a round-trip time of 80 ms.
 const MAX_AHEAD: u64 = 8;
 
-/// Its fetch ends with the last clone.
+/// The shared fetch of one block. Dropping the last clone cancels it.
 type BlockFetch = Shared<BoxFuture<'static, Result<Bytes>>>;
 
 #[derive(Debug)]
@@ -32,11 +32,11 @@ struct FileBlock {
     file: Arc<FileToken>,
     index: u64,
     fetch: BlockFetch,
-    /// The number of blocks that were read in a row before it, once it is read itself.
+    /// The number of consecutive blocks that were read just before this block. `None` until this block has been read.
     run: Option<u64>,
 }
 
-/// The blocks that are being read.
+/// A cache of the blocks that are being read or were read recently.
 #[derive(Debug)]
 pub(crate) struct BlockReader {
     link: Arc<DaemonLink>,
@@ -77,7 +77,8 @@ impl BlockReader {
             let run = before.and_then(|before| before.run).map_or(0, |run| run + 1);
             block.run = Some(run);
             blocks.retain(|block| run < 2 || !is_block(block, index - 2));
-            // Many readers share the blocks, or each would push out what the others are about to read.
+            // Divide the cache among concurrent readers, so that one reader's read-ahead does not evict what the others
+            // are about to read.
             let readers = blocks.iter().filter(|block| block.run > Some(0)).count() / 2 + 1;
             let ahead = (run * run).min(MAX_AHEAD).min((MAX_BLOCKS / 2 / readers) as u64);
             for next in (index + 1..=index + ahead).take_while(|next| next * BLOCK_BYTES < file.size()) {

@@ -1,11 +1,12 @@
-//! Why a call on the mount failed: a kind for the program, and a sentence for the person.
+//! Errors of file system calls on the mount. Each has a kind, which becomes the calling program's `errno`, and may have
+//! a message for the user.
 
 use p2p_node_content::inspect::ReadError;
 use p2p_node_daemon::error::{Error, Kind};
 use p2p_node_vfs::FsError;
 use serde::{Deserialize, Serialize};
 
-/// The failures that programs tell apart. Each has its `errno`.
+/// The kinds of failure that programs can distinguish. Each maps to an `errno`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[allow(missing_docs)] // The names document the variants.
 pub enum MountFaultKind {
@@ -16,7 +17,7 @@ pub enum MountFaultKind {
     NotEmpty,
     /// The entry must be copied rather than moved.
     CrossDevice,
-    /// The inode is no longer what its path leads to. The kernel then looks the path up again.
+    /// The inode's path no longer leads to this inode. The kernel then looks the path up again.
     Stale,
     Invalid,
     NameTooLong,
@@ -30,12 +31,12 @@ pub enum MountFaultKind {
     Io,
 }
 
-/// A failed call.
+/// The error of a failed file system call.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct MountFault {
-    /// What the program is told.
+    /// The kind of failure, which determines the `errno` that the program gets.
     pub kind: MountFaultKind,
-    /// What a command would exit with and print.
+    /// The underlying error's kind and message, which a command would use as its exit code and output.
     cause: Option<(Kind, String)>,
 }
 
@@ -44,13 +45,13 @@ impl MountFault {
         Self { kind, cause: Some((cause.kind, cause.to_string())) }
     }
 
-    /// Says that this has cost the unsaved writes to the file `name`.
+    /// Converts the fault to an I/O error whose message says that the unsaved writes to the file `name` were lost.
     pub(crate) fn with_loss_of(self, name: &str) -> Self {
         let cause = Error::from(self);
         Self::new(MountFaultKind::Io, &Error::failed(format!("The last writes to {name} are not saved. {cause}")))
     }
 
-    /// Returns the cause, unless the kind says it all.
+    /// Returns a message that explains the failure, or `None` if the `errno` is explanation enough.
     pub fn explanation(&self) -> Option<&str> {
         use MountFaultKind::{Invalid, Io, NoDaemon, NoSpace, NotPermitted, ReadOnly};
         let is_obscure = matches!(self.kind, Invalid | NotPermitted | ReadOnly | NoSpace | NoDaemon | Io);

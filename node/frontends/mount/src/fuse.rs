@@ -1,4 +1,5 @@
-//! Translates the requests of the kernel (`fuse(4)`), which itself keeps locks and checks permissions.
+//! Translates the kernel's FUSE requests (`fuse(4)`) into calls on the mounted tree. The kernel itself handles file
+//! locks and permission checks.
 
 use std::{
     ffi::OsStr,
@@ -27,29 +28,32 @@ use crate::{
     signals::told_to_stop,
 };
 
-/// How long the kernel relies on an entry. With the age of a listing it is well within two seconds.
+/// How long the kernel may cache an entry. Even added to the age of a cached listing, this is well below two seconds.
 const TTL: Duration = Duration::from_millis(500);
 /// `NAME_MAX`. A longer name could not be written to other machines' disks.
 const MAX_NAME_BYTES: usize = 255;
-/// Read-aheads that may wait before the kernel holds back those of other files. It has a limit of its own for users.
+/// Maximum number of pending read-ahead requests before the kernel delays those for other files. The kernel applies its
+/// own limit to unprivileged users.
 const MAX_BACKGROUND: u16 = 4096;
-/// The size in which programs should read and write. With more, a buffered read of one byte would fetch several leaves.
+/// The preferred I/O size reported to programs. With a larger size, a buffered read of one byte would fetch several
+/// leaf chunks.
 const IO_BYTES: u32 = 128 << 10;
-/// A file of this size is read past the page cache. That saves a copy, and pushes no other file out.
+/// Files of at least this size are read with direct I/O, bypassing the page cache. This saves a copy, and avoids
+/// evicting other files.
 const STREAMED_BYTES: u64 = 256 << 20;
 const BLOCK_BYTES: u32 = 4096;
 const PERMISSION_BITS: u32 = 0o7777;
-/// The state of a file is in its inode, so a handle only says whether it writes.
+/// The state of an open file is kept with its inode, so a file handle only distinguishes readers from writers.
 const READER: FileHandle = FileHandle(0);
 const WRITER: FileHandle = FileHandle(1);
 
-/// What all requests share.
+/// State shared by all FUSE requests.
 pub(crate) struct FuseContext {
     pub(crate) tree: MountedTree,
-    /// The user and the group of every entry.
+    /// The uid and gid reported for every entry.
     pub(crate) owner: (u32, u32),
     pub(crate) notifier: OnceLock<Notifier>,
-    /// Is told the cause of a failure.
+    /// Called with the explanation of each failed call.
     pub(crate) report: Box<dyn Fn(&str) + Send + Sync>,
 }
 
@@ -57,7 +61,7 @@ pub(crate) struct FuseAdapter {
     context: Arc<FuseContext>,
     runtime: Handle,
     directory_handles: AtomicU64,
-    /// Whether a file that is read past the page cache can still be mapped, as of Linux 6.6.
+    /// Whether the kernel allows `mmap` on a file opened with direct I/O, which it does from Linux 6.6 on.
     may_stream: bool,
 }
 
@@ -88,8 +92,8 @@ async fn interruptible<T>(thread: u32, call: impl Future<Output = Result<T>>) ->
     }
 }
 
-/// Returns the lifetimes of an entry's attributes and of its name. `fuser` sends the id as the number too, so the
-/// kernel must ask for the attributes if the two differ.
+/// Returns how long the kernel may cache an entry's attributes and its name. `fuser` also sends the inode id as the
+/// visible inode number, so if the two differ, the attributes must not be cached.
 fn lifetimes(status: &InodeStatus) -> (Duration, Duration) {
     let name = if status.is_current { TTL } else { Duration::ZERO };
     (if status.number == status.id { name } else { Duration::ZERO }, name)
@@ -127,7 +131,7 @@ impl FuseContext {
         FileAttr {
             ino: INodeNo(number),
             size: stored.size,
-            // With fewer, `tar` and `cp` would take the file for sparse.
+            // With a lower block count, `tar` and `cp` would treat the file as sparse.
             blocks: stored.size.div_ceil(512),
             atime: system_time(status.accessed),
             mtime: system_time(stored.modified),
@@ -186,7 +190,7 @@ impl FuseAdapter {
         Self { context, runtime: Handle::current(), directory_handles: AtomicU64::new(0), may_stream: false }
     }
 
-    /// Answers a request on the thread that has read it, unless it has to wait.
+    /// Handles a request on the current thread if it completes without waiting, and otherwise continues it in a task.
     fn answer<F: Future<Output = ()> + Send + 'static>(&self, work: impl FnOnce(Arc<FuseContext>) -> F) {
         let _entered = self.runtime.enter();
         let mut work = work(self.context.clone()).boxed();
@@ -205,7 +209,8 @@ impl FuseAdapter {
 
 impl Filesystem for FuseAdapter {
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
-        // With `FUSE_ATOMIC_O_TRUNC`, an open could empty a running program before the kernel refuses it.
+        // `FUSE_ATOMIC_O_TRUNC` is not requested, because an `open` could then truncate a running executable before the
+        // kernel refuses the call.
         let wanted = InitFlags::FUSE_DO_READDIRPLUS | (InitFlags::FUSE_PARALLEL_DIROPS & config.capabilities());
         config.add_capabilities(wanted).map_err(|_| io::Error::other("this kernel's FUSE is too old"))?;
         self.may_stream = config.add_capabilities(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP).is_ok();
@@ -217,7 +222,8 @@ impl Filesystem for FuseAdapter {
         let Ok(name) = text(name) else { return reply.error(Errno::ENOENT) };
         let thread = request.pid();
         self.answer(async move |of| match interruptible(thread, of.tree.lookup(parent.0, &name)).await {
-            // Every new name is looked up first. One from another system can be read.
+            // The kernel looks up every new name before creating it, so this check prevents creating overlong names. An
+            // existing long name from another system can still be read.
             Err(fault) if fault.kind == MountFaultKind::NotFound && name.len() > MAX_NAME_BYTES => {
                 reply.error(Errno::ENAMETOOLONG);
             }
@@ -351,7 +357,8 @@ impl Filesystem for FuseAdapter {
         self.answer(async move |of| match interruptible(thread, of.tree.open_file(inode.0, mode, thread)).await {
             Ok((pages, size)) => {
                 if let Some(notifier) = of.notifier.get().filter(|_| pages == PageState::Outdated) {
-                    // A negative offset means the attributes alone, for which the kernel waits for no request.
+                    // A negative offset invalidates only the attributes, which the kernel does without waiting for any
+                    // pending request.
                     let _unmounted = notifier.inval_inode(inode, -1, 0);
                 }
                 let mut flags = FopenFlags::empty();
@@ -427,7 +434,7 @@ impl Filesystem for FuseAdapter {
     }
 
     fn flush(&self, request: &Request, inode: INodeNo, handle: FileHandle, _: LockOwner, reply: ReplyEmpty) {
-        // A reader that closes must not publish half of another program's file.
+        // Closing a read-only handle must not save the file, because another program may be halfway through writing it.
         if handle == READER { reply.ok() } else { self.fsync(request, inode, handle, false, reply) }
     }
 

@@ -1,7 +1,8 @@
-//! The inodes that the kernel knows, and their paths.
+//! The table of the inodes that the kernel currently knows, and their paths.
 //!
-//! An inode's id is the hash of its *slot*: its parent's id and its name. So it takes no memory once the kernel has
-//! forgotten it, and gets the same number again. Only an inode with another id, as after a move, stays in the table.
+//! An inode's id is normally its *slot*, the hash of its parent's id and its name. An inode therefore needs no memory
+//! once the kernel has forgotten it, and gets the same id at the next lookup. Only an inode whose id differs from its
+//! slot, such as after a move, stays in the table.
 
 use std::{
     collections::BTreeMap,
@@ -14,57 +15,61 @@ use p2p_node_vfs::drive::DriveKind;
 
 use crate::{MountFaultKind, Result};
 
-/// What the kernel calls a file or directory by.
+/// The id by which the kernel refers to a file or directory.
 pub type InodeId = u64;
 
-/// The mounted directory, as FUSE numbers it.
+/// The id that FUSE gives to the root of the mount.
 pub const ROOT_INODE: InodeId = 1;
 
 /// Whether an inode's path still leads to it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum InodeStanding {
     Linked,
-    /// A change from outside this mount has taken its path. What is written to it is saved there all the same.
+    /// A change made outside this mount has replaced or removed the entry at the inode's path. Writes to the inode are
+    /// still saved to that path.
     Superseded,
     Deleted,
 }
 
-/// There may be millions, so rare fields are in [`InodeTable`].
+/// An inode that the kernel knows. There may be millions, so rarely used fields are kept in separate maps of
+/// [`InodeTable`].
 #[derive(Debug)]
 pub struct MountedInode {
     pub(crate) parent: InodeId,
     pub(crate) name: Box<str>,
     pub(crate) kind: DriveKind,
     pub(crate) standing: InodeStanding,
-    /// Whether it is the hidden directory of a name's versions.
+    /// Whether this is the hidden `.versions` directory of a stored name.
     pub(crate) lists_versions: bool,
-    /// The tag of the attributes that the kernel was given last.
+    /// The content tag of the attributes that were last sent to the kernel.
     pub(crate) tag: u64,
-    /// Whether any pages that the kernel has are of the content with that tag.
+    /// Whether any pages in the kernel's cache belong to the content that `tag` identifies.
     pub(crate) has_valid_pages: bool,
-    /// The kernel's lookups, and the inodes and open files that depend on it.
+    /// The reference count: the kernel's lookups, plus the inodes and open files that depend on this inode.
     references: u64,
 }
 
-/// The times that no version stores.
+/// The access and change times of an inode, which are kept only in memory because versions do not store them.
 #[derive(Clone, Copy, Default, Debug)]
 pub(crate) struct UnstoredTimes {
     pub(crate) accessed: Option<FileTime>,
     pub(crate) changed: FileTime,
 }
 
-/// The maps are trees, because a hash table takes three times its size while it grows.
+/// All inodes that are in use. The maps are B-trees, because a hash table needs three times its size while it grows.
 #[derive(Debug)]
 pub struct InodeTable {
     pub inodes: BTreeMap<InodeId, MountedInode>,
-    /// The linked inodes whose id is not their slot, by their slot. Each has a reference for that.
+    /// The linked inodes whose id differs from their slot, keyed by slot. Each entry holds a reference to its inode.
     pub displaced: BTreeMap<u64, InodeId>,
-    /// The files that show the number of one that they have superseded. That has a reference for each.
+    /// Maps a file to the superseded file whose inode number it reports. Each entry holds a reference to the superseded
+    /// inode.
     pub numbers: BTreeMap<InodeId, InodeId>,
     pub(crate) times: BTreeMap<InodeId, UnstoredTimes>,
 }
 
-/// Returns 63 bits, because some programs keep inode numbers in signed integers.
+/// Returns the slot of a directory entry: a hash of its parent and name. It has 63 bits, because some programs keep
+/// inode numbers in signed integers.
 pub(crate) fn slot(parent: InodeId, name: &str) -> u64 {
     (BuildHasherDefault::<DefaultHasher>::default().hash_one((parent, composed(name))) >> 1).max(ROOT_INODE)
 }
@@ -117,7 +122,8 @@ impl InodeTable {
         (inode.parent == parent && composed(&inode.name) == composed(name)).then_some(id)
     }
 
-    /// Makes an inode with one reference. One that has its path is superseded, and passes its number on.
+    /// Creates an inode with one reference. Any existing inode at the same path is superseded and, if both are files,
+    /// the new inode inherits its number.
     pub fn add(&mut self, parent: InodeId, name: &str, kind: DriveKind) -> InodeId {
         let old = self.child(parent, name);
         let mut id = slot(parent, name);
@@ -144,7 +150,8 @@ impl InodeTable {
         }
     }
 
-    /// Takes an inode out of its directory, or keeps it there under another `standing` for a move.
+    /// Releases an inode's slot in its directory and sets its `standing`. A move passes `Linked`, and then places the
+    /// inode at its new path.
     pub fn unlink(&mut self, id: InodeId, standing: InodeStanding) {
         let Some(inode) = self.inodes.get_mut(&id) else { return };
         inode.standing = standing;
@@ -155,7 +162,7 @@ impl InodeTable {
         }
     }
 
-    /// Moves an inode that the kernel holds, and deletes the one in its way.
+    /// Moves an inode that the kernel holds a reference to, and marks any inode at the destination as deleted.
     pub fn rename(&mut self, id: InodeId, parent: InodeId, name: &str) -> Result<()> {
         if let Some(old) = self.child(parent, name).filter(|old| *old != id) {
             self.unlink(old, InodeStanding::Deleted);

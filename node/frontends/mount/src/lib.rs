@@ -1,7 +1,8 @@
-//! The mount: the file system's [drive](p2p_node_vfs::drive) as a directory on Linux (`docs/dev/mount.md`).
+//! Mounts the file system's [drive](p2p_node_vfs::drive) as a directory on Linux, using FUSE (`docs/dev/mount.md`).
 //!
-//! It runs in a process of the user's. `fuse` translates the kernel's requests for a [`MountedTree`], which has the
-//! inodes and the open files. Its [`DaemonLink`] sends them over the [`wire`] to the [`server`] in the daemon.
+//! The mount runs in the user's own process, not in the daemon. `fuse` translates the kernel's requests into calls on a
+//! [`MountedTree`], which holds the inodes and the open files. The tree's [`DaemonLink`] sends requests in the [`wire`]
+//! format to the [`server`] in the daemon.
 
 mod blocks;
 mod fault;

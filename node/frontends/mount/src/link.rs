@@ -1,4 +1,5 @@
-//! The mount's end of its connections. A call waits for a daemon that restarts, and not for one that stays away.
+//! The client side of the connections between a mount and its daemon. Calls wait while the daemon restarts, but fail if
+//! it stays down.
 
 use std::{fmt, io, sync::Mutex, time::Duration};
 
@@ -18,27 +19,28 @@ use crate::{
     wire::{FAULT, HEARTBEAT, MountConnection, MountRequest, ROUTE, encode, read_frame, write_request},
 };
 
-/// How long the daemon may be away or silent. After that, calls fail quickly until it is back.
+/// How long calls wait for a daemon that is down or unresponsive. After that, calls fail quickly until it is back.
 const PATIENCE: Duration = Duration::from_secs(8);
 const SHORT_PATIENCE: Duration = Duration::from_millis(500);
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
-/// The kernel repeats a failed read or lookup at once. For this long it gets the same answer, and does not wait twice.
+/// How long a failed read or lookup is cached. The kernel repeats such a request immediately, and would otherwise wait
+/// for the same failure twice.
 const FAULT_LIFETIME: Duration = Duration::from_millis(500);
-/// A quarter of the descriptors that a process usually has.
+/// Maximum number of connections: a quarter of a process's usual limit on file descriptors.
 const MAX_CONNECTIONS: usize = 256;
 const MAX_IDLE: usize = 16;
-/// A listing of a million long names fits.
+/// Maximum size of a response. It fits a listing of a million long names.
 const MAX_ANSWER_BYTES: usize = 1 << 30;
 
 type Dialer = dyn Fn() -> BoxFuture<'static, Result<RawConnection, Error>> + Send + Sync;
 
-/// The way to a daemon. Each call has a connection to itself, so that none waits for another.
+/// A pool of connections to the daemon. Each call has its own connection, so that calls do not wait for each other.
 pub struct DaemonLink {
     dial: Box<Dialer>,
     permits: Semaphore,
     idle: Mutex<Vec<MountConnection>>,
     away_since: Mutex<Option<Instant>>,
-    /// The reads that have just failed, by their encoded request.
+    /// Recently failed reads and lookups: the encoded request, its error and the time of the failure.
     failed: Mutex<Vec<(Bytes, MountFault, Instant)>>,
 }
 
@@ -95,7 +97,8 @@ impl DaemonLink {
         }
         let fault: MountFault = decode(&answer)?;
         match (request, fault.kind) {
-            // The daemon made the change, and stopped before it had answered.
+            // The request was repeated, so this error means that the daemon made the change but stopped before
+            // responding.
             (MountRequest::MakeDirectory { .. } | MountRequest::MakeSymlink { .. }, MountFaultKind::Exists)
             | (MountRequest::Remove { .. } | MountRequest::Rename { .. }, MountFaultKind::NotFound)
                 if deliveries > 1 =>
@@ -112,7 +115,8 @@ impl DaemonLink {
         Err(fault)
     }
 
-    /// Sends a request until it is answered, and counts how often the daemon may have got it.
+    /// Sends a request, retrying until it is answered or the daemon has been down for too long. `deliveries` counts how
+    /// many times the daemon may have received it.
     async fn deliver(&self, request: &MountRequest, deliveries: &mut u32) -> Result<(u8, Bytes)> {
         loop {
             let mut heard = Instant::now();

@@ -1,4 +1,4 @@
-//! The daemon's end of a mount's connections.
+//! The daemon's side of a mount's connections, which executes the mount's requests.
 
 use std::{
     io,
@@ -23,14 +23,14 @@ use crate::{
     },
 };
 
-/// Several times what a mount asks for.
+/// Maximum length of one read, several times what a mount requests.
 const MAX_READ_BYTES: u64 = 4 << 20;
 
 /// Serves the mounts of a node. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct MountServer {
     node: LocalNode,
-    /// Its caches go with the last connection.
+    /// The drive that all connections share. It is dropped, with its caches, when the last connection closes.
     drive: Arc<Mutex<Weak<Drive>>>,
 }
 
@@ -40,7 +40,7 @@ impl MountServer {
         Self { node, drive: Arc::default() }
     }
 
-    /// Returns its route for the local socket.
+    /// Returns the route on the local socket through which mounts connect.
     pub fn router(self) -> Router {
         upgrade::router(ROUTE, move |connection| self.accept(connection))
     }
@@ -53,7 +53,8 @@ impl MountServer {
         let node = self.node.clone();
         drop(self.node.tasks().task(async move {
             let stopping = node.stopping();
-            // The mount repeats its request when the node is back, so it gets no error of a node that is stopping.
+            // When the node stops, close the connection instead of sending an error. The mount then repeats its request
+            // once the node is back.
             tokio::select! {
                 biased;
                 () = stopping.cancelled() => {}
@@ -71,7 +72,8 @@ async fn serve(node: &LocalNode, drive: &Drive, mut stream: MountConnection) -> 
             match timeout(HEARTBEAT_INTERVAL, &mut work).await {
                 Ok(Ok(pieces)) => break (VALUE, pieces),
                 Ok(Err(why)) => break (FAULT, vec![encode(&MountFault::from(why))]),
-                // A mount that is suspended must not suspend work that holds the lock of a name.
+                // The write has a timeout, so that a suspended mount process cannot stall work that holds the lock of a
+                // stored name.
                 Err(_) => timeout(HEARTBEAT_INTERVAL, write_frame(&mut stream, HEARTBEAT, &[])).await??,
             }
         };

@@ -19,7 +19,7 @@ use crate::{
     fuse::{FuseAdapter, FuseContext},
 };
 
-/// A tree that the kernel shows at a directory.
+/// A tree that is mounted on a directory.
 pub struct KernelMount {
     directory: PathBuf,
     context: Arc<FuseContext>,
@@ -33,14 +33,14 @@ impl fmt::Debug for KernelMount {
 }
 
 impl KernelMount {
-    /// Makes the absolute `directory` an empty one, clears what a killed mount has left there, and returns its real
-    /// path. Blocks.
+    /// Prepares the absolute path `directory` as a mount point, and returns its canonical path. Unmounts any dead mount
+    /// that a killed process has left there, creates the directory if needed, and checks that it is empty. Blocks.
     pub fn prepare(directory: &Path) -> Result<PathBuf> {
         let shown = directory.display();
         let failed = |why: io::Error| Error::failed(format!("Cannot mount on {shown}: {}", reason(&why)));
         let is_dead = |why: io::Error| matches!(why.raw_os_error(), Some(libc::ENOTCONN | libc::ECONNABORTED));
         if is_in_store_mount(directory) && fs::read_dir(directory).is_err_and(is_dead) {
-            // With a final slash, the path could only be resolved by the dead mount.
+            // Strip any trailing slash, because resolving such a path would need a response from the dead mount.
             detach(
                 &PathBuf::from_iter(directory.components()).canonicalize().unwrap_or_else(|_| directory.to_owned()),
             )?;
@@ -72,7 +72,7 @@ impl KernelMount {
             MountOption::Subtype(MOUNT_SUBTYPE.to_owned()),
             MountOption::DefaultPermissions,
             MountOption::NoAtime,
-            // Any machine of the network can set a file's mode.
+            // Ignore setuid bits, because any machine in the network can set a file's mode.
             MountOption::NoSuid,
             MountOption::NoDev,
             if is_read_only { MountOption::RO } else { MountOption::RW },
@@ -108,7 +108,8 @@ impl KernelMount {
     }
 }
 
-/// Unmounts lazily. A user needs FUSE's helper for that, and root may lack it. Blocks.
+/// Unmounts lazily, trying several programs: an ordinary user needs `fusermount`, which root may not have installed.
+/// Blocks.
 fn detach(directory: &Path) -> Result<()> {
     let succeeds = |(program, option): (&str, &str)| {
         Command::new(program).arg(option).arg(directory).output().is_ok_and(|output| output.status.success())

@@ -1,7 +1,9 @@
-//! Finds out that a waiting program has been told to stop (`proc_pid_status(5)`).
+//! Detects that a program blocked in a call on the mount has a terminating signal pending, by polling
+//! `proc_pid_status(5)`.
 //!
-//! FUSE's own interrupts do not serve: none comes for a read of the page cache, and one comes for any signal, such as
-//! that of a timer. Programs expect no `EINTR` from a disk for that, and a page fault would end them.
+//! FUSE's own interrupts are unsuitable. The kernel sends none for a read through the page cache, and otherwise sends
+//! one for every signal, even a timer's. Programs do not expect `EINTR` from a disk for such signals, and an
+//! interrupted page fault would kill them.
 
 use std::time::Duration;
 
@@ -9,7 +11,8 @@ use libc::{SIGHUP, SIGINT, SIGKILL, SIGQUIT, SIGTERM};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Returns once `thread` has such a signal pending. That is never for one in another namespace, whose id is 0.
+/// Returns once `thread` has a terminating signal pending. Never returns for a thread in another PID namespace, whose
+/// id is reported as 0.
 pub(crate) async fn told_to_stop(thread: u32) {
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;

@@ -1,7 +1,7 @@
-//! What a mount knows beyond the drive: its inodes, and the files and directories that are open.
+//! The state that a mount keeps on top of the daemon's drive: its inodes, and its open files and directories.
 //!
-//! [`entries`] finds and changes entries, [`files`] reads and writes them, and [`listings`] lists them. Each call takes
-//! [`turns`] with those that change its [`paths`].
+//! [`entries`] looks up and changes entries, [`files`] reads and writes files, and [`listings`] lists directories.
+//! [`paths`] maps inodes to paths on the drive, and [`turns`] locks a path against concurrent changes.
 
 mod databases;
 mod entries;
@@ -36,8 +36,8 @@ use crate::{
     wire::MountRequest,
 };
 
-/// A mounted part of the drive, with the calls of a kernel. Each that returns an entry counts as a lookup of it, to be
-/// given back with [`forget`](Self::forget). Calls that change nothing are cancel-safe.
+/// A mounted part of the drive, with one method for each file system call. Every method that returns an entry
+/// increments its lookup count, which [`forget`](Self::forget) decrements. Methods that change nothing are cancel-safe.
 #[derive(Debug)]
 pub struct MountedTree {
     link: Arc<DaemonLink>,
@@ -52,11 +52,11 @@ struct MountState {
     inodes: InodeTable,
     files: HashMap<InodeId, MountedFile>,
     refused_opens: Vec<RefusedOpen>,
-    /// What each handle of a directory is reading.
+    /// The listing that each open directory handle is reading.
     directories: HashMap<u64, Arc<MountedListing>>,
-    /// The newest come first.
+    /// Cached directory listings, newest first.
     listings: VecDeque<Arc<MountedListing>>,
-    /// Counts the moments at which a listing may have become outdated.
+    /// A counter that is incremented whenever a cached listing may have become outdated.
     changes: u64,
     turns: Vec<Arc<TurnClaim>>,
 }
@@ -66,22 +66,22 @@ struct MountState {
 pub struct InodeStatus {
     /// The inode.
     pub id: InodeId,
-    /// The number that programs see. It differs from the id if the file was replaced while it was open.
+    /// The inode number that programs see. It differs from `id` if the file was replaced while it was open.
     pub number: u64,
-    /// What is stored, or will be.
+    /// The attributes that are stored, or that the next save will store.
     pub stored: DriveStatus,
-    /// The time of access that a program has set, or else that of the modification.
+    /// The access time that a program has set, or else the modification time.
     pub accessed: FileTime,
     /// The time of the last change of any kind.
     pub changed: FileTime,
-    /// Whether it was deleted.
+    /// Whether the inode has been deleted.
     pub is_deleted: bool,
-    /// Whether the kernel may rely on this for a moment.
+    /// Whether the kernel may briefly cache these attributes.
     pub is_current: bool,
 }
 
 impl MountedTree {
-    /// Opens all names, or the folder at `reference`.
+    /// Opens the folder at `reference`, or the root that lists all stored names if there is no reference.
     #[boxed]
     pub async fn open(link: DaemonLink, reference: Option<String>) -> Result<Self> {
         let root = match reference {
@@ -93,22 +93,22 @@ impl MountedTree {
         Ok(Self { link, root, blocks, state: Mutex::default(), turn_ended: Notify::new() })
     }
 
-    /// Has the machine cache what is read, up to `bytes` or else its usual limit.
+    /// Makes the daemon cache the chunks that are read, up to `bytes` or else its default limit.
     pub async fn use_cache(&self, bytes: Option<u64>) -> Result<()> {
         self.link.call(MountRequest::UseCache(bytes)).await
     }
 
-    /// Returns whether it is one version, which never changes.
+    /// Returns whether the tree is one fixed version, which never changes.
     pub fn is_version(&self) -> bool {
         self.root.version.is_some()
     }
 
-    /// Returns the bytes that the network has used and those that it has free, for one copy.
+    /// Returns the used and the free bytes of the network, counted for one copy of the data.
     pub async fn space(&self) -> Result<(u64, u64)> {
         self.link.call(MountRequest::Space).await
     }
 
-    /// Gives lookups of an inode back.
+    /// Decrements an inode's lookup count by `count`.
     pub fn forget(&self, id: InodeId, count: u64) {
         self.state().inodes.release(id, count);
     }
@@ -126,8 +126,8 @@ impl MountedTree {
 }
 
 impl MountState {
-    /// Returns the attributes of an inode whose path has `stored`, and notes that the kernel gets them. An open file
-    /// keeps its own.
+    /// Returns the attributes of inode `id`, given the `stored` status at its path, and records that the kernel
+    /// receives them. An open file reports its own status instead of `stored`.
     fn show(&mut self, id: InodeId, stored: DriveStatus) -> Result<InodeStatus> {
         let mut stored = self.files.get(&id).map_or(stored, MountedFile::status);
         if stored.kind == DriveKind::Directory {

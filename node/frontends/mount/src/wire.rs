@@ -1,7 +1,8 @@
-//! The messages between a mount and its daemon.
+//! The wire format of the messages between a mount and its daemon.
 //!
-//! A connection carries one request at a time, and closing it cancels that. A frame is `[kind u8][length u32 BE]` and
-//! that many bytes. Values are in postcard's format, which has no field names: a change needs a new [`ROUTE`].
+//! A connection carries one request at a time, and closing the connection cancels the request. A frame is `[kind
+//! u8][length u32 BE]` followed by `length` bytes. Values are encoded with postcard, which has no field names, so any
+//! change to a message needs a new [`ROUTE`].
 
 use std::{io, ops::Range, time::Duration};
 
@@ -15,25 +16,25 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufStream};
 
 /// The route of the local API whose connections are upgraded to these frames.
 pub(crate) const ROUTE: &str = "mount-2";
-/// Time between two signs of life while the daemon works on a request.
+/// Interval between heartbeats while the daemon works on a request.
 pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Frame kind: a request, or its result.
 pub(crate) const VALUE: u8 = 0;
 pub(crate) const FAULT: u8 = 1;
-/// Frame kind: a sign of life.
+/// Frame kind: a heartbeat, which shows that the daemon is still working.
 pub(crate) const HEARTBEAT: u8 = 2;
-/// Frame kind: `[offset u64 BE]` and bytes, a write of the draft in the request that follows.
+/// Frame kind: one write, as `[offset u64 BE]` followed by the bytes. It belongs to the file draft in the next request.
 const WRITE: u8 = 3;
 
-/// Several times the writes that a mount holds of one file.
+/// Maximum size of a request with its writes: several times what a mount buffers for one file.
 const MAX_REQUEST_BYTES: usize = 64 << 20;
-/// Memory that a received write takes beside its bytes.
+/// Memory overhead of each received write, in addition to its bytes.
 const WRITE_OVERHEAD_BYTES: usize = 128;
 
 pub(crate) type MountConnection = BufStream<RawConnection>;
 
-/// A call of the [`Drive`](p2p_node_vfs::drive::Drive)'s method with that name.
+/// A request from the mount. Each variant calls the [`Drive`](p2p_node_vfs::drive::Drive) method of the same name.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum MountRequest {
     Locate(String),
@@ -46,7 +47,7 @@ pub(crate) enum MountRequest {
     Revision(DrivePath),
     List(DrivePath),
     VersionTimes(String),
-    /// The answer is the plain bytes.
+    /// The response is the file's raw bytes, without postcard encoding.
     Read(FileToken, Range<u64>),
     ReadAhead(FileToken, Range<u64>),
     Stage(DrivePath, Box<FileDraft>),
@@ -76,7 +77,7 @@ pub(crate) enum MountRequest {
 }
 
 pub(crate) fn encode(value: &impl Serialize) -> Bytes {
-    // Only a sequence of unknown length does not encode.
+    // Encoding can only fail for a sequence of unknown length, which no message contains.
     postcard::to_allocvec(value).unwrap_or_default().into()
 }
 
@@ -109,7 +110,8 @@ pub(crate) async fn read_frame(stream: &mut MountConnection, max_bytes: usize) -
 pub(crate) async fn write_request(stream: &mut MountConnection, request: &MountRequest) -> io::Result<()> {
     if let MountRequest::Stage(_, draft) | MountRequest::Save(_, draft) = request {
         let writes = Vec::from_iter(draft.patch.writes().map(|(offset, bytes)| (offset, bytes.clone())));
-        // Adjacent writes within a leaf share a frame, whose buffer can then be the leaf.
+        // Adjacent writes within one leaf chunk are sent in one frame, so that the daemon can use the frame's buffer as
+        // the chunk.
         let runs = writes.chunk_by(|(start, bytes), (next, _)| {
             start + bytes.len() as u64 == *next && start / LEAF_BYTES == next / LEAF_BYTES
         });

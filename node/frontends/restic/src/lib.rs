@@ -1,8 +1,8 @@
-//! restic's REST protocol at `/restic/NAME/` (restic's references, "REST Backend", versions 1 and 2).
+//! Serves restic's REST protocol at `/restic/NAME/` (restic's references, "REST Backend", versions 1 and 2).
 //!
-//! A name has the layout of a local repository, so `get NAME` gives one. A pack is acknowledged once its chunks are
-//! copied, and any other file once it is published, together with all packs before it. So no version has an index
-//! without its packs. Locks make no version.
+//! Each repository is a stored name with the layout of a local repository, so `get NAME` yields a usable repository. A
+//! pack is acknowledged once its chunks are replicated. Any other file is acknowledged once it is published, together
+//! with all earlier packs, so no version contains an index without its packs. Lock files do not create versions.
 
 use aws_lc_rs::digest::SHA256;
 use axum::{
@@ -59,7 +59,8 @@ async fn serve(State(server): State<ResticServer>, request: Request) -> HttpResu
     outcome.map_err(|why| if why.status == StatusCode::CONFLICT { lasting(why) } else { why })
 }
 
-/// Gives a refusal a status at which restic stops. It repeats all but 401, 403, 404, 416 and 507 for fifteen minutes.
+/// Changes a failure's status to 403, so that restic gives up immediately. It retries every status except 401, 403,
+/// 404, 416 and 507 for fifteen minutes.
 fn lasting(why: HttpFailure) -> HttpFailure {
     HttpFailure { status: StatusCode::FORBIDDEN, ..why }
 }
@@ -87,7 +88,8 @@ async fn dispatch(server: &ResticServer, request: &Parts, body: &IncomingBody) -
         _ => return Err(malformed()),
     };
     let file: TreePath = file.into_iter().map(str::to_owned).collect();
-    // Every restic command begins with the configuration. Its other files never change.
+    // Ask the peers for a newer version only before writes and when the configuration is read, which every restic
+    // command does first. The other files never change.
     if file[0] == CONFIG || !matches!(request.method, Method::GET | Method::HEAD) {
         call.fs.refresh_name(name).await;
     }
@@ -105,7 +107,8 @@ fn not_found() -> HttpFailure {
 }
 
 impl ResticCall<'_> {
-    /// Refuses a name that has, or had, other content than a repository. An unused name is not found later.
+    /// Refuses a name that contains, or used to contain, anything other than a restic repository. An unused name
+    /// passes, and is reported as not found later.
     async fn check_access(&self) -> HttpResult<()> {
         match self.fs.is_open_to_restic(self.name).await {
             Ok(false) => Err(failure(
@@ -170,16 +173,17 @@ impl ResticCall<'_> {
 
     async fn save(&self, path: &[String]) -> HttpResult<()> {
         if path[0] == LOCKS {
-            // An unknown repository has no locks.
+            // Fail if the repository does not exist, so that no lock is created for it.
             self.fs.view(self.name).await?;
             return Ok(self.fs.lock_repository(self.name, &path[1], self.body.bytes(MAX_LOCK_BYTES).await?).await?);
         }
         let mut transaction = self.fs.begin_write(self.name, Author::Restic).await?;
-        // All other files are named after their hash, so that saving one again changes nothing.
+        // Every file except the configuration is named after its SHA-256. Verifying this ensures that saving a file
+        // again cannot change it.
         let digest = path.last().filter(|id| *id != CONFIG).map(|id| (&SHA256, id.clone()));
         let reader = self.body.reader(BodyClaims { digest, ..BodyClaims::default() });
         let file = transaction.stage(path, reader, None).await?;
-        // The name may have been replaced while the file arrived.
+        // Check again, because the name may have been replaced during the upload.
         self.check_access().await?;
         if path[0] == CONFIG {
             match self.lookup(path).await? {
@@ -200,7 +204,8 @@ impl ResticCall<'_> {
         if self.server.append_only && path[0] != LOCKS {
             return Err(failure(StatusCode::FORBIDDEN, "this machine is append-only: only locks can be deleted"));
         }
-        // A repeated request succeeds too. A lock among the files is one of an earlier release.
+        // Deleting a missing file succeeds, so that the request can be repeated. A lock that is stored as a file was
+        // written by an earlier release.
         if self.lookup(path).await?.is_some() {
             let mut transaction = self.fs.begin_write(self.name, Author::Restic).await?;
             transaction.remove(path);
@@ -210,7 +215,7 @@ impl ResticCall<'_> {
     }
 }
 
-/// Lists a directory, which is empty until it is made.
+/// Lists a directory. A directory that has not been created yet is listed as empty.
 async fn entries_of(view: &View, path: &[String]) -> HttpResult<Vec<FsEntry>> {
     match view.list(path).await {
         Err(FsError::NoFolder(_)) => Ok(Vec::new()),
@@ -218,7 +223,8 @@ async fn entries_of(view: &View, path: &[String]) -> HttpResult<Vec<FsEntry>> {
     }
 }
 
-/// A pack is published with the index that follows it.
+/// Returns the durability for a write to `path`. A pack is only journalled, and is published with the index that
+/// follows it.
 fn durability(path: &[String]) -> Durability {
     if path[0] == PACKS { Durability::Journal } else { Durability::Copies }
 }

@@ -1,4 +1,5 @@
-//! What the dashboard's own routes share: requests and answers in the JSON of the commands.
+//! Helpers for the dashboard's own routes, which use the same JSON conventions for requests, responses and errors as
+//! the commands.
 
 use axum::{
     Json,
@@ -18,7 +19,7 @@ use p2p_node_api::{
 use p2p_node_daemon::{error::Error, node::LocalNode};
 use serde::Serialize;
 
-/// An error that is answered as that of a command.
+/// An error that becomes the same JSON response as a command's error.
 pub(crate) struct JsonFailure(Error);
 
 impl<E: Into<Error>> From<E> for JsonFailure {
@@ -51,7 +52,7 @@ pub(crate) fn lines(items: impl IntoIterator<Item = impl Serialize>) -> Response
     ([(header::CONTENT_TYPE, "application/x-ndjson")], text).into_response()
 }
 
-/// Runs a command to its end.
+/// Runs a command to completion and collects its results.
 pub(crate) async fn collect_results<V: ApiCommand>(
     api: &ApiState<LocalNode>,
     command: V,

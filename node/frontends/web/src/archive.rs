@@ -101,8 +101,8 @@ impl TarStreamer {
     }
 }
 
-/// Encodes an entry's header, preceded by GNU's extension headers for a long path or link target. `tar::Builder` would
-/// read both as this system's paths, and so split a name at a backslash on Windows.
+/// Encodes an entry's header, preceded by GNU's extension headers for a long path or link target. `tar::Builder` is not
+/// used, because it interprets both as local paths, and would split a name at a backslash on Windows.
 pub fn header_bytes(mut header: Header, path: &str, target: &[u8]) -> Bytes {
     let mut bytes = Vec::new();
     let fields = header.as_old_mut();
@@ -116,7 +116,7 @@ pub fn header_bytes(mut header: Header, path: &str, target: &[u8]) -> Bytes {
             let mut extension = Header::new_gnu();
             extension.set_entry_type(kind);
             extension.set_mode(0o644);
-            // The text ends with a zero byte.
+            // The size includes a terminating zero byte.
             extension.set_size(text.len() as u64 + 1);
             bytes.extend(header_bytes(extension, "././@LongLink", b""));
             bytes.extend(text);

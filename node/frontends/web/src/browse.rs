@@ -1,4 +1,4 @@
-//! `/api/v1/browse`: a file, or one page of a folder's rows, sorted and searched.
+//! `/api/v1/browse`: describes a file, or returns one page of a folder's entries, sorted and filtered by a search.
 
 pub(crate) mod calendar;
 pub mod listing;
@@ -30,11 +30,11 @@ struct BrowsedRow {
     cid: String,
     size: u64,
     modified: Option<String>,
-    /// By the camera's clock, which has no zone.
+    /// When the photo or video was taken, by the camera's clock, which has no time zone.
     taken: Option<String>,
     picture: bool,
     video: bool,
-    /// The length of a video.
+    /// The length of a video in seconds.
     seconds: Option<u32>,
     /// The name of a Live Photo's video.
     motion: Option<String>,
@@ -44,7 +44,7 @@ struct BrowsedRow {
 struct BrowsedEntry {
     #[serde(flatten)]
     own: BrowsedRow,
-    /// Why this machine may not change it.
+    /// The reason why this machine may not change the entry, if it may not.
     refusal: Option<String>,
     total: usize,
     pictures: usize,
@@ -108,7 +108,7 @@ pub(crate) fn check_limit(rows: usize) -> Result<(), Error> {
     Ok(())
 }
 
-/// Returns the row that an entry has in its folder.
+/// Returns the row for the entry itself, as it appears in the listing of its parent folder.
 pub(crate) async fn own_row(ViewedEntry { view, path, mut entry }: ViewedEntry) -> FolderRow {
     if let Some((_, above)) = path.split_last() {
         view.date(above, std::slice::from_mut(&mut entry), false).await;

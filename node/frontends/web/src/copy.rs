@@ -1,4 +1,4 @@
-//! Stores a version under a new name, so that both sides of a conflict stay in view.
+//! Copies a version to a new stored name, so that the user can keep both sides of a conflict.
 
 use axum::{Router, extract::State, routing::post};
 use p2p_node_api::commands::receipt;

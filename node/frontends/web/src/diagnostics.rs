@@ -15,7 +15,7 @@ pub struct MachineInfo {
     pub log: LogBuffer,
     /// Whether restic may delete nothing but its locks.
     pub append_only: bool,
-    /// Whether other users of this machine can get the token. It then opens no path on the disk.
+    /// Whether other users of this machine can obtain the token. If so, the token does not grant access to local paths.
     pub has_other_users: bool,
 }
 

@@ -1,6 +1,7 @@
-//! Tells the dashboard which timeline of a name one of its addresses stands for.
+//! Resolves a dashboard URL to the timeline of the stored name that it refers to.
 //!
-//! An address names a version that was current once. The catalogue's listing cannot say which row continues it.
+//! A URL identifies a version that was current at some point. The catalogue's listing alone does not show which of its
+//! entries descends from that version.
 
 use axum::{
     Extension, Router,
@@ -16,14 +17,14 @@ use p2p_node_vfs::Fs;
 use p2p_protocol::catalogue::{Publication, Timeline};
 use serde::{Deserialize, Serialize};
 
-/// Describes any retained version of a name.
+/// Identifies any retained version of a name.
 #[derive(Deserialize)]
 struct EntryQuery {
     name: String,
-    /// The end of its publisher's id.
+    /// A suffix of the peer id of the version's publisher.
     #[serde(default)]
     machine: String,
-    /// The end of its CID.
+    /// A suffix of the version's CID.
     #[serde(default)]
     cid: String,
     version: Option<u64>,
@@ -31,15 +32,17 @@ struct EntryQuery {
 
 #[derive(Serialize, Deserialize)]
 struct EntryTimeline {
-    /// Denotes the timeline in `history`, `rm` and uploads: `OWNER/NAME`, which no later namesake makes ambiguous.
+    /// The reference to the timeline for `history`, `rm` and uploads. It has the form `OWNER/NAME`, so it stays
+    /// unambiguous if another folder with the same name appears later.
     reference: String,
-    /// Denotes its current version in edits.
+    /// The reference to the timeline's current version, for edits.
     target: String,
-    /// A machine whose own this timeline is. If each publisher has another one, the reference is the CID.
+    /// A machine for which `MACHINE/NAME` resolves to this timeline. If there is none, `reference` is the current CID
+    /// instead.
     owner: Option<LabelledPeer>,
-    /// Whether this machine and this login may change it.
+    /// Whether this machine and this login may change the timeline.
     changeable: bool,
-    /// The current version, then those that were changed apart.
+    /// The current version, followed by any concurrent versions.
     heads: Vec<EntryHead>,
 }
 

@@ -59,7 +59,7 @@ struct LiveSnapshot {
     /// The storing peers, including this node, with their keyspace position and share, both from 0 to 1.
     ring: Vec<KeyspaceShare>,
     uploads: BTreeMap<String, ProgressReport>,
-    /// The uploads that wait for an answer.
+    /// The uploads that are waiting for the user to answer a question.
     questions: Vec<String>,
 }
 
@@ -88,7 +88,8 @@ async fn live(
                 () = api.stop.stopping.cancelled() => return,
                 _ = ticks.tick() => match take_snapshot(&api, &visitor, &jobs, &mut ring).await {
                     Ok(snapshot) if scope.sees_all() => event("glance", &snapshot),
-                    // Any of its texts may name another folder.
+                    // A login limited to some folders gets only the safety level, because any text in the snapshot may
+                    // name other folders.
                     Ok(snapshot) => event("level", &snapshot.status.safety.map(|safety| safety.level)),
                     Err(_) => return,
                 },

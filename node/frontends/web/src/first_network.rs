@@ -1,5 +1,7 @@
-//! The page of a machine that has no network yet. It is served at the dashboard's address, behind the same guard and
-//! with the same token, so the browser stays logged in when the daemon takes over.
+//! Serves the setup page on which a machine without a network creates or joins one.
+//!
+//! The page has the same address, access checks and token as the dashboard, so the browser stays logged in when the
+//! daemon takes over.
 
 use std::{sync::Arc, time::Duration};
 
@@ -21,27 +23,27 @@ use crate::{
     login, page,
 };
 
-/// The time that the last answer has to reach the browser.
+/// How long the last response may take to reach the browser when this server stops.
 const GRACE: Duration = Duration::from_secs(3);
 
-/// What a person has answered.
+/// The choices that the user has submitted on the setup page.
 pub struct NetworkChoice {
-    /// The network to join. Without one, a new one is wanted.
+    /// The network to join, or `None` to create a new network.
     pub joined: Option<SavedNetwork>,
     /// Whether the daemon is to start at each login.
     pub start_at_login: bool,
-    /// Takes the outcome. After an error the page asks again.
+    /// The channel for reporting whether the choice was applied. After an error, the page asks again.
     pub outcome: oneshot::Sender<Result<()>>,
 }
 
-/// What the page offers, and where its answers go.
+/// The options that the setup page offers, and the channel that receives the user's choices.
 #[derive(Clone)]
 pub struct NetworkQuestion {
     /// Whether a service can be installed.
     pub can_start_at_login: bool,
-    /// Why the daemon has not started after the answer.
+    /// The error that prevented the daemon from starting after the user's choice, if any.
     pub failure: Option<Error>,
-    /// Takes the answers.
+    /// The channel that receives the user's choices.
     pub choices: mpsc::Sender<NetworkChoice>,
 }
 
@@ -60,7 +62,7 @@ struct SentChoice {
     start_at_login: bool,
 }
 
-/// Serves the page until `stop.stopping`, or until it has been told of a failure.
+/// Serves the page until `stop.stopping` is cancelled, or until the page has fetched `question.failure`.
 #[boxed]
 pub async fn serve(
     listener: BoundHttpListener,

@@ -1,4 +1,5 @@
-//! The dashboard's questions on a [new machine](p2p_node_daemon::first_run). Role and folders have their usual routes.
+//! Routes for the dashboard's setup questions on a [new machine](p2p_node_daemon::first_run). The questions about the
+//! role and the folders use the ordinary routes.
 
 use std::{
     fs,
@@ -23,7 +24,7 @@ use crate::{
     folders::absolute,
 };
 
-/// A person waits for the size of a folder.
+/// Time limit for measuring the size of a folder, kept short because the user is waiting.
 const MEASURING_TIME: Duration = Duration::from_secs(2);
 
 #[derive(Deserialize)]
@@ -34,7 +35,7 @@ struct MeasuredFolder {
 #[derive(Serialize)]
 struct FolderBytes {
     bytes: u64,
-    /// Otherwise the folder has more.
+    /// Whether the whole folder was measured. If not, `bytes` is a lower bound.
     is_whole: bool,
 }
 
@@ -87,7 +88,8 @@ async fn size(State(node): State<LocalNode>, sent: SentQuery<MeasuredFolder>) ->
     Ok(lines([measured.map_err(|why| Error::failed(format!("The folder cannot be measured: {why}")))?]))
 }
 
-/// Follows no link. What cannot be read would not be stored either.
+/// Adds up the sizes of the files below `top`, without following symbolic links. Unreadable entries are ignored, since
+/// they would not be stored either.
 fn measure(top: PathBuf) -> FolderBytes {
     let began = Instant::now();
     let mut bytes = 0_u64;

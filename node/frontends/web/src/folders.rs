@@ -1,4 +1,5 @@
-//! Syncs, pauses and stops folders of this machine. Only a [local](crate::rights::Credential) browser gets here.
+//! Dashboard routes that list local folders, and start, pause and stop syncing them. They are only available to a
+//! [local](crate::rights::Credential) browser.
 
 use std::{io, path::PathBuf};
 
@@ -22,7 +23,8 @@ use serde::Deserialize;
 
 use crate::answer::{JsonAnswer, SentJson, SentQuery, json, lines, query};
 
-/// More than a person chooses from. The others can be typed.
+/// Maximum number of subfolders listed, more than anyone would choose from. The user can still type the path of any
+/// other.
 const MAX_LISTED: usize = 2000;
 
 #[derive(Deserialize)]
@@ -55,7 +57,7 @@ pub(crate) fn routes(api: ApiState<LocalNode>) -> Router {
         .with_state(api)
 }
 
-/// Reads a path as it is typed or pasted, where no shell expands `~` or takes quotes off.
+/// Parses a typed or pasted path, which must be absolute. Expands `~` and strips quotes, because no shell has done so.
 pub(crate) fn absolute(typed: &str) -> Result<PathBuf> {
     let typed = typed.trim();
     let unquoted = ['"', '\''].into_iter().find_map(|quote| typed.strip_prefix(quote)?.strip_suffix(quote));

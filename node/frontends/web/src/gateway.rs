@@ -1,6 +1,6 @@
-//! `/ipfs/CID/path`, following the IPFS path gateway and trustless gateway specifications
-//! (specs.ipfs.tech/http-gateways): files, directories and symlinks for browsers, blocks and CARs for verifying
-//! clients.
+//! IPFS HTTP gateway at `/ipfs/CID/path`, following the path gateway and trustless gateway specifications
+//! (specs.ipfs.tech/http-gateways). It serves files, directories and symlinks to browsers, and blocks and CARs to
+//! verifying clients.
 //!
 //! For [`Audience::Public`] the gateway has its own listener and allows cross-origin reads. On the dashboard's origin,
 //! whose pages can remove content, stored scripts and markup are never run or rendered, and `/content/REF` also accepts
@@ -48,7 +48,8 @@ use super::archive;
 const LISTING_CACHE_CONTROL: &str = "public, max-age=604800, stale-while-revalidate=2678400";
 /// File that is served instead of a listing if the directory contains it.
 const INDEX: &str = "index.html";
-/// Seconds after which a client should repeat a request that ended in 504: a machine that restarts is back by then.
+/// Seconds after which a client should retry a request that failed with 504. This is long enough for a machine to
+/// restart.
 const RETRY_SECONDS: u32 = 60;
 
 const BY_CID: &str = "/ipfs/{*path}";
@@ -128,7 +129,8 @@ async fn handle_request(
             Some(path) => (true, path),
             None => (false, uri.path().strip_prefix("/content/").unwrap_or_default()),
         };
-        // A service worker controls the directory of its script, which here would be the content of all CIDs.
+        // A service worker controls the directory that contains its script. For a script at `/ipfs/CID`, that would be
+        // all content.
         if !path.contains('/') && headers.contains_key("service-worker") {
             return Err(Error::usage("A service worker cannot be registered for all content")
                 .hint("put its script into a directory"));
@@ -217,7 +219,8 @@ impl Gateway {
             response = timed_out(response);
         }
         let headers = response.headers_mut();
-        // A caching proxy must not answer a request for a file with its block.
+        // The format depends on `Accept`, so a caching proxy must not answer a request for a file with the cached raw
+        // block.
         headers.insert(header::VARY, HeaderValue::from_static("Accept"));
         for (name, value) in [(PATH, path), (ROOTS, roots)] {
             headers.extend(HeaderValue::try_from(value).ok().map(|value| (name, value)));
@@ -226,7 +229,7 @@ impl Gateway {
             headers.entry(header::CONTENT_SECURITY_POLICY).or_insert(HeaderValue::from_static(SANDBOX));
         }
         let cache_control = match (immutable, public) {
-            // Plaintext stays out of the browser's cache on disk.
+            // Keep decrypted content out of the browser's disk cache.
             _ if decrypts => "no-store",
             (true, true) => "public, max-age=29030400, immutable",
             (true, false) => "private, max-age=29030400, immutable",

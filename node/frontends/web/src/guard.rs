@@ -1,12 +1,14 @@
-//! Access control and security headers of the dashboard.
+//! Access control and security headers for the dashboard.
 //!
-//! Any page open in the user's browser can send requests to the loopback, and an attacker's domain can resolve to it
-//! (DNS rebinding). So every request needs a Host of this machine, no foreign Origin, and the token. For WebDAV,
-//! Nextcloud's apps and restic, that front's password does instead of the token.
+//! Any page open in the user's browser can send requests to the loopback address, and an attacker's domain can resolve
+//! to it (DNS rebinding). Every request therefore needs the token and a `Host` header that names this machine, and must
+//! not have a foreign `Origin`. WebDAV clients, Nextcloud's apps and restic may send their frontend's password instead
+//! of the token.
 //!
-//! A Host is accepted if no remote attacker can serve a page under it: an IP address, `localhost` and, when listening
+//! A `Host` is accepted if no remote attacker can serve a page under it: an IP address, `localhost` and, when listening
 //! beyond the loopback, the machine's dotless name with or without `.local` (RFC 6762). Other names must be configured
-//! or be in the certificate: a third party controls their DNS, and the host name may come from an untrusted DHCP server.
+//! or be in the certificate, because a third party controls their DNS, and the host name may come from an untrusted
+//! DHCP server.
 
 use std::{
     io,
@@ -57,9 +59,9 @@ use crate::{
 pub(super) const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; media-src 'self'; \
                       connect-src 'self'; frame-src 'self'; manifest-src 'self'; \
                       base-uri 'none'; form-action 'none'; frame-ancestors 'self'";
-/// Browsers take a cookie with this prefix only over TLS, so no plain page can replace it.
+/// Browsers accept a cookie with this prefix only over TLS, so a page served over plain HTTP cannot overwrite it.
 const SECURE_PREFIX: &str = "__Host-";
-/// Headers by which a proxy says that the browser is elsewhere.
+/// Headers whose presence shows that a request came through a proxy, so that the browser may be on another machine.
 const PROXY_HEADERS: [&str; 5] = ["forwarded", "via", "x-forwarded-for", "x-forwarded-host", "x-real-ip"];
 
 /// Host names under which the dashboard may be reached, besides its IP addresses.
@@ -78,7 +80,7 @@ impl DashboardNames {
     }
 }
 
-/// A front whose clients know only a user name and a password.
+/// A frontend whose clients can only authenticate with a user name and a password.
 #[derive(Clone, Copy)]
 pub enum PasswordFrontend {
     Drive,
@@ -97,7 +99,7 @@ impl PasswordFrontend {
 
 /// Checks the token, Host and Origin of dashboard requests.
 pub struct DashboardGuard {
-    /// The token at the start, which counts until `replaced` has another.
+    /// The token at start-up. It is valid until `replaced` holds a new token.
     first: DashboardAccess,
     replaced: ReplacedAccess,
     /// Cookie name. It includes the port, because browsers share cookies across ports.
@@ -105,7 +107,7 @@ pub struct DashboardGuard {
     listen_ip: IpAddr,
     logins: Option<Arc<DeviceLogins>>,
     browser_codes: BrowserCodes,
-    /// As [`MachineInfo::has_other_users`](crate::MachineInfo::has_other_users).
+    /// See [`MachineInfo::has_other_users`](crate::MachineInfo::has_other_users).
     has_other_users: bool,
     names: DashboardNames,
     https: Option<Arc<HttpsCertificate>>,
@@ -128,7 +130,8 @@ impl DashboardGuard {
         }
     }
 
-    /// Guards the page of a machine that has no node yet, and whose token only its user can read.
+    /// Creates the guard for the setup page, which is served before a node exists. At that point only the machine's own
+    /// user can read the token.
     pub(super) fn before_first_start(access: DashboardAccess, address: SocketAddr) -> Self {
         Self {
             has_other_users: false,
@@ -148,10 +151,11 @@ impl DashboardGuard {
         }
     }
 
-    /// Says what `secret` is to a request for `front`, or for the dashboard.
+    /// Returns which credential `secret` is: the token, or the password of the frontend `front`. For the dashboard,
+    /// `front` is `None` and only the token is recognised.
     fn recognise(&self, secret: &[u8], front: Option<PasswordFrontend>) -> Option<Credential> {
         let access = self.access();
-        // Hashes compare in constant time.
+        // Compare hashes, because `blake3::Hash` compares in constant time.
         let is = |known: &str| blake3::hash(known.as_bytes()) == blake3::hash(secret);
         if is(&access.token) {
             return Some(Credential::Token);
@@ -169,7 +173,8 @@ impl DashboardGuard {
         authorised.or_else(|| self.recognise(self.cookie(headers)?.as_bytes(), None))
     }
 
-    /// A browser that logged in before HTTPS was on has only the plain one.
+    /// Returns the value of the login cookie. Falls back to the name without the secure prefix, which is all that a
+    /// browser has if it logged in before HTTPS was enabled.
     fn cookie<'a>(&self, headers: &'a HeaderMap) -> Option<&'a str> {
         cookie_named(headers, &format!("{SECURE_PREFIX}{}", self.cookie))
             .or_else(|| cookie_named(headers, &self.cookie))
@@ -183,7 +188,8 @@ impl DashboardGuard {
         connection: &Extensions,
     ) -> AppendHeaders<Vec<(HeaderName, String)>> {
         let is_tls = connection.get::<OverTls>().is_some();
-        // A proxy that replaces the Host names the browser's scheme. A false claim only restricts the sender's cookie.
+        // A proxy that rewrites `Host` reports the browser's scheme in `X-Forwarded-Proto`. Trusting that header is
+        // safe, because a false value only restricts the sender's own cookie.
         let secure =
             if is_tls || is_forwarded_https(headers) || self.is_secure(host(headers)) { "; Secure" } else { "" };
         let prefix = if is_tls { SECURE_PREFIX } else { "" };
@@ -191,14 +197,15 @@ impl DashboardGuard {
         let mut cookies = vec![format!(
             "{prefix}{name}={secret}; HttpOnly; SameSite=Strict; Path=/; Max-Age={LOGIN_SECONDS}{secure}"
         )];
-        // An old bookmark would send the plain one in the clear.
+        // Delete the cookie from plain HTTP, which the browser would otherwise send unencrypted when an old bookmark is
+        // opened.
         if is_tls && connection.get() == Some(&Caller::Other) && cookie_named(headers, name).is_some() {
             cookies.push(format!("{name}=; Path=/; Max-Age=0"));
         }
         AppendHeaders(cookies.into_iter().map(|cookie| (header::SET_COOKIE, cookie)).collect())
     }
 
-    /// Returns whether a secret opens the drive and nothing else.
+    /// Returns whether `secret` is a password that grants access only to the WebDAV drive.
     pub(super) fn is_drive_password(&self, secret: &str) -> bool {
         let of_device =
             |logins: &Arc<DeviceLogins>| logins.recognise(self.access().login_salt(), secret, LoginKind::Drive);
@@ -221,7 +228,7 @@ impl DashboardGuard {
         self.recognise(secret.as_bytes(), None).is_some()
     }
 
-    /// Exchanges a single-use code of `open` for the token.
+    /// Exchanges a single-use code from the `open` command for the token.
     pub(super) fn redeem_browser_code(&self, code: &str) -> Option<String> {
         let token = self.access().token;
         self.browser_codes.redeem(&token, code).then(|| token.to_string())
@@ -236,7 +243,7 @@ impl DashboardGuard {
         }
     }
 
-    /// Trades a code for the secret of a device. Blocks.
+    /// Exchanges a login code for the secret of a new device login. Blocks.
     pub(super) fn redeem(&self, code: &str, label: String) -> Option<String> {
         self.logins.as_ref()?.redeem(self.access().login_salt(), code, label)
     }
@@ -245,7 +252,7 @@ impl DashboardGuard {
         self.replaced.borrow().as_ref().unwrap_or(&self.first).clone()
     }
 
-    /// Returns who has sent a request, if it has a valid secret.
+    /// Identifies the sender of a request. Returns `None` if the request has no valid secret.
     fn visitor(&self, request: &Request, front: Option<PasswordFrontend>) -> Option<Visitor> {
         let credential = match self.authenticate(request.headers(), front) {
             None => return self.device(request.headers(), front),
@@ -256,7 +263,7 @@ impl DashboardGuard {
         Some(Visitor { credential, login: None })
     }
 
-    /// Looks for a device's own cookie, or on the drive for its own password.
+    /// Identifies a device by its login cookie or, for the WebDAV drive, by its own password.
     fn device(&self, headers: &HeaderMap, front: Option<PasswordFrontend>) -> Option<Visitor> {
         let (kind, secret) = match front {
             None => (LoginKind::Browser, self.cookie(headers)?.to_owned()),
@@ -276,8 +283,8 @@ impl DashboardGuard {
         Some(Visitor { credential, login: Some(login) })
     }
 
-    /// Whether a request comes from this machine. A proxy connects from the loopback too, and need not say that it is
-    /// one, so any configured origin rules that out.
+    /// Whether a request comes from a browser on this machine. Always `false` if any origin is configured, because a
+    /// proxy also connects from the loopback address and need not identify itself.
     fn is_local(&self, request: &Request) -> bool {
         let has_proxy =
             !self.names.origins.is_empty() || PROXY_HEADERS.iter().any(|name| request.headers().contains_key(*name));
@@ -328,8 +335,9 @@ impl DashboardGuard {
     }
 }
 
-/// Returns the secret in `Authorization`. Browsers send a Basic password (RFC 7617) by themselves, so it opens neither
-/// the page nor the commands. Any user name goes with it.
+/// Returns the secret in the `Authorization` header. Basic authentication (RFC 7617) is accepted only for the password
+/// frontends, not for the dashboard or the commands, because browsers resend it automatically. The user name is
+/// ignored.
 fn sent_secret(headers: &HeaderMap, front: Option<PasswordFrontend>) -> Option<Vec<u8>> {
     let (scheme, value) = headers.get(header::AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
     if scheme.eq_ignore_ascii_case("bearer") {
@@ -359,10 +367,11 @@ pub(super) async fn check(State(guard): State<Arc<DashboardGuard>>, request: Req
     } else if !headers.get_all(header::ORIGIN).iter().all(own_origin) {
         forbidden("requests from other sites are not allowed")
     } else if request.method() == Method::OPTIONS && path == "/" {
-        // Explorer asks this first, and without a password.
+        // Windows Explorer sends this request first, without a password.
         p2p_node_dav::capabilities()
     } else if path == "/" && ClientKind::of(headers) == ClientKind::Desktop {
-        // It takes a demand for a password here for a proxy's, and would not offer the login page.
+        // Nextcloud's desktop client would mistake a 401 here for a proxy's authentication, and would not offer the
+        // login page.
         StatusCode::NO_CONTENT.into_response()
     } else if accepted_credentials(&request).contains(&Credential::Nothing) {
         next.run(request).await
@@ -377,7 +386,7 @@ pub(super) async fn check(State(guard): State<Arc<DashboardGuard>>, request: Req
         (header::CACHE_CONTROL, "no-store"),
         (HeaderName::from_static("cross-origin-resource-policy"), "same-origin"),
         (HeaderName::from_static("cross-origin-opener-policy"), "same-origin"),
-        // Without it nginx holds live updates back until its buffer is full.
+        // Without this header, nginx holds back live updates until its buffer is full.
         (HeaderName::from_static("x-accel-buffering"), "no"),
     ] {
         headers.entry(name).or_insert(HeaderValue::from_static(value));
@@ -405,9 +414,9 @@ fn refusal(accepted: &[Credential]) -> Response {
     }
 }
 
-/// Serves a request if it has a secret for its route, and for as long as that secret holds.
+/// Serves a request if its secret grants access to the route, and aborts the response if the secret is revoked.
 async fn serve_authorised(guard: Arc<DashboardGuard>, mut request: Request, next: Next) -> Response {
-    // Subscribed before the check, so that no replacement falls between the two.
+    // Subscribe before authenticating, so that a token replacement just after the check is not missed.
     let mut replaced = guard.replaced.subscribe();
     let front = PasswordFrontend::serving(request.uri().path());
     let Some(visitor) = guard.visitor(&request, front) else {
@@ -429,7 +438,8 @@ async fn serve_authorised(guard: Arc<DashboardGuard>, mut request: Request, next
     // Each visit renews the cookie, so that a login in use does not expire.
     let cookie = if request.uri().path() == "/" { guard.cookie(request.headers()) } else { None };
     let renewal = cookie.map(|secret| guard.set_cookie(secret, request.headers(), request.extensions()));
-    // A lock-out ends the token that has asked for it. That takes the recovery code, and its answer has no secret.
+    // A lock-out replaces the token that requested it, so these requests must be allowed to finish. This is safe,
+    // because a lock-out needs the recovery code and its response contains no secret.
     let outlasts_token = matches!(request.uri().path(), "/api/v1/network/rotate" | "/api/v1/remedy");
     let token_changes = (visitor.login.is_none() && !outlasts_token).then(|| replaced.clone());
     let revoked = async move {
@@ -440,14 +450,15 @@ async fn serve_authorised(guard: Arc<DashboardGuard>, mut request: Request, next
         }
     };
     let answer = run_until(revoked, next.run(request).map(Ok)).await;
-    // An answer that is ready in the same moment as a new token may have the new join code.
+    // Check again for a replaced token. A response that became ready at the same moment may contain the new join code.
     if token_changes.is_some_and(|changes| changes.has_changed().unwrap_or(false)) {
         return unauthorised(front);
     }
     answer.map_or_else(|| unauthorised(front), |answer| (renewal, answer).into_response())
 }
 
-/// Ends a request, or breaks its answer off, when its secret is `revoked`. Live updates would go on for ever otherwise.
+/// Runs a request until `revoked` resolves, and then cancels it or aborts its response body. Otherwise a stream of live
+/// updates would continue for ever after its secret was revoked.
 pub(super) async fn run_until(
     revoked: impl Future<Output = ()> + Send + 'static,
     answering: impl Future<Output = HttpResult>,
@@ -486,7 +497,8 @@ fn unauthorised(front: Option<PasswordFrontend>) -> Response {
     ([(header::WWW_AUTHENTICATE, challenge)], failure(StatusCode::UNAUTHORIZED, why)).into_response()
 }
 
-/// Serves `/PREFIX/dav/…` and `/PREFIX/restic/…`, which match no route, for a proxy that leaves its prefix in the path.
+/// Strips the prefix from `/PREFIX/dav/…` and `/PREFIX/restic/…`, which match no route. This supports proxies that
+/// leave their prefix in the path.
 pub(super) async fn strip_proxy_prefix(mut request: Request) -> Request {
     let (path, whole) = (request.uri().path(), request.uri().path_and_query().map_or("", |whole| whole.as_str()));
     let is_frontend = |rest: &str| matches!(rest.split('/').nth(1), Some("dav" | "remote.php" | "restic"));

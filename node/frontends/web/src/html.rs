@@ -1,4 +1,4 @@
-//! Puts users' text into HTML and into addresses, and frames the pages that need no login.
+//! Escapes text for HTML and URLs, and provides the layout of the pages that need no login.
 
 use axum::{
     http::StatusCode,
@@ -39,7 +39,7 @@ pub(crate) fn document(title: &str, body: &str) -> Response {
     .into_response()
 }
 
-/// Returns a page that says one thing. `advice` is HTML.
+/// Returns a page that shows a single message. `advice` is HTML, and is not escaped.
 pub(crate) fn notice(status: StatusCode, title: &str, advice: &str) -> Response {
     let body = format!("<main class=notice><h1>{}</h1>{advice}</main>", escape_html(title));
     (status, document(title, &body)).into_response()

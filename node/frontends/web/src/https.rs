@@ -1,6 +1,8 @@
-//! Turns other machines away from plain HTTP while HTTPS is on, and hands out the authority of an own certificate.
+//! Redirects or refuses plain HTTP from other machines while HTTPS is enabled, and serves the CA certificate if the
+//! machine has generated its own.
 //!
-//! No HSTS is sent and no redirect is permanent: both would outlast the setting, and HSTS binds all ports of a host.
+//! No HSTS header is sent and redirects are temporary, because browsers would remember both after HTTPS is disabled.
+//! HSTS would also apply to every port of the host.
 
 use std::sync::Arc;
 
@@ -23,7 +25,7 @@ use crate::{guard::host, login::wants_page};
 #[derive(Clone)]
 struct HttpsRule {
     https: Arc<HttpsCertificate>,
-    /// A proxy on another machine speaks plain HTTP for these.
+    /// Origins that may use plain HTTP, because a reverse proxy on another machine serves them.
     proxied: Arc<[HttpOrigin]>,
 }
 
@@ -58,7 +60,8 @@ async fn check(State(rule): State<HttpsRule>, request: Request, next: Next) -> R
             Redirect::temporary(&format!("https://{}:{}{path}", host.host(), host.port_u16().unwrap_or(80)))
                 .into_response()
         }
-        // A program that followed a redirect would send its password in the clear each time.
+        // Programs get an error instead of a redirect, because they would keep sending their password over plain HTTP
+        // before following it.
         _ => failure(StatusCode::FORBIDDEN, "this address needs HTTPS: start it with https://").into_response(),
     }
 }

@@ -1,10 +1,10 @@
-//! HTTP over TCP: the dashboard, the commands as plain JSON, and content.
+//! The HTTP servers on TCP: the dashboard, the commands as plain JSON, and stored content.
 //!
-//! On the dashboard's listener, [`rights`] says what needs the [token](p2p_node_daemon::identity::web), a password or a
-//! phone's [`session`]; [`guard`] has the other checks. The commands are
-//! offered too, except those that access files by path: browsers send files through [`upload`]. [`gateway`] serves
-//! files, [`browse`] the rows of folders, [`events`] changes, and [`page`] the static files. WebDAV, restic and the routes
-//! for [`nextcloud`]'s apps share the listener.
+//! On the dashboard's listener, [`rights`] defines which routes need the [token](p2p_node_daemon::identity::web), a
+//! password or a phone's [`session`], and [`guard`] performs the other checks. The listener also offers the commands,
+//! except those that access files by path; browsers send files through [`upload`] instead. [`gateway`] serves files,
+//! [`browse`] folder listings, [`events`] live updates, and [`page`] the static files. WebDAV, restic and the routes
+//! for [`nextcloud`]'s apps share the same listener.
 
 mod answer;
 mod archive;
@@ -90,7 +90,7 @@ pub async fn serve_shares(
     grace: Duration,
 ) {
     node.serve_shares_at(listener.address());
-    // No friend's browser trusts this machine's own certificate.
+    // Do not use a self-generated certificate for share links, because the recipients' browsers would not trust it.
     let certificate = node.https().filter(|https| !https.is_own());
     let router = share::routes(ApiState { node: node.clone(), stop: stop.clone() });
     let router = https::require(router, certificate, Vec::from_iter(origin));
@@ -120,7 +120,7 @@ pub async fn serve(
     accept_loop(listener, router, stop, grace).await;
 }
 
-/// Returns all that the dashboard's listener at `address` serves, behind its guard.
+/// Builds the router for the dashboard's listener at `address`, including its access checks.
 pub fn router(
     address: SocketAddr,
     (web, names): (&DashboardAccess, DashboardNames),
@@ -166,7 +166,8 @@ pub fn router(
         .fallback(|| async { (StatusCode::NOT_FOUND, "not found\n") })
         .layer(middleware::from_fn_with_state(api.clone(), limited::confine))
         .layer(middleware::from_fn_with_state(guard, guard::check));
-    // The second routing comes before the guard, which thus sees the path that is served.
+    // Unmatched requests are routed again with the proxy prefix stripped. This happens before the guard runs, so the
+    // guard checks the path that is actually served.
     let prefixed =
         Router::new().fallback_service(routes.clone()).layer(middleware::map_request(guard::strip_proxy_prefix));
     https::require(routes.merge(share::routes(api)).fallback_service(prefixed), certificate.as_ref(), proxied)

@@ -1,7 +1,8 @@
-//! Serves a login that is limited to some names, to their current files, or by a quota (law 19).
+//! Enforces the limits of a login that is restricted to certain stored folders, to their current files, or by a quota.
 //!
-//! Each reference in its requests must stay within them, and each list is cut down to them. A route that is not named
-//! here is closed to it. Requests are taken apart without `..`, so that a new field does not compile unchecked.
+//! Every reference in such a login's requests must lie within its folders, and every listing is filtered to them.
+//! Routes that are not named in this module are refused. Requests are destructured without `..`, so that a new field
+//! fails to compile until it is checked here.
 
 use axum::{
     RequestExt as _,
@@ -44,8 +45,8 @@ use crate::{
     page,
 };
 
-/// These show no file, or take the [`LoginScope`] from the request themselves, and write through
-/// [`LocalNode::for_login`].
+/// Routes that need no check here. They either expose no files, or enforce the request's [`LoginScope`] themselves and
+/// write through [`LocalNode::for_login`].
 const SELF_CHECKING: &[&str] = &[
     "/",
     "/dav",
@@ -81,7 +82,8 @@ struct LimitedLogin {
     scope: LoginScope,
 }
 
-/// Runs after the guard, which gives a scope to each request that needs a secret.
+/// Middleware that confines a limited login to its scope. It must run after the guard, which attaches a scope to every
+/// authenticated request.
 pub(crate) async fn confine(State(api): State<ApiState<LocalNode>>, request: Request, next: Next) -> JsonAnswer {
     match request.extensions().get::<LoginScope>().cloned() {
         Some(scope) if !scope.sees_all() => {
@@ -92,7 +94,8 @@ pub(crate) async fn confine(State(api): State<ApiState<LocalNode>>, request: Req
     }
 }
 
-/// Returns whether a login sees a line of the catalogue. Unnamed content is listed under a label, which may equal a name.
+/// Returns whether a login may see a catalogue entry. The CID is checked too, because unnamed content is listed under a
+/// label, which may equal one of the login's names.
 pub(crate) fn sees_line(scope: &LoginScope, fs: &Fs, name: &str, cid: &str) -> bool {
     scope.sees_all() || scope.sees(name) && fs.named(name).versions().any(|version| version.root.to_string() == cid)
 }
@@ -171,7 +174,7 @@ impl LimitedLogin {
         Ok(())
     }
 
-    /// Runs a command that touches nothing but its `references`.
+    /// Runs a command that accesses only its `references`, after checking that they are within the login's scope.
     async fn run<V: ApiCommand>(self, request: Request, references: fn(&V) -> Vec<&String>) -> Result<Response> {
         let command = read_command(request).await?;
         self.check(references(&command)).await?;
@@ -193,7 +196,8 @@ impl LimitedLogin {
         Ok(run_command(self.api, command).await)
     }
 
-    /// Other names are not searched at all: their matches would use up the limit, and so show that they exist.
+    /// Runs `find` in the login's own folders only. Filtering the results afterwards would let hidden matches use up
+    /// the limit, which would reveal that they exist.
     async fn find(self, command: FindRequest) -> Result<Response> {
         let FindRequest { reference, text: _, limit: _, removed } = &command;
         if *removed && self.scope.current_only {
@@ -204,7 +208,8 @@ impl LimitedLogin {
         Ok(stream_response(&self.api, found, false).await)
     }
 
-    /// Starts a command that lists all names. Its errors lose their text, which may be about any of them.
+    /// Starts a command that lists all names. Error messages are replaced with a generic one, because they may mention
+    /// names outside the login's scope.
     fn list<V: ApiCommand>(&self, command: V) -> ResponseStream<V::Answer> {
         let all = start_command(&self.api, command, CommandContext { progress: Default::default(), content: None });
         all.map_err(|why| Error::new(why.kind, "Part of this list cannot be read right now")).boxed()
@@ -223,7 +228,8 @@ impl LimitedLogin {
         Ok(stream_response(&api, seen.boxed(), V::UNTIL_STOPPED).await)
     }
 
-    /// The page reads the size and date of a name from its history.
+    /// Answers `history` with only the current version, for a login that may not see older versions. The dashboard
+    /// needs this to show a name's size and date.
     async fn current_version(self, HistoryRequest { reference, brief: _ }: HistoryRequest) -> Result<Response> {
         self.check(vec![&reference]).await?;
         if self.fs().is_path(&reference) {

@@ -26,7 +26,7 @@ const PORT: u16 = 4280;
 /// How long a client may go without reading before it is disconnected.
 pub const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The type of the record that opens a TLS connection (RFC 8446, 5.1). No method of HTTP starts with it.
+/// The first byte of a TLS connection: the handshake record type (RFC 8446, 5.1). No HTTP method starts with this byte.
 const TLS_HANDSHAKE: u8 = 22;
 
 /// Interval between attempts to bind an unavailable address.
@@ -89,11 +89,11 @@ impl BoundHttpListener {
     }
 }
 
-/// Binds the dashboard at the configured address, or else on the loopback at the previous, the default or any free
-/// port.
+/// Binds the dashboard to the configured address. Without one, binds to the loopback address, trying the previous port,
+/// then the default port, then any free port.
 ///
 /// # Errors
-/// As [`listen_at`].
+/// Fails in the same cases as [`listen_at`].
 #[boxed]
 pub async fn listen(
     configured: Option<ListenSetting>,

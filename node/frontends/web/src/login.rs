@@ -1,4 +1,4 @@
-//! `/login`, and the pages for a person who is not logged in.
+//! Handles `/login`, and serves the pages shown to a user who is not logged in.
 
 use std::sync::Arc;
 
@@ -14,9 +14,11 @@ use sha2::{Digest as _, Sha256};
 
 use crate::{guard::DashboardGuard, html::notice, session::device_label};
 
-/// It leaves no secret in the history. A chat's preview of the link runs no script, and so does not use the login.
+/// The script that continues to the dashboard. `location.replace` keeps the link's secret out of the browser history. A
+/// chat app's link preview runs no scripts, so it does not use the login.
 const GO_ON: &str = "location.replace('/')";
-/// A browser that comes from another site or app withholds its cookie, and sends it with this link.
+/// A link to the dashboard. A browser that arrives from another site or app withholds its `SameSite` cookie, but sends
+/// it when this link is followed.
 const OPEN_BUTTON: &str = "<p><a class=\"button primary\" href=\"/\">Open the files</a></p>";
 
 #[derive(Deserialize)]
@@ -27,12 +29,13 @@ pub(super) enum LoginQuery {
     Device { code: String },
 }
 
-/// Returns whether a request is a browser's for a page.
+/// Returns whether a request comes from a browser that expects an HTML page.
 pub(super) fn wants_page(headers: &HeaderMap) -> bool {
     header_text(headers, "accept").is_some_and(|types| types.contains("text/html"))
 }
 
-/// Stores a link's secret in a cookie and goes on, to keep it out of the address bar and history.
+/// Stores the secret from a login link in a cookie and forwards to the dashboard, which keeps the secret out of the
+/// address bar and history.
 pub(super) async fn follow_link(
     State(guard): State<Arc<DashboardGuard>>,
     Query(query): Query<LoginQuery>,
@@ -61,7 +64,8 @@ pub(super) async fn follow_link(
         }
     };
     let cookie = guard.set_cookie(&secret, &headers, &connection);
-    // A redirect would still count as coming from the other site. Over plain HTTP, browsers do not say where they were.
+    // If the browser may have come from another site, serve a page instead of a redirect, which would still count as
+    // cross-site and omit the cookie. Over plain HTTP, browsers do not send `Sec-Fetch-Site`.
     let may_be_foreign = !matches!(header_text(&headers, "sec-fetch-site"), Some("none" | "same-origin"));
     if may_be_foreign && wants_page(&headers) {
         let advice = format!("{OPEN_BUTTON}<script>{GO_ON}</script>");

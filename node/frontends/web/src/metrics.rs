@@ -112,7 +112,7 @@ impl MetricsWriter<'_> {
     ) -> fmt::Result {
         let name = format!("{PREFIX}_{name}");
         let mut encoder = self.0.encode_descriptor(&name, help, None, ConstGauge::new(0_i64).metric_type())?;
-        // The library writes the value of a label as it is.
+        // The metrics library does not escape label values.
         let escaped = |text: &str| text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
         for backup in backups {
             let labels = [("backup", escaped(&backup.name)), ("writer", escaped(&backup.label))];

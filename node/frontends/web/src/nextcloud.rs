@@ -1,5 +1,5 @@
-//! What Nextcloud's apps ask beside WebDAV: what the server is, who they are, a [`login_flow`], [`previews`], and
-//! [`direct`] links for streaming.
+//! The endpoints that Nextcloud's apps need in addition to WebDAV: server status and capabilities, user information,
+//! the [`login_flow`], [`previews`], and [`direct`] links for streaming.
 
 mod direct;
 mod login_flow;
@@ -27,18 +27,19 @@ use serde_json::{Value, json};
 
 use crate::{guard::DashboardGuard, session::Visitor};
 
-/// The apps choose their requests by this number. From 33 on, they expect a `PUT` with `X-NC-WebDAV-Auto-Mkcol` to
-/// create missing folders, which is not implemented. `extendedSupport` stops Android's warning about an old release.
+/// The Nextcloud release that this server claims to be, which determines the requests that the apps send. From 33 on,
+/// they expect a `PUT` with `X-NC-WebDAV-Auto-Mkcol` to create missing folders, which is not implemented.
+/// `extendedSupport` suppresses Android's warning about an old release.
 const CLAIMED_RELEASE: u32 = 31;
 const PRODUCT: &str = "p2p-node";
-/// Stands for a quota without a limit.
+/// Nextcloud's value for an unlimited quota.
 const UNLIMITED: i64 = -3;
 const MAX_FORM_BYTES: usize = 4096;
 
 pub(crate) fn routes(api: ApiState<LocalNode>, guard: Arc<DashboardGuard>, state: Arc<NextcloudState>) -> Router {
     Router::new()
         .route("/status.php", get(status))
-        // Without this, Android takes the network for a captive portal and uploads nothing.
+        // Without this route, the Android app assumes that it is behind a captive portal and uploads nothing.
         .route("/index.php/204", get(StatusCode::NO_CONTENT))
         .route("/ocs/{version}/cloud/capabilities", get(capabilities))
         .route("/ocs/{version}/cloud/user", get(user))
@@ -52,7 +53,8 @@ fn form_field(form: &[u8], wanted: &str) -> Option<String> {
     Some(url::form_urlencoded::parse(form).find(|(name, _)| name == wanted)?.1.trim().to_ascii_lowercase())
 }
 
-/// The response is the same for a missing file and for another login's, because anyone can compute an id.
+/// Returns the error for both a missing file and a file that the login may not read. They must look the same, because
+/// anyone can compute a file's id from its path.
 fn no_such_file() -> HttpFailure {
     failure(StatusCode::NOT_FOUND, "there is no such file")
 }
@@ -104,17 +106,17 @@ async fn capabilities(Path(version): Path<String>) -> Result<Json<Value>, Status
             "core": { "pollinterval": 60, "webdav-root": "remote.php/webdav" },
             "dav": { "chunking": "1.0" },
             "files": { "bigfilechunking": true },
-            // The desktop client takes silence for a yes.
+            // Sharing must be disabled explicitly, because the desktop client assumes that it is enabled by default.
             "files_sharing": { "api_enabled": false, "resharing": false },
             "checksums": { "supportedTypes": ["SHA1"], "preferredUploadType": "SHA1" },
-            // Otherwise the edit that loses a conflict stays on the laptop alone.
+            // Make clients upload their conflict copies. Otherwise the losing edit would exist only on the client.
             "uploadConflictFiles": true,
         },
     });
     envelope(&version, &data)
 }
 
-/// Returns the user name of a request, if every app can put it into an address as it is.
+/// Returns the user name of a request, if it has only characters that every app can put in a URL without encoding.
 fn plain_user(headers: &HeaderMap) -> Option<String> {
     let (_, encoded) = header_text(headers, "authorization")?.split_once(' ')?;
     let pair = String::from_utf8(BASE64_STANDARD.decode(encoded).ok()?).ok()?;
@@ -130,7 +132,8 @@ async fn user(
     headers: HeaderMap,
 ) -> Result<Json<Value>, StatusCode> {
     let id = plain_user(&headers).unwrap_or_else(|| ANY_USER.to_owned());
-    // A client writes this into the names of its conflict copies.
+    // Clients put the display name in the file names of conflict copies, so characters that are unsafe there are
+    // replaced.
     let label = visitor.login.as_ref().map_or(&id, |login| &login.label);
     let label = label.replace(['/', '\\', '<', '>', ':', '"', '|', '?', '*', '(', ')'], "_");
     let space = node.space_for(visitor.login.as_ref()).unwrap_or_else(|| node.status().network_space());

@@ -1,4 +1,5 @@
-//! The dashboard's static files, embedded from `page/` as they are. There is no external resource.
+//! Serves the dashboard's static files, which are embedded unmodified from `page/`. The dashboard loads no external
+//! resources.
 
 use axum::{
     Router,
@@ -19,14 +20,14 @@ pub(crate) const FIRST_NETWORK: &str = include_str!("page/first-network.html");
 pub const ICON: &str = include_str!("page/icon.svg");
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 
-/// Returns whether `route` is that of one of these files.
+/// Returns whether `route` serves one of the embedded files.
 pub(super) fn is_file(route: &str) -> bool {
     let Some((folder, file)) = route.rsplit_once('/') else { return false };
     (folder.is_empty() || folder.starts_with("/scripts/")) && FILES.iter().any(|(name, _)| *name == file)
 }
 
-/// Returns a page and its content security policy. Its style sheets and icon are inlined, which saves a fifth of the
-/// time to first paint, and its scripts are those in the folder `scripts`.
+/// Returns the HTML of a page and its content security policy. Style sheets and the icon are inlined, which cuts the
+/// time to first paint by a fifth. Script URLs are rewritten to lie under the path `scripts`.
 pub fn html(source: &str, scripts: &str) -> (String, String) {
     let mut page = source.replace("<img src=\"/icon.svg\" alt=\"\">", ICON);
     let mut styles = "style-src 'self'".to_owned();
@@ -37,7 +38,8 @@ pub fn html(source: &str, scripts: &str) -> (String, String) {
             styles += &format!(" 'sha256-{}'", BASE64_STANDARD.encode(Sha256::digest(content)));
         } else if name.ends_with(".js") {
             page = page.replace(&format!("\"/{name}\""), &format!("\"{scripts}/{name}\""));
-            // A browser would find the modules in a round trip for each level of imports.
+            // Preload every module. Otherwise the browser would need one round trip for each level of imports to
+            // discover them.
             page = page.replace("</body>", &format!("<link rel=\"modulepreload\" href=\"{scripts}/{name}\"></body>"));
         }
     }
@@ -45,7 +47,8 @@ pub fn html(source: &str, scripts: &str) -> (String, String) {
 }
 
 pub(super) fn routes(source: &str) -> Router {
-    // The folder changes with any file, so that a browser need not ask again for each of the many modules.
+    // The scripts' path contains a hash of all files, so that browsers can cache the many modules without revalidating
+    // each.
     let mut hasher = blake3::Hasher::new();
     FILES.iter().for_each(|(_, content)| _ = hasher.update(content));
     let scripts = format!("/scripts/{}", &hasher.finalize().to_hex()[..16]);

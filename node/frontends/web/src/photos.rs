@@ -1,7 +1,7 @@
-//! `/api/v1/photos`: one page of the pictures and videos of all stored folders, the newest first.
+//! `/api/v1/photos`: returns one page of the pictures and videos of all stored folders, newest first.
 //!
-//! Each stored folder has its own [`scan`], and each request merges the scans of the folders that it may see. Nothing
-//! that is merged is retained. [`prepare`] does the slow work before a page asks.
+//! Each stored folder has its own [`scan`]. Each request merges the scans of the folders that its login may see, and
+//! the merged list is not cached. [`prepare`] does the slow work in advance.
 
 mod prepare;
 mod scan;
@@ -42,7 +42,7 @@ use crate::{
     thumbnails::missing_programs,
 };
 
-/// Stored folders in one answer: those that were changed last.
+/// Maximum number of stored folders included in a response. The most recently changed folders are included.
 const MAX_NAMES: usize = 1000;
 /// How long the scans stay in memory after the last request.
 const IDLE_TIME: Duration = Duration::from_secs(120);
@@ -52,11 +52,11 @@ const IDLE_TIME: Duration = Duration::from_secs(120);
 struct PhotosQuery {
     offset: usize,
     limit: usize,
-    /// The reference of a photo whose position is wanted.
+    /// The reference of a photo whose position in the list is requested.
     find: Option<String>,
     search: String,
     month_names: String,
-    /// Whether equal files are one entry.
+    /// Whether files with identical content are listed only once.
     distinct: bool,
 }
 
@@ -70,7 +70,7 @@ impl Default for PhotosQuery {
 struct PhotosPage<'a> {
     total: usize,
     videos: usize,
-    /// Whether more is being found, so that the order may still change.
+    /// Whether scans are still running, so that the entries and their order may change.
     reading: bool,
     /// Whether a folder could not be read, or a limit was reached.
     incomplete: bool,
@@ -83,13 +83,13 @@ struct PhotosPage<'a> {
 #[derive(Serialize)]
 struct PhotoLine<'a> {
     reference: String,
-    /// From the name of the stored folder to that of the file.
+    /// The path components, from the stored folder's name to the file's name.
     path: Vec<&'a str>,
-    /// Tells stored folders with the same name apart.
+    /// The peer id of the folder's publisher, which distinguishes stored folders with the same name.
     publisher: String,
     cid: &'a str,
     size: u64,
-    /// When it was taken, or else modified, without a zone.
+    /// The capture time, or else the modification time, without a time zone.
     date: Option<String>,
     video: bool,
     seconds: Option<u32>,
@@ -97,10 +97,11 @@ struct PhotoLine<'a> {
     motion: Option<&'a str>,
 }
 
-/// What has been found in one stored folder.
+/// The albums that have been found in one stored folder.
 struct PhotoSource {
     version: Publication,
-    /// It outlasts new versions where it can, so that a browser's thumbnails do.
+    /// A reference to the folder. Where possible it stays the same across versions, so that the browser's cached
+    /// thumbnails stay valid.
     reference: String,
     albums: Vec<Arc<Album>>,
 }
@@ -154,8 +155,8 @@ fn newest_first(sources: &[PhotoSource]) -> Vec<PlacedPhoto<'_>> {
     all
 }
 
-/// Returns the current versions that may be folders, the latest first. Those of strangers in an open network are not
-/// the household's photos.
+/// Returns the current versions that may be folders, newest first. Folders that this machine may not change are
+/// excluded, because in an open network they belong to strangers.
 async fn stored_folders(node: &LocalNode) -> Result<Vec<Publication>, Error> {
     let fs = node.fs();
     let is_wanted = |version: &Publication| {
@@ -169,7 +170,7 @@ async fn stored_folders(node: &LocalNode) -> Result<Vec<Publication>, Error> {
 
 struct RunningScan {
     root: Cid,
-    /// Closed when the scan has ended.
+    /// The albums found so far. The channel closes when the scan has finished.
     found: watch::Receiver<FoundAlbums>,
     last_use: Instant,
     _task: AbortOnDropHandle<Option<()>>,
@@ -188,11 +189,11 @@ struct PhotoLibrary {
 }
 
 impl PhotoLibrary {
-    /// Returns the scan of a version, which it starts if need be.
+    /// Returns the scan of a version, starting it if necessary.
     fn scan(&self, reference: &str, version: &Publication) -> watch::Receiver<FoundAlbums> {
         let open = &mut lock(&self.scans).by_reference;
         if let Some(known) = open.get_mut(reference).filter(|known| known.root == version.root) {
-            // One with gaps is left to expire, and is then tried again.
+            // A finished scan with gaps is not marked as used, so that it expires and is then retried.
             if !known.found.borrow().has_gaps || known.found.has_changed().is_ok() {
                 known.last_use = Instant::now();
             }
@@ -206,7 +207,8 @@ impl PhotoLibrary {
         found
     }
 
-    /// Drops the scans that are no longer asked for, and all of them if no request follows.
+    /// Drops the scans that have not been used recently, and restarts the timer that drops all scans if no further
+    /// request arrives.
     fn close_idle(&self) {
         let scans = self.scans.clone();
         let closing = self.node.tasks().task(async move {
@@ -218,7 +220,7 @@ impl PhotoLibrary {
         open.by_reference.retain(|_, scan| scan.last_use.elapsed() < IDLE_TIME);
     }
 
-    /// Answers from `versions` alone.
+    /// Builds the requested page from the photos in `versions` only.
     async fn page(&self, versions: Vec<Publication>, asked: PhotosQuery) -> JsonAnswer {
         self.close_idle();
         let mut incomplete = versions.len() > MAX_NAMES;
@@ -227,11 +229,11 @@ impl PhotoLibrary {
             let reference = self.node.fs().short_reference(&version);
             sources.push(PhotoSource { version, reference, albums: Vec::new() });
         }
-        // Several machines can have added the same content.
+        // Deduplicate, because several machines may have added the same content.
         sources.sort_by(|a, b| a.reference.cmp(&b.reference));
         sources.dedup_by(|a, b| a.reference == b.reference);
         let scans: Vec<_> = sources.iter().map(|source| self.scan(&source.reference, &source.version)).collect();
-        // Scrolling on does not wait for the right order.
+        // Only the first page waits for the scans to finish. Pages requested while scrolling are returned immediately.
         let deadline = Instant::now() + if asked.offset == 0 { PATIENCE } else { Duration::ZERO };
         let mut reading = false;
         for (source, mut scan) in sources.iter_mut().zip(scans) {
@@ -241,7 +243,7 @@ impl PhotoLibrary {
             source.albums.clone_from(&found.albums);
         }
         let mut all = newest_first(&sources);
-        // The search comes first, so that a photo is found by any of its folders.
+        // Search before deduplicating, so that a photo in several folders is found by the name of any of them.
         selection::keep_matches(&mut all, &asked.search, &asked.month_names);
         if asked.distinct {
             selection::keep_distinct(&mut all);
@@ -273,7 +275,7 @@ async fn photos(
 ) -> JsonAnswer {
     let asked = query(sent)?;
     check_limit(asked.limit)?;
-    // This list alone decides whose photos the answer has.
+    // This filter is the only access check: the response contains photos from these versions only.
     let mut versions = stored_folders(&library.node).await?;
     versions.retain(|version| scope.sees_content(version.name.as_deref()));
     library.page(versions, asked).await

@@ -1,8 +1,8 @@
-//! A bounded cache on the disk for what is derived from photos.
+//! A size-limited disk cache for data derived from photos, such as thumbnails and capture dates.
 //!
-//! Each item is sealed with a key that follows from its name's key. So nothing of an encrypted name is in the clear, and
-//! a torn write is noticed. An item belongs to one of several directories, each of which has its part of the bound, so
-//! the cache needs no index.
+//! Each item is encrypted with a key derived from the content key of its stored folder. Nothing from an encrypted
+//! folder is therefore stored in plaintext, and a torn write is detected. Items are spread over several directories,
+//! each with an equal share of the size limit, so the cache needs no index.
 
 use std::{
     fs, io,
@@ -14,32 +14,35 @@ use p2p_protocol::{Chunk, Codec, seal::ContentKey};
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::task::spawn_blocking;
 
-/// In the data directory. It may be deleted at any time.
+/// The cache's subdirectory in the data directory. It may be deleted at any time.
 const DIRECTORY: &str = "thumbnails";
 const BUCKETS: u8 = 64;
-/// About 15,000 small thumbnails.
+/// Size limit of the cache, enough for about 15,000 small thumbnails.
 const MAX_BYTES: u64 = 512 << 20;
-/// What a file takes at least.
+/// The minimum disk space that a file occupies.
 pub const BLOCK_BYTES: u64 = 4096;
-/// On a fuller disk the space is left to the store.
+/// With less free disk space than this, nothing is cached, so that the space is left for the store.
 const MIN_FREE_BYTES: u64 = 1 << 30;
-/// A larger item has several files, since each is sealed as one chunk.
+/// Maximum size of one cache file. A larger item is split into several files, because each file is encrypted as one
+/// chunk.
 const PART_BYTES: usize = 512 << 10;
-/// It changes when more formats or dates are understood, so that no "there is none" of an earlier release is found.
+/// The context for deriving cache keys. Change it when more formats or dates are supported, to invalidate the negative
+/// results that earlier releases have cached.
 const KEY_CONTEXT: &str = "p2p-node 2026 preview cache 2";
 
 pub(crate) fn has_space(node: &LocalNode) -> bool {
     node.status().disk().free_bytes >= MIN_FREE_BYTES
 }
 
-/// The place of one item.
+/// The location and key of one cache item.
 pub(crate) struct PreviewSlot {
     directory: PathBuf,
     key: [u8; 32],
 }
 
 impl PreviewSlot {
-    /// Returns the place of the item `id`, which is derived from content with the key `secret`.
+    /// Returns the slot for the item `id`. `secret` is the key of the content that the item is derived from, if that is
+    /// encrypted.
     pub(crate) fn new(node: &LocalNode, secret: Option<ContentKey>, id: &str) -> Self {
         let secret = secret.map_or([0; 32], |key| *key.bytes());
         let key = blake3::keyed_hash(&blake3::derive_key(KEY_CONTEXT, &secret), id.as_bytes());
@@ -68,12 +71,13 @@ impl PreviewSlot {
         (blake3::hash(&item) == hash[..]).then_some(item)
     }
 
-    /// Stores an item, unless the disk has no room.
+    /// Stores an item, unless the disk is nearly full.
     pub(crate) async fn write(&self, node: &LocalNode, item: &[u8]) {
         if !has_space(node) {
             return;
         }
-        // The hash shows whether all parts are of one write. The last part is short, or even empty.
+        // The appended hash lets a reader detect parts from different writes. A short or empty part marks the end of
+        // the item.
         let bytes = [item, blake3::hash(item).as_bytes()].concat();
         for start in (0..=bytes.len()).step_by(PART_BYTES) {
             let (path, key) = self.part(start / PART_BYTES);
@@ -86,7 +90,7 @@ impl PreviewSlot {
         }
     }
 
-    /// Reads what was [saved](Self::save). A change of its type needs a new [`KEY_CONTEXT`].
+    /// Reads a value that was [saved](Self::save). Changing the value's type requires a new [`KEY_CONTEXT`].
     pub(crate) async fn load<T: DeserializeOwned>(&self) -> Option<T> {
         postcard::from_bytes(&self.read().await?).ok()
     }
@@ -98,7 +102,7 @@ impl PreviewSlot {
     }
 }
 
-/// Writes a file, and removes the oldest beside it until all have `max_bytes` at most.
+/// Writes a file, then deletes the oldest files in the same directory until their total size is at most `max_bytes`.
 pub fn insert(path: &Path, bytes: &[u8], max_bytes: u64) -> io::Result<()> {
     let bucket = path.parent().ok_or(io::ErrorKind::NotFound)?;
     p2p_node_platform::create_private_directory(bucket)?;

@@ -1,4 +1,4 @@
-//! Draws QR codes, and serves that of the join code.
+//! Renders QR codes, and serves the QR code of the network's join code.
 
 use std::fmt::Write as _;
 

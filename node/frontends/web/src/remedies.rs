@@ -1,7 +1,8 @@
-//! Law 21 on the dashboard: a remedy is a button where the login may run it, or else names a person or machine.
+//! Offers the remedies for health findings on the dashboard. A remedy appears as a button if the login may run it.
+//! Otherwise the page says who can run it, or on which machine.
 //!
-//! A browser only names a remedy. Its commands come from this machine's present findings, so a button that is out of
-//! date does nothing, and no request can choose their arguments.
+//! A browser's request only identifies a remedy. The commands are taken from this machine's current findings, so an
+//! outdated button does nothing, and a request cannot choose the commands' arguments.
 
 mod step;
 
@@ -21,7 +22,7 @@ use crate::{
     session::Visitor,
 };
 
-/// One sentence of the verdict's advice, and how this login follows it.
+/// One sentence of the health verdict's advice, and how the current login can act on it.
 #[derive(Serialize)]
 pub(crate) struct AdviceLine {
     advice: String,
@@ -34,16 +35,17 @@ pub(crate) struct AdviceLine {
 enum AdviceWay {
     Button(RemedyButton),
     AddMachine,
-    /// It has no command, such as "bring nas back online".
+    /// The advice has no command, such as "bring nas back online".
     ByHand,
-    /// It needs the owner's rights.
+    /// The remedy needs the owner's rights.
     Owner,
-    /// It needs the daemon's user, in a browser on this machine.
+    /// The remedy must be run by the daemon's user, in a browser on this machine.
     ThisMachine,
     OtherMachine {
         machine: String,
     },
-    /// A command needs what only its user knows, or only shows something.
+    /// The remedy must be run in a terminal, because its command needs input from the user or only displays
+    /// information.
     Terminal,
 }
 
@@ -53,13 +55,13 @@ struct RemedyButton {
     /// The summary of the finding.
     trouble: String,
     condition: Option<String>,
-    /// What a person does before it.
+    /// Manual steps for the user before pressing the button.
     first: Vec<String>,
-    /// What a person does after it.
+    /// Manual steps for the user after the remedy has run.
     then: Vec<String>,
     loss: Option<String>,
     effect: Option<&'static str>,
-    /// What the page says after it has run, if "Done" says too little.
+    /// The message that the page shows after the remedy has run, if "Done" is not informative enough.
     outcome: Option<String>,
     needs_recovery_code: bool,
     is_dismissal: bool,
@@ -68,7 +70,8 @@ struct RemedyButton {
 #[derive(Deserialize)]
 struct PressedRemedy {
     advice: String,
-    /// The summary that the person has read. It may have a number of files, which they agree to.
+    /// The summary of the finding that the user saw. It must still be current, because it may state a number of files
+    /// that the user is agreeing to.
     trouble: Option<String>,
     #[serde(default)]
     recovery: String,
@@ -106,9 +109,10 @@ fn button(finding: &Finding, remedy: &Remedy, steps: &[RemedyStep]) -> RemedyBut
     let by_hand = |acts: &[Act]| acts.iter().filter(|act| !matches!(act, Act::Run(_))).map(Act::to_string).collect();
     let last_command = remedy.acts.iter().rposition(|act| matches!(act, Act::Run(_))).unwrap_or(0);
     let (label, condition) = match &remedy.answer {
-        // Its condition only names this button.
+        // Omit the condition, because it only describes choosing this button.
         Some(answer) => (answer.clone(), None),
-        // Earlier steps are the same command for other folders, or prepare for the last.
+        // Label the button after the last step. Earlier steps either repeat the same command for other folders, or
+        // prepare for the last step.
         None => (steps.last().map(|step| step.label.clone()).unwrap_or_default(), remedy.condition.clone()),
     };
     RemedyButton {
@@ -132,7 +136,7 @@ fn find_remedy<'a>(findings: &'a [Finding], advice: &str) -> Option<(&'a Finding
     })
 }
 
-/// Says how a login follows each sentence of the `advice` that sums these findings up.
+/// Determines how a login can act on each sentence of `advice`, which summarises `findings`.
 pub(crate) fn advice_lines(
     advice: &[String],
     findings: &[Finding],
@@ -145,7 +149,7 @@ pub(crate) fn advice_lines(
             Err(way) => *way,
         },
         None if !OWNERS.contains(&credential) => AdviceWay::Owner,
-        // Another machine gives only words.
+        // Findings reported by another machine carry only the advice text, without commands.
         None => {
             let mut with_advice = findings.iter().filter(|finding| finding.report.advice.contains(advice));
             let reporter = with_advice.find_map(|finding| finding.reporter.clone());
@@ -175,7 +179,7 @@ async fn press(
     }
     let steps =
         steps(remedy, &api.node, visitor.credential).map_err(|_| Error::refused("This login cannot do that here"))?;
-    // A closed tab must not leave half of a remedy.
+    // Run the steps in a separate task, so that closing the browser tab does not leave the remedy half done.
     let running = api.tasks().clone().task(async move {
         let mut warnings = Vec::new();
         for step in steps {

@@ -1,14 +1,14 @@
-//! The one table of which credential opens which route of the dashboard's listener (law 19).
+//! The access control table of the dashboard's listener: which credentials may use which routes.
 //!
-//! A route that is not listed is closed, even to the token. A login that sees only some names must also pass
-//! [`limited`](crate::limited).
+//! A route that is not listed is refused, even with the token. A login that is limited to some folders must also pass
+//! the checks in [`limited`](crate::limited).
 
 use self::Credential::{
     DrivePassword, GroupToken, LocalToken, Nothing, PhoneLogin, ReadingLogin, ResticPassword, Token,
 };
 use crate::page;
 
-/// What a request has shown.
+/// The kind of credential that a request has presented.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Credential {
     /// No secret, or a wrong one.
@@ -19,17 +19,17 @@ pub enum Credential {
     ResticPassword,
     /// The cookie of a device's own login.
     PhoneLogin,
-    /// The same, of a login that only reads.
+    /// The cookie of a device's read-only login.
     ReadingLogin,
-    /// The token, from a browser that may be elsewhere.
+    /// The token, sent from a browser that may be on another machine.
     Token,
-    /// The token, from this machine, whose other users can have it too.
+    /// The token, sent from this machine, where other users can obtain it too.
     GroupToken,
     /// The token, from the daemon's user on this machine.
     LocalToken,
 }
 
-/// Some routes, as the router spells them, and the credentials that open them.
+/// A group of route patterns, exactly as the router registers them, and the credentials that may use them.
 struct Grant {
     to: &'static [Credential],
     routes: &'static [&'static str],
@@ -43,7 +43,8 @@ const ANYONE: &[Credential] =
 const BROWSERS: &[Credential] = &[ReadingLogin, PhoneLogin, Token, GroupToken, LocalToken];
 
 const GRANTS: &[Grant] = &[
-    // Phones ask for the icons without their cookie. A link has its secret in the address.
+    // Public routes. Phones request the icons without their cookie, and login and share links carry their secret in the
+    // URL.
     Grant {
         to: ANYONE,
         routes: &[
@@ -59,7 +60,7 @@ const GRANTS: &[Grant] = &[
         ],
     },
     Grant { to: DRIVES, routes: &["/dav", "/dav/", "/dav/{*path}"] },
-    // Nextcloud's apps, before and after their login.
+    // Routes for Nextcloud's apps: this group is used before they log in, and the next group afterwards.
     Grant {
         to: ANYONE,
         routes: &[
@@ -137,7 +138,7 @@ const GRANTS: &[Grant] = &[
             "/api/v1/uploads/{id}",
         ],
     },
-    // Asking whether the files are safe.
+    // Checking whether the files are safe.
     Grant {
         to: BROWSERS,
         routes: &[
@@ -151,11 +152,12 @@ const GRANTS: &[Grant] = &[
         ],
     },
     Grant { to: WRITERS, routes: &["/api/v1/drill", "/api/v1/test-alert"] },
-    // Each remedy needs the rights of its commands too (`RemedyStep::credentials`).
+    // Each remedy also checks the credentials that its commands need (`RemedyStep::credentials`).
     Grant { to: WRITERS, routes: &["/api/v1/remedy"] },
-    // A phone ends only its own login.
+    // A phone may revoke only its own login, which the handler checks.
     Grant { to: BROWSERS, routes: &["/api/v1/login-end", "/api/v1/logins", "/api/v1/session"] },
-    // These destroy copies or history, silence alerts, or reveal secrets that would outlast a phone's login.
+    // Only for the owner, because these routes destroy copies or history, silence alerts, or reveal secrets that stay
+    // valid after a phone's login is revoked.
     Grant {
         to: OWNERS,
         routes: &[
@@ -185,14 +187,15 @@ const GRANTS: &[Grant] = &[
             "/join.svg",
         ],
     },
-    // From elsewhere, this could lock its own sender out, or make the machine call any address.
+    // Only from this machine. A remote caller could lock itself out by changing settings, or make the machine send
+    // requests to any address.
     Grant { to: &[GroupToken, LocalToken], routes: &["/api/v1/setting"] },
-    // These open the files on the machine's own disk.
+    // These routes access the files on the machine's own disk.
     Grant {
         to: &[LocalToken],
         routes: &["/api/v1/folder-pause", "/api/v1/folder-start", "/api/v1/folder-stop", "/api/v1/local-folders"],
     },
-    // These choose the machine's network, and show its recovery code.
+    // These routes choose the machine's network, and show its recovery code.
     Grant {
         to: &[LocalToken],
         routes: &[
@@ -205,7 +208,7 @@ const GRANTS: &[Grant] = &[
     },
 ];
 
-/// Returns the credentials that open `route`. There are none for a route that is not listed.
+/// Returns the credentials that may use `route`. The list is empty for a route that is not in the table.
 pub fn credentials_for(route: &str) -> &'static [Credential] {
     match GRANTS.iter().find(|grant| grant.routes.contains(&route)) {
         Some(grant) => grant.to,

@@ -1,4 +1,4 @@
-//! Which browser is logged in, and the logins of single devices.
+//! Dashboard routes that describe the current browser's session, and create, list and revoke device logins.
 
 use axum::{
     Extension, Json, Router,
@@ -26,11 +26,11 @@ use crate::{
     rights::Credential,
 };
 
-/// Who has sent a request that needs a secret.
+/// The authenticated sender of a request.
 #[derive(Clone, Debug)]
 pub(crate) struct Visitor {
     pub(crate) credential: Credential,
-    /// Set for a device that has a secret of its own.
+    /// The device's login, if it authenticated with its own secret instead of one of the machine's.
     pub(crate) login: Option<LoginLine>,
 }
 
@@ -46,7 +46,7 @@ impl Visitor {
 
 #[derive(Serialize)]
 struct ListedLogin {
-    /// Whether it is that of the browser that asks.
+    /// Whether this is the login of the requesting browser.
     current: bool,
     #[serde(flatten)]
     login: LoginLine,
@@ -80,7 +80,7 @@ async fn describe(State(api): State<ApiState<LocalNode>>, Extension(visitor): Ex
     })])
 }
 
-/// A request without a body asks for a login without limits.
+/// Creates a login code for a phone. A request without a body creates a login without limits.
 async fn new_code(State(api): State<ApiState<LocalNode>>, body: Bytes) -> JsonAnswer {
     let request = if body.is_empty() { LoginCodeRequest::default() } else { json(Json::from_bytes(&body))? };
     Ok(lines(collect_results(&api, request).await?.into_iter().map(|code| {
@@ -101,7 +101,7 @@ fn qr_address(text: &str) -> String {
 
 async fn list(State(api): State<ApiState<LocalNode>>, Extension(visitor): Extension<Visitor>) -> Response {
     let mut logins = api.node.logins().list();
-    // The others' lines name their folders.
+    // A limited login sees only its own entry, because the other entries would reveal folder names.
     if !visitor.scope().sees_all() {
         logins.retain(|login| visitor.has_login(&login.id));
     }
@@ -120,9 +120,9 @@ async fn end(
     Ok(run_command(api, request).await)
 }
 
-/// Returns "Safari on iPhone" and the like. No text of the `User-Agent` itself is kept.
+/// Returns a label such as "Safari on iPhone". The label never includes text from the `User-Agent` itself.
 pub(crate) fn device_label(user_agent: &str) -> String {
-    // Each also claims to be those after it.
+    // The order matters, because a browser's `User-Agent` also contains the names of browsers later in this list.
     const BROWSERS: [(&str, &str); 7] = [
         ("Edg", "Edge"),
         ("Samsung", "Samsung Internet"),

@@ -1,4 +1,5 @@
-//! Changes phone access, HTTPS and two addresses. Only a browser on the machine itself gets here.
+//! Dashboard route that changes phone access, HTTPS, the outside address and the alert URL. It is only available to a
+//! browser on the machine itself.
 
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -18,7 +19,7 @@ struct AskedSettings {
     /// Whether the dashboard listens beyond the loopback.
     phone_access: Option<bool>,
     https: Option<bool>,
-    /// Both are empty for none.
+    /// For this field and `alert_url`, an empty string clears the setting.
     outside_address: Option<String>,
     alert_url: Option<String>,
 }
@@ -27,7 +28,8 @@ fn unless_empty<T>(text: &str, parse: fn(&str) -> Result<T, String>) -> Result<O
     if text.trim().is_empty() { Ok(None) } else { parse(text).map(Some).map_err(Error::usage) }
 }
 
-/// The dashboard keeps its `port`, so that the open page finds it again.
+/// Returns the settings route. The dashboard stays on `port` when its address changes, so that the open page can
+/// reconnect.
 pub(crate) fn routes(node: LocalNode, port: u16) -> Router {
     Router::new().route("/api/v1/setting", post(change)).with_state((node, port))
 }

@@ -1,7 +1,8 @@
-//! `/s/SECRET/path`: what a link for a friend opens, without a login.
+//! Serves share links at `/s/SECRET/path`, which need no login.
 //!
-//! The path is looked up below the shared entry, and is never read as a reference. No answer names what is above that
-//! entry, or a CID or machine. The [`pages`] have no script, and their sandbox gives them an origin of their own.
+//! The path is looked up below the shared entry, and is never parsed as a reference. Responses never reveal a CID, a
+//! machine, or anything above the shared entry. The [`pages`] contain no scripts, and are sandboxed into their own
+//! origin.
 
 mod pages;
 
@@ -36,12 +37,13 @@ use crate::{
     zip,
 };
 
-/// In a sandbox some browsers match nothing with `'self'`. The pages link only to their own host. WebKit runs its
-/// player's controls as a script, which the sandbox must allow; `default-src` forbids those of the page.
+/// Content security policy of the share pages. It uses `*` because some browsers match nothing with `'self'` in a
+/// sandbox; the pages only link to their own host. The sandbox allows scripts because WebKit implements its player's
+/// controls as a script, but `default-src` still forbids scripts in the page.
 const PAGE_POLICY: &str = "sandbox allow-downloads allow-scripts; default-src 'none'; img-src * data:; media-src *; \
     style-src 'unsafe-inline'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
-/// The answers with these statuses name nothing.
+/// Error statuses whose responses are passed on unchanged, because they reveal no names.
 const SHOWN_FAILURES: [StatusCode; 2] = [StatusCode::RANGE_NOT_SATISFIABLE, StatusCode::PAYLOAD_TOO_LARGE];
 
 #[derive(Default, Deserialize)]
@@ -49,10 +51,10 @@ const SHOWN_FAILURES: [StatusCode; 2] = [StatusCode::RANGE_NOT_SATISFIABLE, Stat
 struct ShareQuery {
     /// Asks for the file as an attachment, or the folder as ZIP.
     download: Option<String>,
-    /// Asks for the file to be shown.
+    /// Requests the file's own bytes, for display in the browser.
     raw: Option<String>,
     thumbnail: Option<AskedSize>,
-    /// The first row of a folder's page.
+    /// The offset of the first row in a folder's listing.
     from: usize,
 }
 
@@ -74,7 +76,7 @@ async fn visit(State(server): State<ShareServer>, request: Request) -> Response 
     let (request, _) = request.into_parts();
     let mut response = match timeout(FIRST_BYTE_TIMEOUT, server.open(&request)).await {
         Ok(Ok(response)) if response.status().as_u16() < 400 || SHOWN_FAILURES.contains(&response.status()) => response,
-        // The messages are for the owner, and name more than was shared.
+        // Discard the error message, which is written for the owner and may name things that were not shared.
         Ok(Err(why)) => pages::failure(why.status),
         Ok(Ok(_)) | Err(_) => pages::failure(StatusCode::SERVICE_UNAVAILABLE),
     };
@@ -82,7 +84,7 @@ async fn visit(State(server): State<ShareServer>, request: Request) -> Response 
         (header::CONTENT_SECURITY_POLICY, PAGE_POLICY),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
         (header::REFERRER_POLICY, "no-referrer"),
-        // A proxy must not go on serving a link that has ended.
+        // A proxy must not keep serving a link that has expired or been revoked.
         (header::CACHE_CONTROL, "no-store"),
         (HeaderName::from_static("x-robots-tag"), "noindex, nofollow"),
     ] {
@@ -95,10 +97,11 @@ impl ShareServer {
     async fn open(&self, request: &Parts) -> HttpResult {
         let ended = || failure(StatusCode::NOT_FOUND, "");
         let mut parts = request.uri.path().split('/').filter(|part| !part.is_empty()).skip(1);
-        // Mail programs take the end of a sentence for a part of the link.
+        // Strip trailing punctuation, which mail programs include in a link at the end of a sentence.
         let secret = parts.next().unwrap_or_default().trim_end_matches(['.', ',', ')', '!']).to_owned();
         let inside = decode_path(parts).map_err(|_| ended())?;
-        // The owner does not see it either, and a NAS's `#recycle` has what was deleted.
+        // Refuse entries that listings hide. The owner does not see them either, and one such as a NAS's `#recycle`
+        // contains deleted files.
         if inside.iter().any(|name| is_unlisted(name)) {
             return Err(ended());
         }
@@ -143,7 +146,8 @@ impl ShareServer {
 
     async fn file(&self, request: &Parts, secret: &str, found: &ViewedEntry, downloads: bool) -> HttpResult {
         let file = &found.entry;
-        // With the CID a gateway would give the file after the link has ended.
+        // The entity tag must not reveal the CID, with which a gateway would still serve the file after the link has
+        // expired.
         let tag =
             format!("\"{:.32}\"", blake3::hash(format!("{secret}{}", file.content.cid).as_bytes()).to_hex().as_str());
         let is_same = header_text(&request.headers, "if-range").is_none_or(|known| known == tag);

@@ -1,4 +1,4 @@
-//! `/thumbnail/REF`: serves thumbnails from the cache, and has those that it lacks [made](mod@make).
+//! `/thumbnail/REF`: serves thumbnails from the cache, and [generates](mod@make) any that are missing.
 
 mod make;
 
@@ -23,7 +23,7 @@ use crate::{
     preview_cache::PreviewSlot,
 };
 
-/// A [`ThumbnailSize`] in an address.
+/// A [`ThumbnailSize`] as a URL parameter.
 #[derive(Clone, Copy, Default, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum AskedSize {
@@ -36,7 +36,7 @@ pub(crate) enum AskedSize {
 struct ThumbnailQuery {
     #[serde(default)]
     size: AskedSize,
-    /// The CID that the page expects, which makes the address one of unchanging content.
+    /// The CID that the page expects the file to have. If it matches, the response can be cached as immutable.
     v: Option<String>,
 }
 
@@ -54,13 +54,14 @@ async fn serve(
         Ok(cid) => (node.fs().entry_of(cid).await?, None),
         Err(_) => node.fs().view_entry(&reference).await.map(|found| (found.entry, found.view.tree().content_key()))?,
     };
-    // Plaintext of an encrypted name stays out of the browser's cache on disk.
+    // Keep thumbnails of encrypted content out of the browser's disk cache.
     let is_lasting = key.is_none() && asked.v == Some(file.link.cid.to_string());
     let caching = if is_lasting { "private, max-age=29030400, immutable" } else { "no-store" };
     Ok(([(header::CACHE_CONTROL, caching)], respond(&node, &file, key, asked.size).await?).into_response())
 }
 
-/// Answers with the thumbnail of a file, or with 415 if it can have none. `key` is that of its name.
+/// Responds with the thumbnail of a file, or with 415 if none can be generated. `key` is the content key of the file's
+/// stored folder.
 pub(crate) async fn respond(
     node: &LocalNode,
     file: &FsEntry,
@@ -72,7 +73,7 @@ pub(crate) async fn respond(
     Ok(([(header::CONTENT_TYPE, "image/jpeg")], jpeg).into_response())
 }
 
-/// Returns the JPEG, which is then in the cache.
+/// Returns a file's thumbnail as a JPEG, generating and caching it if necessary.
 pub(crate) async fn thumbnail(
     node: &LocalNode,
     file: &FsEntry,
@@ -83,7 +84,8 @@ pub(crate) async fn thumbnail(
     if file.kind != ContentKind::File {
         return Err(refusal("it is not a file"));
     }
-    // The number rises when cached results may be wrong. Those without one include black pictures of TIFF files.
+    // Increment the number in this key when cached results may be wrong. Entries under the key without a number include
+    // black thumbnails of TIFF files.
     let slot = PreviewSlot::new(node, key, &format!("thumbnail-2 {size:?} {}", file.content.cid));
     let item = match slot.read().await {
         Some(item) => item,
@@ -93,7 +95,8 @@ pub(crate) async fn thumbnail(
             item
         }
     };
-    // A JPEG is never valid UTF-8.
+    // A cached item is either a JPEG or the text of an error. They can be distinguished because a JPEG is never valid
+    // UTF-8.
     match str::from_utf8(&item) {
         Ok(why) => Err(refusal(why)),
         Err(_) => Ok(item),

@@ -1,6 +1,7 @@
-//! Uploads (`docs/reference/http-api.md`): the page's [`resumable`] files, and a program's [`tar`] archive.
+//! Upload routes (`docs/reference/http-api.md`): [`resumable`] uploads of single files for the dashboard, and [`tar`]
+//! archives for programs.
 //!
-//! Both pass their bytes straight to the [file system](p2p_node_vfs::upload). An incomplete upload is never added.
+//! Both stream their bytes straight to the [file system](p2p_node_vfs::upload). An incomplete upload is never added.
 
 mod jobs;
 mod resumable;
@@ -22,7 +23,7 @@ use tokio::time::Instant;
 
 pub(crate) use self::jobs::UploadJobs;
 
-/// The client chooses the id.
+/// Maximum length of an upload's id, which the client chooses.
 const MAX_ID_BYTES: usize = 64;
 
 pub(crate) fn routes(api: ApiState<LocalNode>, jobs: UploadJobs) -> Router {
@@ -46,7 +47,7 @@ fn stopping() -> Error {
     Error::failed("The daemon is stopping").hint("send it again")
 }
 
-/// Reports an upload as `add` would.
+/// Describes an upload in the same format as the result of `add`.
 fn describe(fs: &Fs, upload: &StagedUpload, place: UploadPlace, began: Instant) -> Added {
     let root = upload.link.cid;
     let key = upload.key.clone().map(|key| RootKey { codec: root.codec, key });

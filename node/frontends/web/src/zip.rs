@@ -1,7 +1,7 @@
 //! Streams files and folders as a ZIP archive, without storing it.
 //!
-//! Nothing is compressed: photos and videos would not shrink. A browser saves a download only from a `GET`, in whose
-//! address a selection does not fit, so the page posts that first.
+//! Nothing is compressed, because photos and videos would not shrink. A browser only saves a download from a `GET`, and
+//! a selection of files does not fit in a URL, so the page first sends the selection with `POST`.
 
 use std::{
     collections::{HashSet, VecDeque},
@@ -43,42 +43,47 @@ use crate::answer::{JsonAnswer, SentJson, json, lines};
 
 /// Pieces that are buffered for a slow client.
 const QUEUE_CAPACITY: usize = 2;
-/// A stalled download has a piece in each place of each queue up to its socket. That makes about ten.
+/// Size of the pieces in which file content is sent. A stalled download holds about ten of them, in the queues between
+/// here and its socket.
 const PIECE_BYTES: usize = 64 << 10;
-/// The archive's directory stays in memory until its end, at about 200 bytes an entry.
+/// Maximum number of entries. The archive's central directory stays in memory until the end, at about 200 bytes for
+/// each entry.
 const MAX_ENTRIES: usize = 500_000;
-/// Exceeds any real tree, and bounds the stack.
+/// Maximum directory nesting. It exceeds any real tree and bounds stack use.
 const MAX_DEPTH: usize = 128;
-/// How long a download waits for the check of its limits. A link answers within 30 s.
+/// Time limit for checking a download's size limits in advance. It must be below the 30 s within which a share link
+/// responds.
 const CHECK_TIME: Duration = Duration::from_secs(20);
-/// Roots that the check reads at once, which hides the latency of a slow link.
+/// Number of root chunks that the limit check reads concurrently, to hide the latency of a slow link.
 const CONCURRENT_READS: usize = 64;
-/// It has a time in UTC, whereas a header's own time has no zone. The library writes it only into the archive's
-/// directory, and unzip and bsdtar read it from the header before each file.
+/// The extra field that holds a modification time in UTC; the header's own time has no time zone. It is added to each
+/// local header explicitly, because unzip and bsdtar read it there, while the library writes it only to the central
+/// directory.
 const TIME_FIELD: ExtraFieldId = ExtraFieldId::EXTENDED_TIMESTAMP;
-/// About 100,000 names.
+/// Maximum size of a posted selection, enough for about 100,000 names.
 const MAX_SELECTION_BYTES: usize = 4 << 20;
 const MAX_SELECTIONS: usize = 8;
 const SELECTION_LIFETIME: Duration = Duration::from_secs(600);
 
-/// What an archive has of a folder.
+/// Which entries of a folder an archive includes.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ZipContent {
     All,
-    /// What its pages show. A friend must not get a NAS's `#recycle`, which the owner never saw.
+    /// Only the entries that listings show. The recipient of a share link must not get a hidden folder, such as a NAS's
+    /// `#recycle`, that the owner never saw.
     Listed,
 }
 
 #[derive(Deserialize)]
 struct ZipSelection {
-    /// The folder. Without it the names are references.
+    /// The folder that contains `names`. If absent, each name is a full reference.
     reference: Option<String>,
-    /// None stands for the whole folder.
+    /// The selected entries. An empty list selects the whole folder.
     #[serde(default)]
     names: Vec<String>,
 }
 
-/// The latest first, each with its id and time.
+/// The posted selections, newest first, each with its id and creation time.
 type ZipSelections = Arc<Mutex<VecDeque<(u64, Instant, Arc<ZipSelection>)>>>;
 
 pub(crate) fn routes(api: ApiState<LocalNode>) -> Router {
@@ -94,7 +99,7 @@ async fn select(
     sent: SentJson<ZipSelection>,
 ) -> JsonAnswer {
     let selection = json(sent)?;
-    // The page can show an error now, and not once the browser has the download.
+    // Validate the selection now, because the page cannot show an error once the browser has started the download.
     let (_, entries) = selection.find(api.node.fs(), &scope).await?;
     if !is_within_limits(&entries).await? {
         return Err(beyond_limits().into());
@@ -146,7 +151,7 @@ impl ZipSelection {
     }
 }
 
-/// Returns the error for files that no archive can have.
+/// Returns the error for a selection that exceeds the limits of an archive.
 pub(crate) fn beyond_limits() -> Error {
     Error::refused(format!(
         "A ZIP file is limited to {MAX_ENTRIES} files and folders, {MAX_DEPTH} levels, and {MAX_PATH_BYTES}-byte paths"
@@ -158,7 +163,8 @@ fn fits(entries: usize, path: &str) -> bool {
     entries <= MAX_ENTRIES && path.len() <= MAX_PATH_BYTES && path.matches('/').count() <= MAX_DEPTH
 }
 
-/// Walks the folders before their archive begins. What it has not reached in time is checked during the download.
+/// Walks the folders to check the archive's limits before streaming starts. Anything not reached within `CHECK_TIME` is
+/// checked during the download.
 pub(crate) async fn is_within_limits(tops: &[ViewedEntry]) -> Result<bool> {
     let walk = async {
         let is_folder = |found: &ViewedEntry| found.entry.kind == ContentKind::Directory;
@@ -185,7 +191,7 @@ pub(crate) async fn is_within_limits(tops: &[ViewedEntry]) -> Result<bool> {
     timeout(CHECK_TIME, walk).await.unwrap_or(Ok(true))
 }
 
-/// Answers with the archive `TITLE.zip`. A file that cannot be read breaks the download off.
+/// Responds with the archive `TITLE.zip`. If a file cannot be read, the download is aborted.
 pub(crate) async fn respond(
     api: &ApiState<LocalNode>,
     title: &str,
@@ -216,7 +222,7 @@ pub(crate) async fn respond(
     response
 }
 
-/// Collects what the archive's writer, which cannot wait, has written.
+/// Buffers the output of the synchronous ZIP writer until it can be sent asynchronously.
 #[derive(Clone)]
 struct ZipOutput {
     written: Arc<Mutex<Vec<u8>>>,
@@ -317,7 +323,7 @@ impl ZipStreamer {
     }
 }
 
-/// The format has 32 bits for a time.
+/// Returns an entry's modification time, clamped to the 32 bits that the ZIP format allows.
 fn seconds_of(found: &ViewedEntry) -> u32 {
     found.entry.modified.clamp(0, u32::MAX.into()) as u32
 }
@@ -326,12 +332,13 @@ fn time_of(found: &ViewedEntry) -> UtcDateTime {
     UtcDateTime::from_unix(seconds_of(found).into())
 }
 
-/// Returns the flag for a time of modification, and that time.
+/// Encodes the extended timestamp field: the flag for a modification time, followed by that time.
 fn time_field(found: &ViewedEntry) -> Vec<u8> {
     [&[1], &seconds_of(found).to_le_bytes()[..]].concat()
 }
 
-/// Returns a name that is not `taken` yet, and in which no unpacker sees a path or a drive.
+/// Returns a variant of `name` that is not `taken` yet, and has no characters that an unzip tool could interpret as a
+/// path separator or drive letter.
 fn free_name(name: &str, taken: &mut HashSet<String>) -> String {
     let name = name.replace(['\\', ':', '/'], "_");
     let mut names = [name.clone()].into_iter().chain((2..).map(|number| numbered_name(&name, number)));

@@ -1,4 +1,5 @@
-//! Canon's two RAW formats that are no TIFF: CR3, which is made of boxes, and CRW, which is made of heaps (CIFF 1.0).
+//! Parses Canon's two RAW formats that are not based on TIFF: CR3, which consists of boxes, and CRW, which consists of
+//! heaps (CIFF 1.0).
 
 use std::ops::Range;
 
@@ -14,9 +15,9 @@ use crate::{
 };
 
 const CR3_NOTES: &[u8] = b"uuid\x85\xc0\xb6\x87\x82\x0f\x11\xe0\x81\x11\xf4\xce\x46\x2b\x6a\x48";
-/// It has 1620 × 1080 pixels.
+/// The type of the box that holds a CR3's preview of 1620 × 1080 pixels.
 const CR3_PREVIEW: &[u8] = b"uuid\xea\xf4\x2b\x5e\x1c\x98\x4b\x88\xb9\xfb\xb7\xdc\x40\x6e\x4d\x16";
-/// What stands before the JPEG in each of the two boxes.
+/// Lengths of the headers that precede the JPEG in the preview box and in the thumbnail box.
 const CR3_PREVIEW_HEADER_BYTES: u64 = 32;
 const CR3_THUMBNAIL_HEADER_BYTES: u64 = 16;
 
@@ -24,9 +25,9 @@ const CRW_JPEGS: [u64; 2] = [0x2007, 0x2008];
 const CRW_PROPERTIES: u64 = 0x300a;
 const CRW_TIME: u64 = 0x180e;
 const CRW_GEOMETRY: u64 = 0x1810;
-/// Set in the type of a record that holds its eight bytes itself.
+/// A flag in a CRW record's type, set if the record stores its eight bytes of data inline.
 const CRW_INLINE: u64 = 0x4000;
-/// A type, a length and an offset.
+/// Size of a CRW record, which consists of a type, a length and an offset.
 const CRW_RECORD_BYTES: usize = 10;
 
 fn cr3_note(file: &FileExcerpts, kind: &[u8]) -> Parsed<Option<MediaBox>> {
@@ -35,11 +36,11 @@ fn cr3_note(file: &FileExcerpts, kind: &[u8]) -> Parsed<Option<MediaBox>> {
     find_box(file, &notes.content, kind)
 }
 
-/// `CMT1` has the fields of TIFF, and `CMT2` those of Exif.
+/// Returns the TIFF directory in the CR3 metadata box `kind`. `CMT1` holds the TIFF fields, and `CMT2` the Exif fields.
 pub(super) fn cr3_directory<'a>(file: &'a FileExcerpts, kind: &[u8]) -> Parsed<TiffDirectory<'a>> {
     match cr3_note(file, kind)? {
         Some(note) => TiffDirectory::first(file, note.content.start),
-        // At the end of the file, it has no fields.
+        // Return an empty directory, by reading one at the end of the file.
         None => TiffDirectory::first(file, file.size),
     }
 }
@@ -54,7 +55,8 @@ pub(super) fn find_cr3_previews(file: &FileExcerpts, previews: &mut RawPreviews)
     Ok(())
 }
 
-/// Follows records of the types in `path`, from heap to heap. A heap ends with the offset of its table of records.
+/// Finds a nested CRW record by following the record types in `path` from heap to heap. Each heap ends with the offset
+/// of its record table.
 fn crw_record(block: TiffBlock, path: &[u64]) -> Parsed<Option<Range<u64>>> {
     let mut heap = block.read(2, 4)?..block.file.size;
     for kind in path {
@@ -88,7 +90,7 @@ pub(super) fn find_crw_previews(file: &FileExcerpts, previews: &mut RawPreviews)
 pub(super) fn crw_orientation(file: &FileExcerpts) -> Parsed<Option<Orientation>> {
     let block = TiffBlock::at(file, 0)?;
     let Some(geometry) = crw_record(block, &[CRW_PROPERTIES, CRW_GEOMETRY])? else { return Ok(None) };
-    // It follows the width, the height and the shape of a pixel.
+    // The rotation follows the width, the height and the pixel aspect ratio.
     let degrees = block.read(geometry.start + 12, 4)? as i32;
     Ok(match degrees.rem_euclid(360) {
         90 => Some(Orientation::Rotate90),

@@ -1,4 +1,5 @@
-//! Checks the previews of a RAW file, and cuts the one that suits a thumbnail out as a JPEG or TIFF of its own.
+//! Validates the previews embedded in a RAW file, and extracts the one that best suits a thumbnail as a standalone JPEG
+//! or TIFF.
 
 use std::ops::Range;
 
@@ -12,13 +13,15 @@ use crate::{
     },
 };
 
-/// Segments of a JPEG that are passed in search of its size. Cameras write fewer than twenty.
+/// Maximum number of JPEG segments examined when searching for the picture's dimensions. Cameras write fewer than
+/// twenty.
 const MAX_SEGMENTS: usize = 64;
-/// Enough for a preview that has a strip for each row.
+/// Maximum number of strips or tiles, enough for a preview with one strip for each row.
 const MAX_CHUNKS: u64 = 8192;
-/// Values of [`PHOTOMETRIC`]: grey, RGB and YCbCr. The others are the sensor's data, masks and maps.
+/// The [`PHOTOMETRIC`] values of displayable pictures: grey, RGB and YCbCr. Other values denote sensor data, masks and
+/// maps.
 const VISIBLE_COLOURS: [u64; 3] = [1, 2, 6];
-/// All that says how pixels are stored, in ascending order (TIFF 6.0, appendix A).
+/// The tags that describe how pixels are stored, in ascending order (TIFF 6.0, appendix A).
 const LAYOUT_TAGS: [u16; 16] = [256, 257, 258, 259, 262, 273, 277, 278, 279, 284, 322, 323, 324, 325, 347, 530];
 const TIFF_HEADER_BYTES: u64 = 8;
 
@@ -32,7 +35,7 @@ struct RawPreview {
 pub(super) struct RawPreviews<'a> {
     file: &'a FileExcerpts,
     found: Vec<RawPreview>,
-    /// The refusal if none is found.
+    /// The error to return if no preview is found.
     lack: PictureError,
 }
 
@@ -41,7 +44,8 @@ impl<'a> RawPreviews<'a> {
         Self { file, found: Vec::new(), lack: PictureError::NoPreview }
     }
 
-    /// Returns the smallest that is sharp at `size`, which saves reading megabytes, or else the largest.
+    /// Returns the smallest preview that is sharp enough for `size`, which can save reading megabytes, or else the
+    /// largest preview.
     pub(super) fn choose(mut self, size: ThumbnailSize) -> Result<Vec<ClipPiece>, PictureError> {
         self.found.sort_by_key(|preview| u64::from(preview.width) * u64::from(preview.height));
         let is_sharp = |preview: &RawPreview| size.fit(preview.width, preview.height) * TOLERATED_SCALE <= 1.0;
@@ -51,7 +55,8 @@ impl<'a> RawPreviews<'a> {
         }
     }
 
-    /// Takes these bytes if they are an ordinary JPEG. The sensor's data is often a lossless one.
+    /// Adds the byte range `jpeg` as a preview if it is an ordinary JPEG. This excludes sensor data, which is often a
+    /// lossless JPEG.
     pub(super) fn add_jpeg(&mut self, jpeg: Range<u64>) -> Parsed<()> {
         if jpeg.end > self.file.size {
             self.lack = PictureError::Damaged;
@@ -62,7 +67,8 @@ impl<'a> RawPreviews<'a> {
         }
         let mut place = jpeg.start + 2;
         for _ in 0..MAX_SEGMENTS {
-            // A marker and a length. A frame goes on with the bits of a sample, its height and its width (T.81, B.2.2).
+            // A segment starts with a marker and a length. A frame header continues with the sample precision, the
+            // height and the width (T.81, B.2.2).
             let Some(segment) = self.file.get(place, 9)?.first_chunk::<9>() else { break };
             match segment {
                 [0xff, 0xc0..=0xc2, _, _, 8, ..] => {
@@ -79,9 +85,10 @@ impl<'a> RawPreviews<'a> {
         Ok(())
     }
 
-    /// Takes the strips or tiles of a directory if they are a picture for people to look at.
+    /// Adds the strips or tiles of a directory as a preview if they form a displayable picture.
     pub(super) fn add_picture(&mut self, directory: TiffDirectory) -> Parsed<()> {
-        // CR2 states no colours for its JPEG. Its small picture of 16 bits is linear, and would look black.
+        // CR2 omits the photometric field for its JPEG, so that field is optional. Its small 16-bit picture is
+        // rejected, because it is linear and would look black.
         if directory.number(PHOTOMETRIC)?.is_some_and(|colours| !VISIBLE_COLOURS.contains(&colours))
             || directory.number(BITS_PER_SAMPLE)?.is_some_and(|bits| bits != 8)
         {
@@ -109,11 +116,11 @@ impl<'a> RawPreviews<'a> {
     }
 }
 
-/// Returns a header, the `pixels` of a directory, the long values of its fields, and the fields. Samples have one byte,
-/// so the original's byte order does not matter.
+/// Builds a standalone TIFF from a directory: a header, the `pixels`, the field values that do not fit inline, and the
+/// fields. Samples are one byte each, so the original's byte order does not matter.
 fn as_tiff(directory: TiffDirectory, pixels: Range<u64>) -> Parsed<Vec<ClipPiece>> {
     const LONG: u16 = 4;
-    // Offsets wrap only beyond 4 GiB, which no caller reads.
+    // The cast truncates only offsets beyond 4 GiB, which no caller reads.
     let encode = |number: u64| (number as u32).to_be_bytes();
     let trailer_start = TIFF_HEADER_BYTES + (pixels.end - pixels.start);
     let mut trailer = Vec::new();

@@ -1,4 +1,4 @@
-//! Where the RAW formats that are built like a TIFF have their previews (TIFF/EP, DNG 1.7, and the makers' notes).
+//! Finds the previews in TIFF-based RAW formats (TIFF/EP, DNG 1.7, and the manufacturers' maker notes).
 
 use super::preview::RawPreviews;
 use crate::{
@@ -9,7 +9,8 @@ use crate::{
     },
 };
 
-/// Each may cost an excerpt, and another for its JPEG. CR2 has a chain of four. A DNG has its masks after its previews.
+/// Limits on the chained directories and subdirectories that are examined. Each may cost one excerpt, plus one for its
+/// JPEG. CR2 has a chain of four, and a DNG's previews come before its masks.
 const MAX_CHAINED: usize = 4;
 const MAX_SUB_DIRECTORIES: u64 = 6;
 
@@ -22,15 +23,15 @@ const OLYMPUS_SETTINGS: u16 = 0x2020;
 const OLYMPUS_PREVIEW_OFFSET: u16 = 0x101;
 const OLYMPUS_PREVIEW_LENGTH: u16 = 0x102;
 
-/// Values of [`PHOTOMETRIC`]: a colour filter array, and "linear raw".
+/// The [`PHOTOMETRIC`] values that denote sensor data: a colour filter array, and "linear raw".
 const SENSOR_COLOURS: [u64; 2] = [32_803, 34_892];
-/// Values of [`COMPRESSION`], of Sony, Epson, Samsung, Nikon, Kodak and Pentax.
+/// The [`COMPRESSION`] values that denote sensor data from Sony, Epson, Samsung, Nikon, Kodak and Pentax.
 const SENSOR_COMPRESSIONS: [u64; 6] = [32_767, 32_769, 32_770, 34_713, 65_000, 65_535];
 
-/// Tells a RAW file from an ordinary TIFF, which has the same header.
+/// Returns whether a file with a TIFF header is a RAW file rather than an ordinary TIFF.
 pub(super) fn is_raw(file: &FileExcerpts) -> Parsed<bool> {
     let first = TiffDirectory::first(file, 0)?;
-    // Sony's and Samsung's first directory describes no picture.
+    // In Sony's and Samsung's files, the first directory has no picture of its own, and only points to others.
     let only_points = !first.has(WIDTH) && (first.has(SUB_DIRECTORIES) || first.has(JPEG_OFFSET));
     if only_points || first.has(DNG_VERSION) || file.get(8, 3)? == b"CR\x02" {
         return Ok(true);
@@ -76,7 +77,8 @@ pub(super) fn find_previews(file: &FileExcerpts, previews: &mut RawPreviews) -> 
     Ok(())
 }
 
-/// Olympus has its previews nowhere else, and neither have some of Nikon's cameras.
+/// Finds the previews in the maker note at `start`. Olympus cameras, and some Nikon cameras, store their previews only
+/// there.
 fn find_in_maker_note(outer: TiffBlock, start: u64, previews: &mut RawPreviews) -> Parsed<()> {
     let label = outer.file.get(start, 10)?;
     if label.starts_with(b"Nikon\0\x02") {
@@ -86,7 +88,8 @@ fn find_in_maker_note(outer: TiffBlock, start: u64, previews: &mut RawPreviews) 
         }
         return Ok(());
     }
-    // The newer notes state their own byte order, and count offsets from their start.
+    // Newer Olympus maker notes declare their own byte order after the label, and their offsets are relative to the
+    // start of the note.
     let behind_label = |length: u64| {
         TiffBlock { base: start, ..TiffBlock::at(outer.file, start + length)? }.directory(start + length + 4)
     };

@@ -1,14 +1,14 @@
-//! Files that are cut off or damaged cause no panic, and no read beyond their end.
+//! Tests that truncated or damaged files cause neither a panic nor a read beyond their end.
 
 use super::*;
 
 const SEEDS: u64 = 400;
-/// The files have their headers and directories within this distance of their ends.
+/// The test files have their headers and directories within this many bytes of their start or end.
 const HEADER_BYTES: usize = 250;
 
 fn damaged(whole: &[u8], seed: u64) -> Vec<u8> {
     let mut state = seed;
-    // Knuth's linear congruential generator, whose upper bits are the good ones.
+    // Knuth's linear congruential generator. Only its upper bits are used, because they are the most random.
     let mut below = |bound: usize| {
         state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (state >> 33) as usize % bound

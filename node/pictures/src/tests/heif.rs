@@ -1,8 +1,9 @@
-//! What libheif is left with of the index of a phone's HEIC.
+//! Tests which items remain in the index of a phone's HEIC file after it is rewritten for libheif.
 
 use crate::{boxes::new_box, excerpts::after_each, heif::keep_only_primary};
 
-/// From id 1: two tiles, their grid, its transparency, a gain map, a tone map, Exif and a thumbnail.
+/// The item types, in order from id 1: two tiles, their grid, its transparency, a gain map, a tone map, Exif and a
+/// thumbnail.
 const ITEMS: [&[u8]; 8] = [b"hvc1", b"hvc1", b"grid", b"hvc1", b"hvc1", b"tmap", b"Exif", b"hvc1"];
 
 fn full_box(kind: &[u8; 4], content: &[u8]) -> Vec<u8> {

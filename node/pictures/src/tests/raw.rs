@@ -1,4 +1,4 @@
-//! RAW files, with their preview, orientation and date where each maker puts them.
+//! Tests on synthetic RAW files that have their preview, orientation and date where each manufacturer puts them.
 
 use super::{
     tiff::{
@@ -25,7 +25,7 @@ fn strip(draft: &mut TiffDraft, jpeg: &[u8]) -> DraftFields {
     vec![(259, Number(7)), (273, Number(draft.append(jpeg))), (279, Number(jpeg.len() as u32))]
 }
 
-/// Its data is an ordinary JPEG, as in a lossy DNG, and larger than the preview.
+/// Adds a directory of sensor data. As in a lossy DNG, the data is an ordinary JPEG, and it is larger than the preview.
 fn sensor(draft: &mut TiffDraft) -> u32 {
     let mut fields = strip(draft, &encode(&marked(64, 64), ImageFormat::Jpeg));
     fields.push((262, Number(34_892)));
@@ -89,7 +89,7 @@ fn pef() -> Vec<u8> {
 
 fn preview_with_exif() -> Vec<u8> {
     let mut block = camera(b"MM\0*", b"", |_| Vec::new());
-    // The library wants the time's type to be text.
+    // Change the type of the time field to ASCII, which the Exif library requires.
     let field = memchr::memmem::find(&block, b"\x90\x03\0\x07").expect("the time");
     block[field + 3] = 2;
     [&b"\xff\xd8\xff\xe1"[..], &(block.len() as u16 + 8).to_be_bytes(), b"Exif\0\0", &block, &preview()[2..]].concat()

@@ -1,4 +1,4 @@
-//! TIFF files as scanners write them, and a writer that the RAW files use too.
+//! Tests on TIFF files like those that scanners write, and a TIFF builder that the RAW tests also use.
 
 use weezl::{BitOrder, encode::Encoder};
 
@@ -13,7 +13,8 @@ use DraftValue::{Bytes, Number, Numbers};
 
 pub(super) type DraftFields = Vec<(u16, DraftValue)>;
 
-/// A file that starts with a header, whose last directory becomes the first.
+/// A TIFF file under construction. It starts with a header, and the directory that is written last becomes the file's
+/// first directory.
 pub(super) struct TiffDraft(pub(super) Vec<u8>);
 
 impl TiffDraft {
@@ -60,7 +61,7 @@ impl TiffDraft {
         self.append(&table)
     }
 
-    /// The first directory also says that the picture must be turned to the right.
+    /// Writes `fields` as the file's first directory, adding an orientation that rotates the picture clockwise.
     pub(super) fn finish(mut self, mut fields: DraftFields, next: u32) -> Vec<u8> {
         fields.push((274, Number(6)));
         let first = self.directory(fields, next);
@@ -69,7 +70,7 @@ impl TiffDraft {
         self.0
     }
 
-    /// Adds a marked picture of 48 × 32 pixels in strips, or in tiles that reach beyond it.
+    /// Adds a marked picture of 48 × 32 pixels, stored in strips or in tiles that extend beyond its edge.
     pub(super) fn picture(&mut self, kind: &DraftKind) -> DraftFields {
         let mut padded = DynamicImage::new_rgb8(64, 32);
         image::imageops::replace(&mut padded, &marked(48, 32), 0, 0);
@@ -97,7 +98,7 @@ impl TiffDraft {
 /// A way to store pixels.
 pub(super) struct DraftKind {
     is_tiled: bool,
-    /// The bits of a sample, the compression, the colours, the samples of a pixel, and the predictor.
+    /// The fields for bits per sample, compression, colour model, samples per pixel and predictor.
     fields: &'static [(u16, u32)],
     store: fn(DynamicImage) -> Vec<u8>,
 }
@@ -134,7 +135,7 @@ fn scan(kind: &DraftKind) -> Vec<u8> {
     draft.finish(fields, 0)
 }
 
-/// Returns the place of the marker that follows a JPEG's tables.
+/// Returns the offset of a JPEG's start-of-scan marker, which follows its tables.
 fn scan_start(jpeg: &[u8]) -> usize {
     memchr::memmem::find(jpeg, b"\xff\xda").expect("a scan")
 }

@@ -1,4 +1,5 @@
-//! Warns when an add drops the dates of photos. Many have no other, and the original may soon be deleted.
+//! Warns when photos are added without their modification times. Many photos have no other date, and the originals may
+//! soon be deleted.
 
 use std::{collections::VecDeque, fs, path::PathBuf};
 
@@ -8,7 +9,7 @@ use p2p_node_pictures::{is_picture, is_video};
 use super::AddArgs;
 use crate::cli::output;
 
-/// Entries that are looked at, from the top. They take some milliseconds.
+/// Number of directory entries sampled, breadth first. Reading them takes a few milliseconds.
 const SAMPLE: usize = 500;
 
 pub(super) async fn mention(args: &AddArgs, client: &ApiClient) {
@@ -16,7 +17,7 @@ pub(super) async fn mention(args: &AddArgs, client: &ApiClient) {
     if has_chosen || !are_mostly_photos(&args.paths) {
         return;
     }
-    // A later version follows the choice of the one before it.
+    // Do not warn for a later version, which inherits the `--preserve` choice of the previous version.
     if let Some(name) = &args.publish.name
         && has_earlier_version(name, client).await
     {
@@ -39,7 +40,7 @@ fn are_mostly_photos(paths: &[PathBuf]) -> bool {
             if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
                 folders.push_back(entry.path());
             } else {
-                // Each photo may have a sidecar.
+                // A photo counts double, because each may have a sidecar file.
                 lead += if is_picture(&name) || is_video(&name) { 2 } else { -1 };
             }
         }

@@ -1,4 +1,4 @@
-//! Posts an alert to an address, or requests that of the heartbeat.
+//! HTTP client that posts alerts to a webhook and requests the heartbeat URL.
 
 use std::{error::Error, future::poll_fn, pin::Pin, time::Duration};
 
@@ -20,14 +20,15 @@ use serde_json::json;
 use tokio::time::timeout;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long the reason for a refusal is waited for, and how many of its characters are shown.
+/// How long to wait for the body of an error response, and how many of its characters are shown.
 const REASON_TIMEOUT: Duration = Duration::from_secs(2);
 const REASON_CHARS: usize = 200;
 
 pub(super) async fn post(url: AlertUrl, event: AlertEvent) -> Result<(), String> {
     let message = &event.alert.message;
     let mut json = json!(event);
-    // Slack shows `text`, and Discord `content`. A folder's name must not become a link or a mention there.
+    // Slack displays `text`, and Discord displays `content`. Escaping and `allowed_mentions` keep a folder's name from
+    // becoming a link or a mention.
     json["text"] = message.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").into();
     json["content"] = message.as_str().into();
     json["allowed_mentions"] = json!({ "parse": [] });
@@ -36,7 +37,8 @@ pub(super) async fn post(url: AlertUrl, event: AlertEvent) -> Result<(), String>
         json["ntfy"] = text.into();
         template = "{{.ntfy}}";
     }
-    // With these templates, ntfy 2.10 and later shows the message in place of the JSON. Others ignore them.
+    // With these template headers, ntfy 2.10 and later shows the message instead of the JSON. Other servers ignore
+    // them.
     let request = Request::post(url.0.as_str())
         .header(header::CONTENT_TYPE, "application/json")
         .header("X-Template", "yes")
@@ -45,8 +47,8 @@ pub(super) async fn post(url: AlertUrl, event: AlertEvent) -> Result<(), String>
     send(&url, request, format!("{json}\n")).await
 }
 
-/// Returns another text if ntfy would break the line at the `\n` of a Windows path. It has no escape for that, so an
-/// invisible word joiner goes between the two characters.
+/// Returns a variant of `message` for ntfy if it contains a literal `\n`, as a Windows path can, which ntfy would show
+/// as a line break. ntfy has no escape for this, so an invisible word joiner is inserted between the two characters.
 fn for_ntfy(message: &str) -> Option<String> {
     if message.contains("\\n") { Some(message.replace("\\n", "\\\u{2060}n")) } else { None }
 }
@@ -55,7 +57,7 @@ pub(super) async fn get(url: AlertUrl) -> Result<(), String> {
     send(&url, Request::get(url.0.as_str()), String::new()).await
 }
 
-/// Makes one attempt. An error names the host, and no secret part of the address.
+/// Sends a request once, without retrying. An error message includes the host, but no secret part of the URL.
 async fn send(url: &AlertUrl, request: Builder, body: String) -> Result<(), String> {
     try_send(url, request, body).await.map_err(|why| {
         let cause = std::iter::successors(Some(&*why as &dyn Error), |why| (*why).source()).last().unwrap_or(&*why);
@@ -77,9 +79,10 @@ async fn try_send(address: &AlertUrl, request: Builder, body: String) -> Result<
     tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
     tcp.enforce_http(false);
     let client = Client::builder(TokioExecutor::new());
-    // Plain HTTP must work on a system without certificates.
+    // Set up TLS only for HTTPS, so that plain HTTP works on a system without CA certificates.
     let response = if url.scheme() == "https" {
-        // Windows fetches a root certificate when it first verifies a chain, so its list of them is not enough.
+        // Use the platform's verifier. Windows fetches root certificates on first use, so its stored list is
+        // incomplete.
         let tls = HttpsConnectorBuilder::new().with_provider_and_platform_verifier(aws_lc_rs::default_provider())?;
         client.build(tls.https_only().enable_http1().wrap_connector(tcp)).request(request)
     } else {
@@ -96,12 +99,13 @@ async fn try_send(address: &AlertUrl, request: Builder, body: String) -> Result<
     }
 }
 
-/// Returns the beginning of a refusal, on one line.
+/// Returns the beginning of an error response's body, as one line.
 async fn reason(AlertUrl(url): &AlertUrl, mut body: Incoming) -> Option<String> {
     let first = poll_fn(|context| Pin::new(&mut body).poll_frame(context));
     let frame = timeout(REASON_TIMEOUT, first).await.ok()??.ok()?;
     let mut text = String::from_utf8_lossy(frame.data_ref()?).into_owned();
-    // Many servers repeat the address. Its shortest parts are no secrets, and would match inside any word.
+    // Redact the parts of the URL, which many servers echo. Very short parts are kept, because they are not secrets and
+    // would match inside other words.
     let query = url.query().unwrap_or_default().split(['&', '=']);
     for secret in url.path().split('/').chain(query).chain(url.password()).filter(|part| part.len() > 4) {
         text = text.replace(secret, "…");

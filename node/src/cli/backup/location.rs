@@ -1,4 +1,5 @@
-//! Reads where a repository is, and its secrets. They come from files and the environment, which no process list shows.
+//! Reads the location and the secrets of a backup repository. Secrets come from files and the environment, so that they
+//! do not appear in the process list.
 
 use std::{
     env, fmt,
@@ -17,7 +18,7 @@ use p2p_node_util::{io_reason::reason, plain_text};
 use crate::cli::text;
 
 const MAX_PASSWORD_BYTES: u64 = 4096;
-/// Room for a system's whole bundle.
+/// Maximum size of a certificate file, large enough for a system's whole CA bundle.
 const MAX_CERTIFICATE_BYTES: u64 = 512 << 10;
 
 /// The target and the password of `backup add` and `backup restore`.
@@ -66,7 +67,7 @@ impl BackupLocationArgs {
     }
 }
 
-/// Returns only the certificates of a file, which may also have the server's private key.
+/// Returns only the certificates in a PEM file, which may also contain the server's private key.
 fn read_certificates(path: &Path) -> Result<String> {
     const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
     const END: &str = "-----END CERTIFICATE-----";
@@ -84,7 +85,8 @@ fn read_certificates(path: &Path) -> Result<String> {
     if certificates.is_empty() { Err(refusal("the file contains no PEM certificate")) } else { Ok(certificates) }
 }
 
-/// Reads it as restic does: without a byte order mark, and without the space around it.
+/// Reads a password from a file or standard input as restic does, stripping any byte order mark and surrounding
+/// whitespace.
 fn read_password(path: &Path) -> Result<String> {
     let mut bytes = Vec::new();
     let read = match path.to_str() {

@@ -1,4 +1,4 @@
-//! The lines that `backup` prints for a person. They are not escaped yet.
+//! Formats the human-readable output of `backup`. The caller must still escape the lines for the terminal.
 
 use p2p_node_daemon::{
     report::{

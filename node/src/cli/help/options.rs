@@ -1,8 +1,8 @@
-//! Sorts the options of the commands that have many.
+//! Groups the options of commands that have many under headings in the help.
 
 use clap::{Arg, Command};
 
-/// By command, the headings with their options. `-h` leaves those out, and shows the rest.
+/// For each command, the headings and their options. `-h` hides these options and shows only the rest.
 const HEADINGS: &[(&str, &[(&str, &str)])] = &[
     (
         "daemon",
@@ -42,7 +42,7 @@ const HEADINGS: &[(&str, &[(&str, &str)])] = &[
     ("status", &[("Monitoring and repair", "check exit-code test-alert set-aside")]),
 ];
 
-/// Gives the options their headings, and makes each `-h` short.
+/// Assigns the options to their headings, and shortens each command's `-h` output.
 pub(super) fn arrange(program: Command) -> Command {
     let program = program.mut_args(|global| global.hide_short_help(true));
     program.mut_subcommands(|command| {

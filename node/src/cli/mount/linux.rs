@@ -17,7 +17,8 @@ use crate::cli::{
     text,
 };
 
-/// Programs repeat what fails. In this period a cause is printed once, and no more than [`MAX_WARNINGS`] are.
+/// Programs retry failed calls, so warnings are rate-limited. Within this period each cause is printed once, and at
+/// most [`MAX_WARNINGS`] are printed in total.
 const WARNING_PERIOD: Duration = Duration::from_secs(10);
 const MAX_WARNINGS: usize = 10;
 
@@ -33,7 +34,7 @@ pub(in crate::cli) async fn run(args: MountArgs, client: &ApiClient, output: &mu
     let report = MountReport { directory: point.to_string_lossy().into_owned(), reference, read_only };
     let mut signals = StopSignals::install().map_err(failed)?;
     let mut mount = KernelMount::start(tree, point, read_only, Box::new(warn_sparingly()))?;
-    // The mount is of use even if its output is closed.
+    // Ignore write errors, because the mount is still useful if standard output is closed.
     let _unread = print(&report, output).and_then(|()| output.flush());
     let ended = tokio::select! {
         ended = mount.run() => ended,

@@ -1,4 +1,5 @@
-//! Starts the daemon in the background: through the user's service if that is installed, and else by itself.
+//! Starts the daemon in the background: through the user's service if it is installed, and otherwise as a detached
+//! process.
 
 use std::{
     fs::File,
@@ -16,7 +17,7 @@ use p2p_node_platform::service::{ServiceManager, StartedService, this_program};
 
 use crate::cli::{mount_check, restart, service::user_manager, starting::is_starting, text};
 
-/// In the data directory. Only its lock counts.
+/// A lock file in the data directory that serialises concurrent `open` commands. Its content is unused.
 const TURN_FILE: &str = "opening";
 
 pub(super) struct DaemonLauncher {
@@ -29,7 +30,7 @@ impl DaemonLauncher {
         Ok(Self { directory: directory.to_owned(), manager: user_manager()? })
     }
 
-    /// A disk that is not mounted must not pass for a new machine.
+    /// Fails if the data disk is not mounted, so that the empty mount point is not mistaken for a new machine.
     pub(super) fn check_mount(&self, settings: &Settings) -> Result<()> {
         let of_service = self.manager.mount_marker(&self.directory);
         [&of_service]
@@ -38,7 +39,8 @@ impl DaemonLauncher {
             .try_for_each(|mark| mount_check::check(mark, &self.directory))
     }
 
-    /// Waits until no other `open` is starting anything, as after an impatient second click. Each gives up in time.
+    /// Takes the start-up lock, waiting for any other `open` command, such as one from an impatient second click. The
+    /// wait is bounded, because each holder has a timeout.
     pub(super) async fn take_turn(&self) -> Result<File> {
         let path = self.directory.join(TURN_FILE);
         let failed = |why: std::io::Error| Error::failed(format!("{} cannot be used: {why}", text::path(&path)));
@@ -47,16 +49,17 @@ impl DaemonLauncher {
         locking.await.map_err(|why| failed(why.into()))?.map_err(failed)
     }
 
-    /// Returns this program with some `arguments`, for this data directory.
+    /// Returns a command that runs this program with `arguments` on this data directory.
     pub(super) fn program(&self, arguments: &[&str]) -> Result<Command> {
         let mut program = Command::new(this_program()?);
         program.args(arguments).arg("--data-dir").arg(&self.directory);
-        // The caller's working directory could not be unmounted while the daemon runs.
+        // Do not inherit the caller's working directory, which could then not be unmounted while the daemon runs.
         program.current_dir(&self.directory);
         Ok(program)
     }
 
-    /// Returns once a daemon answers. The caller has its [turn](Self::take_turn).
+    /// Starts the daemon if necessary, and returns once it responds. The caller must hold the [start-up
+    /// lock](Self::take_turn).
     pub(super) async fn start_daemon(&self, dashboard: Option<SocketAddr>) -> Result<()> {
         let client = ApiClient::new(&self.directory);
         let request = StatusRequest::default();

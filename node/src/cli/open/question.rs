@@ -1,7 +1,8 @@
-//! The background process that asks a new machine for its network, and then makes way for the daemon.
+//! The background process that serves the setup page on a new machine, asks which network to use, and then starts the
+//! daemon.
 //!
-//! It opens no store and meets no peer. It ends with the answer, with `stop`, or when a command has given the machine a
-//! network meanwhile.
+//! The process opens no store and contacts no peers. It exits when the user has answered, on `stop`, or when another
+//! command has given the machine a network in the meantime.
 
 use std::{
     fs::{self, File},
@@ -29,18 +30,19 @@ use tokio::{
 use super::{POLL_INTERVAL, launch::DaemonLauncher};
 use crate::cli::starting::{ProcessMark, is_marked};
 
-/// In the data directory. It is set once the page is served.
+/// A marker file in the data directory, which the setup process holds while it serves the page.
 const MARK_FILE: &str = "asking";
-/// Asks the process to end. Windows would neither delete nor change the mark while that is locked.
+/// A file whose existence asks the setup process to exit. The marker file cannot be used for this, because Windows
+/// cannot delete or change it while it is locked.
 const END_FILE: &str = "asking.end";
-/// How long the page has to ask why the daemon has not started.
+/// If the daemon fails to start, how long the process waits for the page to fetch the error.
 const FAILURE_TIME: Duration = Duration::from_secs(20);
-/// For the process to start, or to end.
+/// How long to wait for the setup process to start or to exit.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// How often the process looks whether it is still needed.
+/// How often the setup process checks whether it is still needed.
 const WATCH_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Returns the link to the question, which it has served if need be. The caller has its turn.
+/// Returns the link to the setup page, starting the setup process if necessary. The caller must hold the start-up lock.
 pub(super) async fn link(launcher: &DaemonLauncher) -> Result<String> {
     let directory = &launcher.directory;
     let mark = directory.join(MARK_FILE);
@@ -61,7 +63,7 @@ pub(super) async fn link(launcher: &DaemonLauncher) -> Result<String> {
     Ok(format!("http://{}/login?token={}", web::local_address(access.address.ok_or_else(late)?), *access.token))
 }
 
-/// Ends the process, and returns whether there was one. The dashboard's address is free then.
+/// Stops the setup process, which frees the dashboard's address. Returns whether it was running.
 pub(in crate::cli) async fn end(directory: &Path) -> bool {
     let mark = directory.join(MARK_FILE);
     let Ok(file) = File::open(&mark) else { return false };
@@ -77,13 +79,13 @@ pub(in crate::cli) fn is_open(directory: &Path) -> bool {
     is_marked(&directory.join(MARK_FILE))
 }
 
-/// Serves the question, and starts the daemon once it is answered.
+/// Serves the setup page, and starts the daemon once the user has chosen a network.
 pub(super) async fn serve(settings: &Settings) -> Result<()> {
     let launcher = DaemonLauncher::new(&settings.data_dir)?;
     let listener = bind(settings).await?;
     let address = listener.address();
     let access = web::save(&settings.data_dir, Some(address), Vec::new())?;
-    // A user has one service, and that of another data directory is not replaced.
+    // A user has only one service. If it belongs to another data directory, do not offer to replace it.
     let is_free = !launcher.manager.is_installed() || launcher.manager.serves(&settings.data_dir);
     let (sender, choices) = mpsc::channel(1);
     let question = NetworkQuestion {
@@ -94,7 +96,8 @@ pub(super) async fn serve(settings: &Settings) -> Result<()> {
     let _absent = fs::remove_file(settings.data_dir.join(END_FILE));
     let stop = ServerShutdown::default();
     let asking = async {
-        // This runs after the server has started, which refuses login codes from before its start.
+        // Set the marker only after the server has started, because the server refuses login codes that were issued
+        // before its start.
         let mark = ProcessMark::set(settings.data_dir.join(MARK_FILE));
         let turn = wait_for_answer(settings, &launcher, choices).await;
         stop.stopping.cancel();
@@ -104,7 +107,7 @@ pub(super) async fn serve(settings: &Settings) -> Result<()> {
         tokio::join!(biased; first_network::serve(listener, access.clone(), question.clone(), stop.clone()), asking);
     drop(mark);
     let Some(_turn) = turn else { return Ok(()) };
-    // The browser waits at this port, and a setting for any free one would move it.
+    // If the setting allows any free port, make the daemon use this one, where the browser is waiting.
     let is_any_port = matches!(settings.http, Some(ListenSetting::At(wanted)) if wanted.port() == 0);
     let Err(failure) = launcher.start_daemon(is_any_port.then_some(address)).await else { return Ok(()) };
     if let Ok(HttpBinding::Bound(listener)) = p2p_node_web::listen_at(address, "http", true).await {
@@ -115,7 +118,8 @@ pub(super) async fn serve(settings: &Settings) -> Result<()> {
     Err(failure)
 }
 
-/// The questions need the rights of the daemon's own user in a browser on this machine, which some settings rule out.
+/// Binds the listener for the setup page. Fails if the settings prevent a local browser from being recognised as the
+/// daemon's own user, which the setup needs.
 async fn bind(settings: &Settings) -> Result<BoundHttpListener> {
     let refusal = || {
         Error::refused("The settings do not allow a local dashboard that only this user can access")
@@ -129,7 +133,8 @@ async fn bind(settings: &Settings) -> Result<BoundHttpListener> {
     if is_local && settings.http_origin.is_empty() && settings.group.is_none() { Ok(listener) } else { Err(refusal()) }
 }
 
-/// Returns the turn to start the daemon, or `None` if the question is no longer needed.
+/// Waits for the user's choice and saves it. Returns the start-up lock for starting the daemon, or `None` if setup is
+/// no longer needed.
 async fn wait_for_answer(
     settings: &Settings,
     launcher: &DaemonLauncher,
@@ -161,7 +166,7 @@ async fn save_answer(
     }
     let chosen = first_run::choose_network(settings, joined).await;
     if chosen.is_err() && start_at_login {
-        // At the next login it would found a network that its user has not asked for.
+        // Uninstall the service again, or at the next login it would create a network that the user has not asked for.
         launcher.manager.uninstall()?;
     }
     chosen.map(|()| turn)

@@ -1,4 +1,5 @@
-//! Describes the JSON output from the source of each type whose doc comment starts with "Output of".
+//! Generates the reference for the JSON output, from the source code of each type whose doc comment starts with "Output
+//! of".
 //!
 //! The source is read line by line, which relies on rustfmt's layout and on unique type names. An unknown type or serde
 //! attribute, or a field without a doc comment, fails the test.

@@ -1,4 +1,4 @@
-//! Lays out the text of `status`: the brief page, and the full one of `--all`.
+//! Lays out the text output of `status`: the brief page, and the full page of `--all`.
 
 use p2p_node_daemon::{
     report::{
@@ -17,13 +17,16 @@ use crate::cli::{backup, colour::Tone, local_time, space, sync, text, verify};
 const WIDTH: usize = 80;
 /// Width at which a name in the table of machines is cut.
 const NAME_WIDTH: usize = 16;
-/// The most machines that all get a row, with their folders. Of more, only a few that are not simply online do.
+/// With up to this many machines, each gets a row and its folders are listed. With more, only this machine and those
+/// that are not simply online are shown, up to `NOTABLE_MACHINES`.
 const MAX_MACHINES: usize = 12;
 const NOTABLE_MACHINES: usize = 4;
-/// The most absences that get a sentence each. The table has the times of more.
+/// Maximum number of offline machines that each get their own sentence. With more, their times appear only in the
+/// table.
 const MAX_ABSENCES: usize = 2;
 
-/// Returns the headline and next step, the machines and this machine's folders. An older daemon sends no overview.
+/// Returns the brief page: the headline, the next step, the machines and this machine's folders. Returns `None` if the
+/// daemon is too old to send an overview.
 pub(super) fn brief_page(status: &StatusReport) -> Option<String> {
     let overview = status.overview.as_ref()?;
     let tone = if overview.is_routine { Tone::Neutral } else { tone_of(status.safety.as_ref()?.level) };
@@ -68,7 +71,8 @@ fn line(prefix: &str, untrusted: &str) -> String {
     wrap(prefix, &text::escape(untrusted))
 }
 
-/// A problem has its explanation among the findings, so it is not repeated here.
+/// Formats a folder's state in one short line. Problems are not explained here, because the findings already explain
+/// them.
 fn folder_in_brief(folder: &SyncLine) -> String {
     let state = match folder {
         SyncLine { offline: true, .. } => "waiting for a connection",
@@ -159,7 +163,8 @@ fn archive_line(archive: &ArchiveReport) -> String {
     match (missing_bytes, archive.seconds_left) {
         (0, _) => standing,
         (1, _) if archive.complete_as_of.is_none() => standing,
-        // Nothing was counted. An archive that has just started may well have everything.
+        // A value of 1 means that the missing bytes have not been counted. An archive that has just started may well
+        // have everything.
         (1, _) => format!("{standing} It is not known yet whether anything is missing."),
         (_, Some(seconds)) => {
             format!("{standing} {size} is missing, which will take about {}.", human_duration(seconds as f64))
@@ -168,7 +173,7 @@ fn archive_line(archive: &ArchiveReport) -> String {
     }
 }
 
-/// Formats the daemon's verdict, the times of absences and the advice.
+/// Formats the daemon's health verdict, the times since which machines have been offline, and the advice.
 fn verdict(status: &StatusReport) -> String {
     let machines = &status.machines;
     let Some(safety) = &status.safety else {

@@ -19,7 +19,7 @@ use tokio::{sync::watch, time::Instant};
 use super::{ApiCommand, CommandContext, ResponseFuture, add_into::TargetFolder, receipt, single_item};
 use crate::wire::WirePath;
 
-/// `add PATH`.
+/// Request for `add PATH`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct AddRequest {
     /// Absolute path to add.
@@ -48,7 +48,7 @@ impl ApiCommand for AddRequest {
     }
 }
 
-/// `add -`. The content is the request body.
+/// Request for `add -`. The content is the request body.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct AddStreamRequest {
@@ -102,7 +102,8 @@ pub(super) fn copy_wait(options: &AddOptions) -> CopyWait {
     CopyWait { copies: options.wait, local: options.local, leaves_slow: false }
 }
 
-/// Begins the add of a whole tree, which comes from the local `folder` if there is one.
+/// Begins the transaction for an add that publishes a whole tree as a new version. `folder` identifies the local source
+/// folder, if there is one.
 pub(super) async fn begin_tree(fs: &Fs, options: &AddOptions, folder: Option<FolderId>) -> Result<Transaction> {
     let request = TreeRequest {
         name: options.name.clone(),
@@ -123,19 +124,19 @@ pub(super) async fn begin_tree(fs: &Fs, options: &AddOptions, folder: Option<Fol
     Ok(fs.begin_tree(request, Author::Command).await?)
 }
 
-/// One add, from any source.
+/// The state of one `add` command, whatever the source of its content.
 pub(super) struct Adding<'a> {
     pub(super) node: &'a LocalNode,
     pub(super) options: &'a AddOptions,
     /// The content's file name, or empty.
     pub(super) label: &'a str,
-    /// Its path as the user typed it.
+    /// The content's path as the user typed it.
     pub(super) shown: &'a str,
     pub(super) folder: Option<FolderId>,
 }
 
 impl Adding<'_> {
-    /// Stores the content, and publishes it as a whole tree or in its folder.
+    /// Stores the content, then either publishes it as a whole tree or places it in the `--into` folder.
     pub(super) async fn run(self, source: AddSource<'_>, progress: &watch::Sender<JobProgress>) -> Result<Added> {
         let Self { node, options, label, shown, folder } = self;
         let (fs, began) = (node.fs(), Instant::now());
@@ -147,7 +148,7 @@ impl Adding<'_> {
             let content = into.transaction.add(source, label, shown, read, progress).await?;
             let attributes = content.attributes.map(|root| root.to_string());
             let added = describe(content, &into.transaction, shown, began);
-            // Until it is put, `stored_as` is only the file name.
+            // Until the content is placed in the target folder, `stored_as` holds only its file name.
             let staged = Added { stored_as: Some(label.to_owned()), attributes, ..added };
             return if options.stage { Ok(staged) } else { into.put(fs, vec![staged]).await?.remove(0) };
         }
@@ -162,7 +163,7 @@ impl Adding<'_> {
     }
 }
 
-/// Reports content that `transaction` has stored.
+/// Builds the `add` result for content that `transaction` has stored.
 fn describe(content: IngestOutcome, transaction: &Transaction, shown: &str, began: Instant) -> Added {
     let IngestOutcome { root, size, chunks, chunks_new, report, skipped, notes, unmatched, .. } = content;
     let key = transaction.key().map(|key| RootKey { codec: root.codec, key });

@@ -1,4 +1,6 @@
-//! `add --into`: content is first *staged*, which stores it without a publication, and then put into its folder.
+//! `add --into`: adds files to an existing stored folder.
+//!
+//! Content is first *staged* (stored but not published), and then linked into the target folder.
 
 use std::collections::HashSet;
 
@@ -19,10 +21,10 @@ use tokio::{io::AsyncReadExt as _, time::Instant};
 
 use super::{ApiCommand, CommandContext, ResponseFuture, add::copy_wait, item_stream, receipt};
 
-/// Size of the list of staged adds: about as many as a command line can name.
+/// Maximum size of the JSON list of staged adds. It fits about as many paths as a command line can hold.
 const MAX_STAGED_BYTES: u64 = 32 << 20;
 
-/// The folder that an add goes into.
+/// The stored folder that `add --into` adds to.
 pub(super) struct TargetFolder {
     pub(super) transaction: Transaction,
     path: TreePath,
@@ -30,13 +32,15 @@ pub(super) struct TargetFolder {
 }
 
 impl TargetFolder {
-    /// Returns the folder of `options.into`, if that is set. Refuses an add that would fail, before anything is read.
+    /// Returns the folder that `options.into` names, or `None` if that option is unset. If the add cannot succeed, this
+    /// fails before any content is read.
     pub(super) async fn find(fs: &Fs, options: &AddOptions) -> Result<Option<Self>> {
         let Some(into) = &options.into else { return Ok(None) };
         let AddOptions { name: None, keep: None, replicas: None, encrypt: None, replace: false, .. } = options else {
             return Err(Error::usage("With --into, the folder determines the name, copies, versions and encryption"));
         };
-        // The edit itself asks the peers for newer versions, so a known name need not be asked for here.
+        // The edit itself asks the peers for newer versions, so they are only queried here if the folder is not found
+        // locally.
         let mut found = fs.resolve_tree(into).await;
         if found.is_err() && !options.local {
             fs.refresh(std::slice::from_ref(into)).await;
@@ -57,7 +61,7 @@ impl TargetFolder {
         }
     }
 
-    /// Makes one version of the staged adds, and returns the outcome of each.
+    /// Publishes all staged adds as one new version of the folder, and returns the outcome of each add.
     pub(super) async fn put(mut self, fs: &Fs, staged: Vec<Added>) -> Result<Vec<Result<Added>>> {
         let (began, mut linked, mut file_names) = (Instant::now(), Vec::new(), HashSet::new());
         for added in &staged {
@@ -127,7 +131,8 @@ fn unreadable() -> Error {
     Error::usage("The list of files to add is too long or cannot be read")
 }
 
-/// Puts staged adds into their folder as one version. The body is a JSON array of their results.
+/// Request to place staged adds in their target folder, as one new version. The body is a JSON array of the results
+/// that staging returned.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct PutStagedRequest {
     /// Options of the adds.

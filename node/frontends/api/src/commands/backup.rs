@@ -1,4 +1,5 @@
-//! `backup`: copies outside the network. Only the daemon's own user may name a target, or see a password.
+//! `backup`: manages backups to repositories outside the network. Only the daemon's own user may specify a backup
+//! location or see a password.
 
 use futures::FutureExt as _;
 use p2p_node_daemon::{
@@ -10,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{ApiCommand, CommandContext, ResponseFuture, item_stream, single_item};
 
-/// `backup`.
+/// Request for `backup`, which lists the configured backups.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct BackupListRequest {}
 
@@ -25,14 +26,14 @@ impl ApiCommand for BackupListRequest {
     }
 }
 
-/// `backup add`.
+/// Request for `backup add`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct BackupAddRequest {
-    /// What to call it.
+    /// The name of the new backup.
     pub name: String,
-    /// Where it goes.
+    /// The location of the backup repository.
     pub location: BackupLocation,
-    /// What it has, and how often it runs.
+    /// Which folders are backed up, and how often.
     pub choices: BackupChoices,
 }
 
@@ -46,10 +47,10 @@ impl ApiCommand for BackupAddRequest {
     }
 }
 
-/// `backup run`.
+/// Request for `backup run`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct BackupRunRequest {
-    /// The backup.
+    /// The name of the backup.
     pub name: String,
 }
 
@@ -63,10 +64,10 @@ impl ApiCommand for BackupRunRequest {
     }
 }
 
-/// `backup verify`.
+/// Request for `backup verify`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct BackupVerifyRequest {
-    /// The backup.
+    /// The name of the backup.
     pub name: String,
 }
 
@@ -80,12 +81,12 @@ impl ApiCommand for BackupVerifyRequest {
     }
 }
 
-/// `backup prune`.
+/// Request for `backup prune`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct BackupPruneRequest {
-    /// The backup.
+    /// The name of the backup.
     pub name: String,
-    /// Whether to change nothing.
+    /// Whether to only report what would be pruned, without deleting anything.
     pub dry_run: bool,
 }
 
@@ -99,10 +100,10 @@ impl ApiCommand for BackupPruneRequest {
     }
 }
 
-/// `backup rm`.
+/// Request for `backup rm`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct BackupRmRequest {
-    /// The backup.
+    /// The name of the backup.
     pub name: String,
 }
 
@@ -116,14 +117,14 @@ impl ApiCommand for BackupRmRequest {
     }
 }
 
-/// `backup restore`.
+/// Request for `backup restore`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct BackupRestoreRequest {
-    /// Where the repository is.
+    /// The location of the backup repository.
     pub location: BackupLocation,
-    /// The latest time of a snapshot, in Unix seconds.
+    /// Restore from the newest snapshot taken at or before this time, in Unix seconds.
     pub at: Option<i64>,
-    /// The names, or none for everything.
+    /// The stored folders and files to restore. An empty list restores everything.
     pub only: Vec<String>,
 }
 

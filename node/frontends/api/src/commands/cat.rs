@@ -1,4 +1,4 @@
-//! `cat`: streams a file's bytes, and names the logs that a database lacks without them.
+//! `cat`: streams a file's bytes. Also looks up the log files that hold part of a database's data.
 
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use p2p_node_content::export::ReferencedLogs;
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::{ApiCommand, CommandContext, ResponseFuture, item_stream};
 use crate::encoding::ContentPiece;
 
-/// `cat`.
+/// Request for `cat`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct CatRequest {
     /// Reference to the file.
@@ -38,7 +38,8 @@ impl ApiCommand for CatRequest {
     }
 }
 
-/// Asks for the logs of a database, for a client that writes the file itself. Any other content has no answer.
+/// Request for the log files that belong to a database, sent by a client that writes the database file itself. The
+/// response is empty for any other content.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct DatabaseLogsRequest {
     /// Reference to the file.

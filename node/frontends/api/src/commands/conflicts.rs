@@ -1,4 +1,5 @@
-//! `conflicts`: the files of two-way names that were changed on several machines, and the choice of a side.
+//! `conflicts`: lists the files in two-way folders that were changed concurrently on several machines, and resolves a
+//! conflict by choosing which version to keep.
 
 use futures::FutureExt as _;
 use p2p_node_daemon::{
@@ -12,10 +13,10 @@ use serde::{Deserialize, Serialize};
 
 use super::{ApiCommand, CommandContext, ResponseFuture, item_stream, receipt, single_item};
 
-/// `conflicts [NAME]`.
+/// Request for `conflicts [NAME]`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ConflictsRequest {
-    /// Reference to a name, or to a folder in it. Without it, all names are examined.
+    /// Reference to a stored folder or one of its subfolders. If absent, all stored folders are checked.
     #[serde(default)]
     pub reference: Option<String>,
 }
@@ -43,18 +44,19 @@ fn line(FileConflict { name, path, label, copies }: FileConflict) -> ConflictLin
     ConflictLine { name, path: path.join("/"), label, copies: copies.into_iter().map(copy).collect() }
 }
 
-/// `conflicts PATH --keep MACHINE`, or `--keep-both`.
+/// Request for `conflicts PATH --keep MACHINE` or `conflicts PATH --keep-both`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ResolveConflictRequest {
-    /// Reference to the file, or to one of its copies.
+    /// Reference to the file, or to one of its conflict copies.
     pub reference: String,
-    /// The label or id of the machine whose side stays.
+    /// The label or id of the machine whose version of the file is kept.
     #[serde(default)]
     pub keep: Option<String>,
-    /// Whether all sides stay instead.
+    /// Whether to keep all conflicting versions instead of one machine's version.
     #[serde(default)]
     pub keep_both: bool,
-    /// The CIDs of the sides that the user has compared. The request fails if the conflict has another by now.
+    /// The CIDs of the conflicting versions that the user has compared. The request fails if the conflict now includes
+    /// a version that is not in this list.
     #[serde(default)]
     pub seen: Option<Vec<String>>,
 }

@@ -6,10 +6,10 @@ use serde::{Deserialize, Serialize};
 
 use super::{ApiCommand, CommandContext, ResponseFuture, single_item};
 
-/// `connect`.
+/// Request for `connect`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ConnectRequest {
-    /// A multiaddr.
+    /// The multiaddr of the machine to connect to.
     pub address: String,
 }
 

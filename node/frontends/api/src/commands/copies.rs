@@ -1,4 +1,4 @@
-//! `copies`: shows or sets how many machines store a name.
+//! `copies`: shows or sets how many machines keep a copy of a stored file or folder.
 
 use futures::{FutureExt as _, StreamExt as _, stream};
 use p2p_node_daemon::{error::Error, node::LocalNode, report::CopiesLine};
@@ -8,16 +8,16 @@ use serde::{Deserialize, Serialize};
 
 use super::{ApiCommand, CommandContext, ResponseFuture, receipt};
 
-/// `copies NAME [K]` and `copies --all [K]`.
+/// Request for `copies NAME [K]` or `copies --all [K]`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct CopiesRequest {
-    /// Reference to the name.
+    /// Reference to the stored file or folder.
     #[serde(default, alias = "name")]
     pub reference: Option<String>,
-    /// Whether every name is meant instead.
+    /// Whether the request applies to all stored files and folders instead of `reference`.
     #[serde(default)]
     pub all: bool,
-    /// The new number of copies. Without it, nothing changes.
+    /// The new number of copies. If absent, the current number is only shown.
     #[serde(default)]
     pub copies: Option<u8>,
 }

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{ApiCommand, CommandContext, ResponseFuture, item_stream};
 
-/// `diff REF [REF]`.
+/// Request for `diff REF [REF]`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct DiffRequest {
     /// Reference to the earlier content.

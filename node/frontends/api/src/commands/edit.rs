@@ -1,4 +1,4 @@
-//! `mkdir` and `mv`.
+//! `mkdir` and `mv`: create folders, and move or rename stored files and folders.
 
 use std::collections::HashSet;
 
@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{ApiCommand, CommandContext, ResponseFuture, ResponseStream, item_stream, receipt};
 
-/// The transactions of one command, each with its tree.
+/// The transactions of one command: one for each tree that the command edits.
 #[derive(Default)]
 struct EditPlan(Vec<(EditableTree, Transaction)>);
 
@@ -49,12 +49,12 @@ fn commit_each(fs: Fs, transactions: Vec<Transaction>) -> ResponseStream<Changed
     stream::iter(transactions).then(commit).boxed()
 }
 
-/// `mkdir REF…`.
+/// Request for `mkdir REF…`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MkdirRequest {
-    /// The folders to make: `NAME/path`, or a new `NAME`.
+    /// The folders to create: `NAME/path`, or a new `NAME`.
     pub references: Vec<String>,
-    /// Whether missing folders above are made too, and existing folders are accepted.
+    /// Whether to create missing parent folders too, and to accept folders that already exist.
     #[serde(default)]
     pub parents: bool,
 }
@@ -95,14 +95,15 @@ impl ApiCommand for MkdirRequest {
     }
 }
 
-/// `mv SOURCE… DESTINATION`.
+/// Request for `mv SOURCE… DESTINATION`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MvRequest {
-    /// The paths or whole names to move.
+    /// The items to move: paths inside stored folders, or whole stored files and folders.
     pub sources: Vec<String>,
-    /// The folder to move them into, or else the new path or name. With a final slash it must be a folder.
+    /// The folder to move the sources into, or else the new path or name of the single source. If it ends in a slash,
+    /// it must be a folder.
     pub destination: String,
-    /// Whether a file may replace a file.
+    /// Whether a moved file may overwrite an existing file.
     #[serde(default)]
     pub force: bool,
 }
@@ -125,7 +126,8 @@ impl ApiCommand for MvRequest {
                 }
                 Err(why) => return Err(why.into()),
             };
-            // Content leaves a name only after it has arrived in the other, so a failure leaves it in both.
+            // The sources are removed only after the destination has been committed, so a failure leaves the content in
+            // both places and loses nothing.
             let paths = commit_each(fs.clone(), plan.into_transactions().collect());
             let names = stream::iter(names).then(move |moved| {
                 let node = node.clone();
@@ -137,7 +139,8 @@ impl ApiCommand for MvRequest {
     }
 }
 
-/// The change of the destination, and the paths and whole names that are yet to be removed.
+/// A half-finished move: the committed change to the destination, then the source paths and the whole source names that
+/// have yet to be removed.
 type HalfMove = (Changed, EditPlan, Vec<EditableTree>);
 
 impl MvRequest {

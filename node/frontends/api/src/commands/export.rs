@@ -24,7 +24,7 @@ use crate::encoding::ContentPiece;
 /// Archive pieces buffered for a slow client.
 const QUEUE_CAPACITY: usize = 16;
 
-/// `export`.
+/// Request for `export`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ExportRequest {
     /// Reference to the content.

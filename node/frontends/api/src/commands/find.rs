@@ -19,15 +19,15 @@ use super::{
     ls::{display_name, entry_kind},
 };
 
-/// Matches returned if the request has no limit.
+/// Maximum number of matches if the request sets no limit.
 pub const DEFAULT_MATCHES: u32 = 1000;
-/// The highest limit. Matches are sorted in memory, at about 500 bytes each.
+/// The highest limit that a request can set. Matches are sorted in memory, at about 500 bytes each.
 pub const MAX_MATCHES: u32 = 100_000;
 
-/// `find TEXT [REF]`.
+/// Request for `find TEXT [REF]`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct FindRequest {
-    /// The text that a name must contain, in any case and Unicode form.
+    /// The text that a file or folder name must contain. Case and Unicode normalisation form are ignored.
     pub text: String,
     /// The folder to search. Without it, all current content is searched.
     #[serde(default)]
@@ -35,7 +35,7 @@ pub struct FindRequest {
     /// Number of matches after which the search ends.
     #[serde(default)]
     pub limit: Option<u32>,
-    /// Whether to search what was deleted inside names, in place of their current versions.
+    /// Whether to search the files that were deleted from stored folders, instead of the current files.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub removed: bool,
 }
@@ -51,7 +51,7 @@ impl ApiCommand for FindRequest {
 }
 
 impl FindRequest {
-    /// Runs the search. Without a reference it covers all names, or `only` some.
+    /// Runs the search. Without a reference it searches all stored names, or those that the filter `only` allows.
     #[boxed]
     pub async fn search(self, node: LocalNode, only: Option<&dyn NameFilter>) -> Result<ResponseStream<FoundLine>> {
         let fs = node.fs();
@@ -75,7 +75,8 @@ impl FindRequest {
                 return Err(FsError::NotFolder(reference).into());
             }
             let root = reference.trim().trim_end_matches('/').to_owned();
-            // The reference may have a CID or a peer id, in which short words would be found.
+            // Match against the stored name and path, not the reference. A reference may contain a CID or a peer id,
+            // which short search words would match by accident.
             let top = match fs.find_version(&reference) {
                 Ok((version, path)) => join_path(version.name.as_deref().unwrap_or_default(), &path),
                 Err(_) => String::new(),
@@ -90,7 +91,8 @@ impl FindRequest {
     }
 }
 
-/// Returns the lines of a tree that is `shown` to users and read through the reference `root`.
+/// Converts the matches in one tree to output lines. `shown` is the tree's display name, and `root` is a reference that
+/// resolves to the tree.
 fn lines(shown: String, root: String, TreeMatches { found, gaps }: TreeMatches) -> impl Iterator<Item = FoundLine> {
     let found = found.into_iter().map(|(path, item)| (path, Some(item), None));
     let gaps = gaps.into_iter().map(|(path, why)| (path, None, Some(why.to_string())));

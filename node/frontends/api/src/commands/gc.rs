@@ -6,10 +6,11 @@ use serde::{Deserialize, Serialize};
 
 use super::{ApiCommand, CommandContext, ResponseFuture, single_item};
 
-/// `gc`.
+/// Request for `gc`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct GcRequest {
-    /// Names whose unreadable versions shall no longer keep this machine from freeing space.
+    /// Stored files and folders whose unreadable versions should be given up, so that they no longer prevent this
+    /// machine from freeing space.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub give_up: Vec<String>,
 }

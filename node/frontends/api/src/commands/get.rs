@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use super::{ApiCommand, CommandContext, ResponseFuture, names::others_of, single_item};
 use crate::wire::WirePath;
 
-/// `get`.
+/// Request for `get`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct GetRequest {
     /// Reference to the content.
@@ -23,7 +23,7 @@ pub struct GetRequest {
     /// Whether to merge into an existing directory.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub merge: bool,
-    /// Whether to leave out the files that cannot be read.
+    /// Whether to skip files that cannot be read, instead of failing.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub keep_going: bool,
     /// The caller's umask.

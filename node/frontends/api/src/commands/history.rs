@@ -1,4 +1,4 @@
-//! `history`: lists the stored versions of a name, or those in which a path changed.
+//! `history`: lists the versions of a stored file or folder, or the versions in which a given path changed.
 
 use futures::FutureExt as _;
 use p2p_node_daemon::{
@@ -14,12 +14,12 @@ use super::{
     ls::{display_name, entry_kind},
 };
 
-/// `history NAME`.
+/// Request for `history NAME`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct HistoryRequest {
     /// Reference to the entry.
     pub reference: String,
-    /// Whether the changes are left uncounted, which can save seconds.
+    /// Whether to skip counting the changed files of each version, which can save several seconds.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub brief: bool,
 }

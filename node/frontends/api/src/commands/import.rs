@@ -20,7 +20,7 @@ use super::{
 /// File extension of CAR archives.
 const EXTENSION: &str = ".car";
 
-/// `import`. The archive is the request body.
+/// Request for `import`. The archive is the request body.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ImportRequest {
     /// The archive's path as the user typed it.
@@ -41,7 +41,7 @@ impl ApiCommand for ImportRequest {
         async move {
             let fs = node.fs();
             check_no_folder(&options)?;
-            // What would be refused is refused before the archive is read.
+            // Begin a throwaway transaction, so that an import that would be refused fails before the archive is read.
             begin_tree(fs, &options, None).await?.take_key(None)?;
             let archive = fs.archives().read(content, &shown, &call.progress).await?;
             if options.name.is_some() && archive.roots.len() > 1 {

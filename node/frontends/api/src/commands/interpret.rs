@@ -1,4 +1,5 @@
-//! Splits a reference as a person has typed it, for a client that knows its own directory and time zone.
+//! Parses a reference that a user has typed into its name, version and path. The client supplies its current directory,
+//! and applies its own time zone.
 
 use futures::FutureExt as _;
 use p2p_node_daemon::node::LocalNode;
@@ -8,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::{ApiCommand, CommandContext, ResponseFuture, single_item};
 use crate::wire::WirePath;
 
-/// Asks which name, version and path a text stands for.
+/// Request to determine which name, version and path a typed reference denotes.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct InterpretRequest {
     /// The reference, or a path in a synced folder.

@@ -1,5 +1,6 @@
-//! `web --phone`, `--new-password`, `--logins` and `--end-login`. The dashboard has its own routes for them, which know
-//! who asks.
+//! Commands that manage device logins: `web --phone`, `--new-password`, `--logins` and `--end-login`.
+//!
+//! The dashboard has separate routes for these operations, because those routes know which login sent the request.
 
 use futures::FutureExt as _;
 use p2p_node_content::inspect::ReadError;
@@ -14,10 +15,11 @@ use serde::{Deserialize, Serialize};
 
 use super::{ApiCommand, CommandContext, ResponseFuture, item_stream, single_item};
 
-/// The user name that apps are told. Any other works too.
+/// The user name that apps are told to log in with. The server accepts any user name.
 pub const ANY_USER: &str = "me";
 const MAX_LABEL_CHARS: usize = 64;
-/// Each request of the login is compared with all of them.
+/// Maximum number of folders that a login can be limited to. Each of the login's requests is checked against all of
+/// them.
 const MAX_NAMES: usize = 100;
 
 fn valid_label(typed: &str) -> Result<String> {
@@ -28,7 +30,8 @@ fn valid_label(typed: &str) -> Result<String> {
     Ok(label.to_owned())
 }
 
-/// Returns the scope with its names as they are stored, and a warning for each that is not exactly one folder.
+/// Validates a login's scope and normalises its folder names. Also returns warnings, such as for a name that matches no
+/// stored folder or several.
 async fn valid_scope(fs: &Fs, typed: LoginScope) -> Result<(LoginScope, Vec<String>)> {
     if typed.only.len() > MAX_NAMES {
         return Err(Error::usage(format!("A login can be limited to {MAX_NAMES} folders at most")));
@@ -56,7 +59,7 @@ async fn valid_scope(fs: &Fs, typed: LoginScope) -> Result<(LoginScope, Vec<Stri
             continue;
         }
         if fs.current_named(&name).await.is_none() {
-            // This error knows a name that differs only in case.
+            // Prefer the error from `history`, because it suggests a stored name that differs only in case.
             let why = match fs.history(&name).await {
                 Err(unknown @ ReadError::UnknownName(_)) => unknown,
                 _ => ReadError::UnknownName(name.clone()),
@@ -80,13 +83,13 @@ fn out_of_reach() -> Error {
     FollowUp::AllowPhones.refusal("A phone cannot reach this machine's dashboard")
 }
 
-/// `web --phone`.
+/// Request for `web --phone`.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct LoginCodeRequest {
-    /// The login's name, if not that of its browser.
+    /// The name of the login. By default, it is named after the browser that logs in.
     #[serde(default)]
     pub label: Option<String>,
-    /// What it may do.
+    /// The permissions and limits of the login.
     #[serde(flatten)]
     pub scope: LoginScope,
 }
@@ -117,12 +120,12 @@ impl ApiCommand for LoginCodeRequest {
     }
 }
 
-/// `web --new-password LABEL`.
+/// Request for `web --new-password LABEL`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct NewPasswordRequest {
     /// The device's name.
     pub label: String,
-    /// What it may do.
+    /// The permissions and limits of the device's login.
     #[serde(flatten)]
     pub scope: LoginScope,
 }
@@ -152,7 +155,7 @@ impl ApiCommand for NewPasswordRequest {
                 tokio::task::spawn_blocking(move || node.logins().new_password(web.login_salt(), label, scope));
             let (password, login) =
                 making.await.map_err(|why| Error::failed(format!("No password was created: {why}")))??;
-            // The iOS app needs this order, and decodes nothing.
+            // Nextcloud's iOS app needs the fields in this order, and does not percent-decode them.
             let app_code = format!("nc://login/user:{ANY_USER}&password:{password}&server:{origin}");
             let url = format!("{origin}/dav/");
             Ok(single_item(DevicePassword { password, url, server: origin, app_code, fingerprint, login, warnings }))
@@ -161,7 +164,7 @@ impl ApiCommand for NewPasswordRequest {
     }
 }
 
-/// `web --logins`.
+/// Request for `web --logins`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct LoginListRequest {}
 
@@ -176,7 +179,7 @@ impl ApiCommand for LoginListRequest {
     }
 }
 
-/// `web --end-login ID`.
+/// Request for `web --end-login ID`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct LoginEndRequest {
     /// The login's id.

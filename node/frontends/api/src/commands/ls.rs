@@ -15,7 +15,7 @@ use super::{
     names::{other_version, others_of},
 };
 
-/// `ls`.
+/// Request for `ls`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct LsRequest {}
 
@@ -37,7 +37,7 @@ impl ApiCommand for LsRequest {
     }
 }
 
-/// `ls REF`. A file is listed as a single line.
+/// Request for `ls REF`. A file is listed as a single line.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct LsInsideRequest {
     /// Reference to the content.

@@ -1,4 +1,4 @@
-//! The daemon itself: its end, its role and its options.
+//! Commands that control the daemon itself: stopping it, changing its role and reading its command line.
 
 use futures::{FutureExt as _, future::ready};
 use p2p_node_daemon::{node::LocalNode, settings::MachineRole};
@@ -6,21 +6,22 @@ use serde::{Deserialize, Serialize};
 
 use super::{ApiCommand, CommandContext, ResponseFuture, single_item};
 
-/// `stop`. The answer comes before the daemon has stopped.
+/// Request for `stop`. The response is sent before the daemon has stopped.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct StopRequest {}
 
 /// The answer to a [`StopRequest`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct StopResponse {
-    /// A line for each folder with changes that stay on this machine until its next start. Omitted if there is none.
+    /// One message for each folder with changes that remain only on this machine until its next start. Omitted if there
+    /// are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unsaved: Vec<String>,
 }
 
 impl ApiCommand for StopRequest {
     const PATH: &'static str = "stop";
-    // Only those who could start the daemon again may stop it.
+    // Restricts the command to the daemon's own user, because other users could not start the daemon again.
     const USES_PATHS: bool = true;
     type Answer = StopResponse;
 
@@ -34,12 +35,12 @@ impl ApiCommand for StopRequest {
     }
 }
 
-/// Asks what a role would do, or changes to it.
+/// Request to preview the effect of changing this machine's role, or to apply the change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct RoleRequest {
     /// The new role.
     pub role: MachineRole,
-    /// Whether to save it, and restart the node.
+    /// Whether to save the new role and restart the node. Otherwise the effect is only described.
     #[serde(default)]
     pub apply: bool,
 }
@@ -47,7 +48,7 @@ pub struct RoleRequest {
 /// The answer to a [`RoleRequest`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct RoleResponse {
-    /// What the role does to the number of copies, in words.
+    /// A description of how the new role affects the number of copies.
     pub effect: String,
 }
 
@@ -67,13 +68,13 @@ impl ApiCommand for RoleRequest {
     }
 }
 
-/// Asks for the daemon's command line, so that a service can take its options over.
+/// Request for the daemon's command line, so that a service can be installed with the same options.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct CommandLineRequest {}
 
 impl ApiCommand for CommandLineRequest {
     const PATH: &'static str = "command-line";
-    // It may have secrets, which are for the daemon's own user.
+    // Restricts the command to the daemon's own user, because the command line may contain secrets.
     const USES_PATHS: bool = true;
     type Answer = Vec<String>;
 

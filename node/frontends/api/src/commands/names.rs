@@ -1,4 +1,4 @@
-//! Queries about shared names: the trash, and versions that were changed apart.
+//! Queries about stored names: the contents of the trash, and concurrent versions from other machines.
 
 use std::{cmp::Reverse, future::ready};
 
@@ -16,13 +16,14 @@ use super::{
     ls::{display_name, entry_kind},
 };
 
-/// `ls --removed`.
+/// Request for `ls --removed`.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct LsRemovedRequest {
-    /// Whether dropped versions are listed too.
+    /// Whether to also list old versions that were deleted but can still be restored.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub versions: bool,
-    /// Whether the deleted paths of all folders are listed too, which compares all their versions.
+    /// Whether to also list the paths that were deleted inside each folder. This requires comparing all versions of all
+    /// folders.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub paths: bool,
 }
@@ -55,7 +56,8 @@ impl ApiCommand for LsRemovedRequest {
     }
 }
 
-/// Adds the deleted paths of all folders, each with its time. A folder that cannot be read hides no other.
+/// Appends the deleted paths of all folders to `lines`, each with its deletion time. If a folder cannot be read, the
+/// other folders are still listed, and the first error is returned.
 async fn add_deleted_paths(fs: &Fs, lines: &mut Vec<(u64, RemovedLine)>) -> Result<(), FsError> {
     let mut first_failure = None;
     let mut names = fs.names().await;
@@ -139,7 +141,7 @@ fn removed_line(fs: &Fs, line: &Timeline, content: &Publication) -> RemovedLine 
     }
 }
 
-/// Lists the versions that a reference passes over.
+/// Request for the concurrent versions that a reference ignores because it specifies neither a machine nor a version.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct OthersRequest {
     /// Reference to the content.
@@ -156,7 +158,7 @@ impl ApiCommand for OthersRequest {
     }
 }
 
-/// Returns the versions that `reference` passes over.
+/// Returns the concurrent versions that `reference` ignores because it specifies neither a machine nor a version.
 pub(super) fn others_of(fs: &Fs, reference: &str) -> Vec<OtherVersion> {
     fs.passed_over(reference).iter().map(|other| other_version(fs, other)).collect()
 }

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{ApiCommand, CommandContext, ResponseFuture, single_item};
 
-/// `network show`.
+/// Request for `network show`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ShowRequest {}
 
@@ -29,7 +29,7 @@ impl ApiCommand for ShowRequest {
     }
 }
 
-/// `network code`.
+/// Request for `network code`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct CodeRequest {}
 
@@ -59,7 +59,7 @@ impl ApiCommand for CodeRequest {
     }
 }
 
-/// `network join` and `network create` on a running daemon.
+/// Request for `network join` or `network create` on a running daemon.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoinRequest {
     /// The network's join code.
@@ -120,12 +120,12 @@ async fn join(node: &LocalNode, request: &JoinRequest) -> Result<JoinedNetwork> 
     Ok(JoinedNetwork { name, restarts, content })
 }
 
-/// `network rotate`.
+/// Request for `network rotate`.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RotateRequest {
     /// The recovery code.
     pub recovery: String,
-    /// Ids or labels of the machines to exclude.
+    /// Ids or labels of the machines to lock out.
     pub without: Vec<String>,
 }
 
@@ -157,7 +157,7 @@ fn parse_recovery(text: &str) -> Result<RecoveryCode> {
     })
 }
 
-/// `network forget`.
+/// Request for `network forget`.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ForgetMachinesRequest {
     /// The recovery code.
@@ -186,7 +186,7 @@ impl ApiCommand for ForgetMachinesRequest {
     }
 }
 
-/// `network new-identity`.
+/// Request for `network new-identity`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct NewIdentityRequest {}
 

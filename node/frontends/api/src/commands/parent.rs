@@ -1,4 +1,5 @@
-//! The record of a `get` whose files another process has written, which tells the next add what it continues.
+//! Records which version a client-side `get` wrote to a local folder, so that the next `add` of that folder uses the
+//! version as its parent.
 
 use futures::FutureExt as _;
 use p2p_node_daemon::{error::Error, node::LocalNode};
@@ -8,14 +9,15 @@ use serde::{Deserialize, Serialize};
 
 use super::{ApiCommand, CommandContext, ResponseFuture, item_stream};
 
-/// Reports that a client which writes the files of a `get` itself has written a whole version.
+/// Request to record that a client, which writes the files of a `get` itself, has written a complete version to a local
+/// folder.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct RememberRequest {
-    /// The name that was written.
+    /// The name of the stored file or folder that was written.
     pub name: String,
     /// The version, as the daemon encoded it.
     pub base: Vec<u8>,
-    /// Where it was written.
+    /// The local folder that the version was written to.
     pub folder: FolderId,
 }
 

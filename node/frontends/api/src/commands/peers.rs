@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{ApiCommand, CommandContext, ResponseFuture, item_stream};
 
-/// `peers`.
+/// Request for `peers`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct PeersRequest {}
 

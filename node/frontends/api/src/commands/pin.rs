@@ -15,7 +15,7 @@ use super::{
     single_item,
 };
 
-/// `pin REF`.
+/// Request for `pin REF`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct PinRequest {
     /// Reference to the content.
@@ -45,7 +45,7 @@ impl ApiCommand for PinRequest {
     }
 }
 
-/// `unpin REF`.
+/// Request for `unpin REF`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct UnpinRequest {
     /// Reference to the content.
@@ -65,7 +65,7 @@ impl ApiCommand for UnpinRequest {
     }
 }
 
-/// `ls --pinned`.
+/// Request for `ls --pinned`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct LsPinnedRequest {}
 

@@ -1,4 +1,5 @@
-//! The previous version of a name, from which `add` takes any files that are unreadable now.
+//! Looks up entries in the previous version of a name. `add` keeps the previous content of any file that it cannot read
+//! now.
 
 use futures::FutureExt as _;
 use p2p_node_content::ingest::PreviousEntry;
@@ -34,7 +35,7 @@ pub struct PreviousVersionRequest {
     /// Whether the add must not wait for other machines.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub local: bool,
-    /// The folder that the add goes into, in place of a name.
+    /// The stored folder given to `add --into`, which is used instead of `name`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub into: Option<String>,
 }
@@ -47,14 +48,15 @@ pub struct PreviousVersionResponse {
     /// Whether the name is stored with modes and times.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub preserve: bool,
-    /// Whether the daemon takes an attribute tree.
+    /// Whether the daemon accepts an attribute tree (owners, hard links and extended attributes).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub attributes: bool,
     /// The entry at the requested path, if any.
     pub entry: Option<PreviousVersionEntry>,
     /// The content key, if encryption was requested or the name is encrypted.
     pub key: Option<[u8; 32]>,
-    /// Seconds within which unchanged files are read again. Absent if the daemon needs the bytes of every chunk.
+    /// The period, in seconds, within which even unchanged files are read again. Absent if the client must send the
+    /// bytes of every chunk.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reread_period: Option<u64>,
 }
@@ -70,7 +72,7 @@ pub struct PreviousVersionEntry {
     pub tsize: u64,
     /// The entry's kind, encoded as in publications.
     pub kind: u8,
-    /// The CID and total size of its part of the attribute tree, if it has one.
+    /// The CID and total size of the entry's part of the attribute tree, if it has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub attributes: Option<(String, u64)>,
 }
@@ -93,7 +95,8 @@ impl ApiCommand for PreviousVersionRequest {
     fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<PreviousVersionResponse> {
         async move {
             let (fs, keep_going) = (node.fs(), node.keeps_going());
-            // Only the first request of an add, which has no path, asks the peers.
+            // Only the first request of an add, which has an empty path, queries the peers. Later requests use local
+            // state.
             let options = AddOptions {
                 name: self.name,
                 encrypt: self.key.then_some(Encryption::Random),

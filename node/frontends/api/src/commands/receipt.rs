@@ -1,4 +1,5 @@
-//! Puts the receipt of a commit into words: the copies that are missing, and the version's place among the others.
+//! Turns the receipt of a commit into messages for the user: which copies are missing, and how the new version relates
+//! to other versions of the name.
 
 use p2p_node_daemon::{
     health::unsaved_lines,
@@ -10,25 +11,26 @@ use p2p_protocol::catalogue::ContentKind;
 
 use super::ls::display_name;
 
-/// So many removed paths fit into a note of two lines.
+/// Maximum number of removed paths that a note lists, so that the note fits on two lines.
 const MAX_NAMED_PATHS: usize = 3;
 
-/// Reports a commit that waited for the copies that `options` ask for.
+/// Builds the result of a commit that has waited for the copies that `options` request.
 pub(super) fn changed(fs: &Fs, receipt: &Receipt, options: &AddOptions) -> Changed {
     let version = &receipt.publication;
     let assess = |report: &ReplicationReport| {
-        // A number on the command line is taken literally.
+        // With an explicit `--replicas` or `--wait`, the full number of copies is required, even in a two-machine
+        // network where two copies normally suffice.
         let is_explicit = options.replicas.is_some() || options.wait.is_some();
         let wanted =
             if is_explicit { version.replicas } else { fs.pair_policy().required(version.replicas, report.seen) };
         assess_copies(report, &fs.describe_failures(&report.failures), wanted, options)
     };
     let (mut warnings, mut short) = receipt.report.as_ref().map(assess).unwrap_or_default();
-    // With these options, the user has asked not to wait for a second machine.
+    // With `--local` or `--wait 1`, the user has asked not to wait for a second machine.
     let needs_second = !options.local && options.wait != Some(1);
     let unsaved = receipt.saved.as_ref().filter(|_| needs_second).and_then(|state| unsaved_lines(state).pop());
     if unsaved.is_some() {
-        // They would say that further machines have yet to join.
+        // Drop the warnings about copies, which would misleadingly say that more machines have yet to join.
         warnings.clear();
     }
     if let Some((confirmed, expected)) = &receipt.confirmation {
@@ -82,7 +84,8 @@ pub fn plain(fs: &Fs, receipt: &Receipt) -> Changed {
     changed(fs, receipt, &AddOptions::default())
 }
 
-/// Says so if a whole tree began a namesake, or replaced or joined a version that its folder never had.
+/// Returns notes for a whole-tree add that created a second, unrelated folder with the same name, or that replaced or
+/// was merged with a version that the local folder never had.
 pub fn notes(fs: &Fs, receipt: &Receipt) -> Vec<String> {
     let name = display_name(&receipt.publication);
     let note = |remark: &VersionRemark| match remark {
@@ -113,10 +116,12 @@ pub fn notes(fs: &Fs, receipt: &Receipt) -> Vec<String> {
     receipt.remarks.iter().filter_map(note).collect()
 }
 
-/// Says which files a whole tree lacks of the version that it replaces.
+/// Returns a note that lists the files that were in the replaced version but are missing from the newly added tree, if
+/// there are any.
 pub(super) async fn removal_note(fs: &Fs, receipt: &Receipt) -> Option<String> {
     let new = &receipt.publication;
-    // `before` is what the folder last had, without the files that were uploaded since.
+    // `before` is the version that the local folder last had, and lacks any files that were uploaded since. Prefer the
+    // version that was actually replaced.
     let mut old = receipt.before.as_ref();
     for remark in &receipt.remarks {
         if let VersionRemark::Replaces(replaced) = remark {
@@ -124,7 +129,7 @@ pub(super) async fn removal_note(fs: &Fs, receipt: &Receipt) -> Option<String> {
         }
     }
     let old = old.filter(|old| old.root != new.root && old.kind != ContentKind::File)?;
-    // The add has succeeded, even if the earlier version cannot be read.
+    // The add has already succeeded, so an unreadable earlier version only suppresses the note.
     let deleted = fs.past().count_deleted(old, new).await.ok()?;
     let files = match deleted.iter().map(|(_, files)| files).sum::<u64>() {
         0 => return None,
@@ -143,7 +148,8 @@ pub(super) async fn removal_note(fs: &Fs, receipt: &Receipt) -> Option<String> {
     ))
 }
 
-/// Warns if too few peers have the version for every fresh read to find it. `away` counts the unreachable peers.
+/// Returns a warning if too few peers have acknowledged the version to guarantee that a `--fresh` read finds it. `away`
+/// is the number of offline peers.
 fn quorum_warning(confirmed: &Confirmation, away: usize) -> Option<String> {
     let cause = match away {
         _ if confirmed.missing_acks == 0 => return None,

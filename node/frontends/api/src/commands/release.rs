@@ -1,4 +1,4 @@
-//! `release`: lets every machine write a name that one machine alone has written.
+//! `release`: removes a name's single-writer claim, so that every machine can write to it.
 
 use futures::FutureExt as _;
 use p2p_node_daemon::{node::LocalNode, report::Changed};
@@ -6,10 +6,10 @@ use serde::{Deserialize, Serialize};
 
 use super::{ApiCommand, CommandContext, ResponseFuture, receipt, single_item};
 
-/// `release NAME`.
+/// Request for `release NAME`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ReleaseRequest {
-    /// Reference to the name.
+    /// Reference to the stored file or folder.
     pub reference: String,
 }
 

@@ -22,7 +22,7 @@ use crate::encoding::ContentPiece;
 /// Maximum concurrent chunk fetches per client.
 const MAX_IN_FLIGHT: usize = 64;
 
-/// `add PATH`, with the files read by the client. The chunks are the request body.
+/// Request for `add PATH`, with the files read by the client. The chunks are the request body.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ForwardedAddRequest {
     /// The path as the user typed it.
@@ -55,8 +55,8 @@ impl ApiCommand for ForwardedAddRequest {
     }
 }
 
-/// `get REF`, with the files written by the client. The body streams chunk requests, each `[length u8][CID][bytes u64
-/// LE]`.
+/// Request for `get REF`, with the files written by the client. The body streams chunk requests, each `[length
+/// u8][CID][bytes u64 LE]`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct OpenRequest {
     /// Reference to the content.
@@ -73,7 +73,7 @@ pub struct OpenRequest {
 pub struct OpenResponse {
     /// Default file name of the content.
     pub label: String,
-    /// What all versions of the content share, if it has a name.
+    /// An identifier that is the same for all versions of the content. Absent if the content has no name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<String>,
     /// The name and its encoded version, if the reference is a whole name.

@@ -1,4 +1,4 @@
-//! `ls --removed NAME` and `find --removed`: the paths that were deleted inside a name.
+//! `ls --removed NAME` and `find --removed`: list and search the paths that were deleted from a stored folder.
 
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use p2p_node_content::inspect::NameFilter;
@@ -13,10 +13,10 @@ use serde::{Deserialize, Serialize};
 
 use super::{ApiCommand, CommandContext, ResponseFuture, ls::entry_kind};
 
-/// `ls --removed NAME`.
+/// Request for `ls --removed NAME`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct LsRemovedInsideRequest {
-    /// Reference to a name, or to a folder in it.
+    /// Reference to a stored folder or one of its subfolders.
     pub reference: String,
 }
 
@@ -50,8 +50,8 @@ fn removed_line(removed: &RemovedPath) -> RemovedPathLine {
     }
 }
 
-/// Finds up to `limit` deleted entries whose names contain `text`, below a reference, or else in all names or `only`
-/// in some.
+/// Finds up to `limit` deleted entries whose names contain `text`. Searches below `reference` if it is given, and
+/// otherwise in all stored folders that the filter `only` allows.
 pub(super) async fn find(
     fs: &Fs,
     text: &str,

@@ -1,4 +1,4 @@
-//! `restore`: undoes a removal, or brings an earlier version of a name or of its paths back.
+//! `restore`: undoes a removal, or restores an earlier version of a stored file or folder, or of paths inside it.
 
 use futures::{FutureExt as _, StreamExt as _, stream};
 use p2p_node_daemon::{
@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{ApiCommand, CommandContext, ResponseFuture, receipt};
 
-/// `restore REF`.
+/// Request for `restore REF`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct RestoreRequest {
     /// Reference to the content.
@@ -36,10 +36,10 @@ impl ApiCommand for RestoreRequest {
     }
 }
 
-/// Restores several paths, with one version for each name.
+/// Request to restore several paths. It creates one new version of each affected stored folder.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct RestorePathsRequest {
-    /// References to paths inside names.
+    /// References to paths inside stored folders.
     pub references: Vec<String>,
 }
 

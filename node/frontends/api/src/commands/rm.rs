@@ -1,5 +1,5 @@
-//! `rm`: moves files and folders to the trash, or withdraws this node's versions at once. A path inside a folder is
-//! removed by an edit.
+//! `rm`: moves stored files and folders to the trash or, with `--now`, deletes this node's versions immediately. A path
+//! inside a folder is removed by publishing a new version of the folder.
 
 use futures::{FutureExt as _, StreamExt as _, stream};
 use p2p_node_daemon::{
@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{ApiCommand, CommandContext, ResponseFuture, receipt};
 
-/// `rm REF…`.
+/// Request for `rm REF…`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct RmRequest {
     /// References to the entries to remove.
@@ -26,7 +26,7 @@ pub struct RmRequest {
     pub now: bool,
 }
 
-/// A removed entry, with the facts for the message about it.
+/// A removed entry, with the details that the command line needs for its message.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct RmResponse {
     /// The part that `--json` prints.
@@ -35,7 +35,7 @@ pub struct RmResponse {
     /// Whether every machine of the network is connected.
     #[serde(default)]
     pub all_connected: bool,
-    /// How to bring it back.
+    /// How to undo the removal.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub undo: Option<UndoHint>,
     /// The removed paths, unless the whole entry was removed.
@@ -48,7 +48,8 @@ pub struct RmResponse {
 pub struct UndoHint {
     /// The argument for `restore`: the name, the CID of unnamed content, or the version before an edit.
     pub reference: String,
-    /// End of this node's trash period, or of its grace period if nothing is in the trash. Empty after an edit.
+    /// The end of this node's trash period, or of its grace period if the trash was skipped. Empty if a path inside a
+    /// folder was removed.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub until: String,
 }
@@ -94,7 +95,7 @@ impl ApiCommand for RmRequest {
                 paths.dedup();
                 let shown = paths.iter().map(|path| join_path(&tree.name, path)).collect();
                 let mut transaction = fs.begin_removal(tree, &paths).await?;
-                // What is inside a folder goes before the folder.
+                // Remove in reverse order, so that a folder's entries are removed before the folder itself.
                 paths.iter().rev().for_each(|path| transaction.remove(path));
                 edits.push((transaction, shown));
             }

@@ -1,4 +1,4 @@
-//! `share`: makes, lists and stops links for friends.
+//! `share`: creates, lists and revokes share links.
 
 use std::time::Duration;
 
@@ -8,12 +8,12 @@ use serde::{Deserialize, Serialize};
 
 use super::{ApiCommand, CommandContext, ResponseFuture, item_stream, single_item};
 
-/// `share REF`.
+/// Request for `share REF`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ShareRequest {
     /// Reference to a file or folder.
     pub reference: String,
-    /// How long the link lasts, if not the default.
+    /// The lifetime of the link in seconds. If absent, the default lifetime applies.
     #[serde(default)]
     pub seconds: Option<u64>,
 }
@@ -28,7 +28,7 @@ impl ApiCommand for ShareRequest {
     }
 }
 
-/// `share`.
+/// Request for `share`, which lists the share links.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ShareListRequest {}
 
@@ -42,7 +42,7 @@ impl ApiCommand for ShareListRequest {
     }
 }
 
-/// `share --stop ID`.
+/// Request for `share --stop ID`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ShareStopRequest {
     /// The link's id or address.

@@ -1,4 +1,4 @@
-//! `du` and `forget`: where the space went, and how to get it back.
+//! `du` and `forget`: report disk usage, and free space by deleting old versions.
 
 use futures::{FutureExt as _, StreamExt as _, stream};
 use p2p_node_daemon::{
@@ -10,10 +10,10 @@ use serde::{Deserialize, Serialize};
 
 use super::{ApiCommand, CommandContext, ResponseFuture, ls::display_name, receipt, single_item};
 
-/// `du [NAME]`.
+/// Request for `du [NAME]`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct UsageRequest {
-    /// Reference to a name. Without it, everything is listed.
+    /// Reference to a stored file or folder. If absent, everything is listed.
     #[serde(default)]
     pub reference: Option<String>,
 }
@@ -39,7 +39,7 @@ impl ApiCommand for UsageRequest {
     }
 }
 
-/// `du --disk`.
+/// Request for `du --disk`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct DiskUsageRequest {}
 
@@ -53,12 +53,12 @@ impl ApiCommand for DiskUsageRequest {
     }
 }
 
-/// `forget NAME --before DATE`.
+/// Request for `forget NAME --before DATE`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ForgetRequest {
-    /// Reference to the name.
+    /// Reference to the stored file or folder.
     pub reference: String,
-    /// The time in Unix milliseconds before which versions are dropped.
+    /// Versions older than this time, in Unix milliseconds, are deleted.
     pub before: i64,
 }
 
@@ -95,11 +95,12 @@ impl ForgetRequest {
     }
 }
 
-/// `forget --dry-run`. It has a path of its own, because an older daemon would ignore a field and drop the versions.
+/// Request for `forget --dry-run`. It has its own API path, because an older daemon would ignore an unknown dry-run
+/// field and delete the versions.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct ForgetPreviewRequest {
-    /// The request that is tried.
+    /// The request to simulate.
     pub request: ForgetRequest,
 }
 
@@ -113,22 +114,22 @@ impl ApiCommand for ForgetPreviewRequest {
     }
 }
 
-/// Counts the versions that `rm --now` or `add --keep` would drop.
+/// Request to count the versions that `rm --now` or `add --keep` would delete.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct DropPreviewRequest {
-    /// The argument of `rm`, or the name of the add.
+    /// The argument of `rm`, or the name that `add` would add to.
     pub reference: String,
-    /// The `--keep` of the add.
+    /// The value of `add --keep`. Absent for `rm --now`.
     #[serde(default)]
     pub keep: Option<u64>,
 }
 
-/// What a command would drop.
+/// The versions that a command would delete.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct DropPreview {
     /// Number of versions and snapshots.
     pub versions: u64,
-    /// As [`ForgetReport::archives`].
+    /// The same as [`ForgetReport::archives`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub archives: Vec<LabelledPeer>,
 }

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{ApiCommand, CommandContext, ResponseFuture, item_stream, ls::entry_kind, names::others_of};
 
-/// `stat REF`.
+/// Request for `stat REF`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct StatRequest {
     /// Reference to the content.
@@ -88,7 +88,7 @@ impl ApiCommand for StatRequest {
     }
 }
 
-/// `stat --local`.
+/// Request for `stat --local`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct StatLocalRequest {}
 

@@ -9,13 +9,14 @@ use serde::{Deserialize, Serialize};
 
 use super::{ApiCommand, CommandContext, ResponseFuture, item_stream, single_item};
 
-/// `status`.
+/// Request for `status`.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct StatusRequest {
-    /// Whether to add `safety` and `machines`, for which other machines are asked.
+    /// Whether to include the fields `safety` and `machines`, which requires querying the other machines.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub check: bool,
-    /// Whether to test the disk with a write first, which wakes it. Only a person's request sets this.
+    /// Whether to test the disk with a write first. This wakes a sleeping disk, so it is set only for requests that a
+    /// person makes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub probe_disk: bool,
 }
@@ -37,7 +38,7 @@ impl ApiCommand for StatusRequest {
     }
 }
 
-/// `status --dismiss`.
+/// Request for `status --dismiss`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct DismissRequest {}
 
@@ -50,7 +51,7 @@ impl ApiCommand for DismissRequest {
     }
 }
 
-/// `status --set-aside`.
+/// Request for `status --set-aside`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct SetAsideRequest {}
 
@@ -63,7 +64,7 @@ impl ApiCommand for SetAsideRequest {
     }
 }
 
-/// `status --test-alert`.
+/// Request for `status --test-alert`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct TestAlertRequest {}
 

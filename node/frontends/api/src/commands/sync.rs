@@ -1,4 +1,4 @@
-//! `sync`: starts, lists, confirms and stops the folders that are kept by themselves.
+//! `sync`: starts, lists, verifies and stops synced folders, and approves their pending changes.
 
 use std::{
     path::{Path, PathBuf},
@@ -22,14 +22,15 @@ use serde::{Deserialize, Serialize};
 use super::{ApiCommand, CommandContext, ResponseFuture, item_stream, receipt, single_item};
 use crate::wire::WirePath;
 
-/// What a user can mean whose folder has the name of another machine's.
+/// The hint for a user whose folder has the same name as a folder on another machine. It offers both likely intentions.
 const BOTH_CHOICES: &str =
     "use --two-way on both machines to keep the folders in sync, or --name to back this one up under a separate name";
 
-/// Skipped files that a verification lists beside its own paths, as many as `status` does.
+/// Maximum number of skipped files that `sync --verify` lists in addition to its own findings. `status` has the same
+/// limit.
 const MAX_VERIFY_SKIPPED: usize = 20;
 
-/// `sync DIR`.
+/// Request for `sync DIR`.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct SyncStartRequest {
     /// Absolute path of the folder.
@@ -37,30 +38,31 @@ pub struct SyncStartRequest {
     /// The path as it was typed, which may be the name of a synced folder instead.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub typed: Option<String>,
-    /// The name, if not the one that the folder has or its file name.
+    /// The name to store the folder under. Defaults to the name that it is already synced under, or else to the last
+    /// component of its path.
     pub name: Option<String>,
     /// How the folder is read and stored.
     pub options: SyncOptions,
-    /// Whether new patterns replace the earlier ones.
+    /// Whether new exclude patterns replace the earlier patterns.
     #[serde(default)]
     pub earlier_patterns: EarlierPatterns,
-    /// Whether the answer to the folder's open question is yes.
+    /// Whether to approve the folder's pending change.
     pub confirm: bool,
-    /// Whether the folder replaces whatever has its name.
+    /// Whether the folder replaces any content that is already stored under its name.
     pub replace: bool,
-    /// Whether an empty folder may become the current version of a name with content.
+    /// Whether an empty folder may replace a stored folder that is not empty.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub allow_empty: bool,
     /// Whether the folder is synced in both directions from now on.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub two_way: bool,
-    /// Whether it may join a name although both have files that differ.
+    /// Whether the first sync may merge the local folder and the stored folder even if their files differ.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub yes: bool,
-    /// Whether the files that have vanished are fetched again.
+    /// Whether to download the files that were deleted from the folder again.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub undo: bool,
-    /// Whether the folder is paused or resumed.
+    /// `true` pauses the folder and `false` resumes it. If absent, neither happens.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub paused: Option<bool>,
 }
@@ -119,13 +121,15 @@ impl ApiCommand for SyncStartRequest {
     }
 }
 
-/// Returns `path`, unless no folder is synced there and one has the name that was `typed`.
+/// Returns the path of the synced folder that the user means: `path` if a folder is synced there, otherwise the path of
+/// the synced folder named `typed`. Falls back to `path`.
 async fn by_path_or_name(node: &LocalNode, path: PathBuf, typed: Option<String>) -> PathBuf {
     let named = typed.and_then(|typed| node.folders().path_of(typed.trim().trim_end_matches(std::path::is_separator)));
     if node.folders().name_of(&path).await.is_some() { path } else { named.unwrap_or(path) }
 }
 
-/// Returns the note for a folder that is saved without modes and times, unless the user has had it.
+/// Returns a note that the folder is saved without file modes and times. The note is returned only once for each
+/// folder.
 async fn preserve_note(node: &LocalNode, path: &Path) -> Option<String> {
     let quoted = p2p_node_platform::shell::quote(path);
     node.folders().tell_of_preserve(path).await.then(|| {
@@ -150,7 +154,8 @@ async fn keep(
 ) -> Result<SyncLine> {
     let fs = node.fs();
     let is_one_way = !command.two_way;
-    // A pause or a pattern must reach a running round at once.
+    // Publishing journalled writes can take a while. Skip it if the command carries a decision or an exclude pattern,
+    // which must reach a running sync round immediately.
     if command.decision == SyncDecision::Scan && command.options.exclude.is_empty() {
         fs.publish_writes(&folder.1).await;
     }
@@ -180,11 +185,12 @@ async fn keep(
         line.local_only = fs.known_gaps(Some(&line.name)).iter().any(|gap| gap.kind == GapKind::Unacknowledged);
     }
     let Some(mut receipt) = receipt else { return Ok(line) };
-    // The folder's state says that in its own words.
+    // Drop the notice that another version is still current, because the folder's state already reports this.
     receipt.remarks.retain(|remark| !matches!(remark, VersionRemark::Yields(_)));
     let changed = receipt::plain(fs, &receipt);
     line.warnings.extend(changed.warnings);
-    // Machines of a two-way folder are often off, so a second copy is enough. Repair makes the others.
+    // The machines of a two-way folder are often switched off, so a second copy counts as success. Repair creates the
+    // remaining copies.
     if !line.two_way {
         line.short = changed.short.or(line.short);
     }
@@ -198,7 +204,8 @@ async fn keep(
     Ok(line)
 }
 
-/// Returns the error for exit code 5. A folder that is blocked says why in its own state, which has another code.
+/// Returns the error message for exit code 5 (too few copies), if any. Blocked folders are ignored, because they report
+/// the cause in their own state, with a different exit code.
 fn shortfall(state: SaveState) -> Option<String> {
     match state {
         SaveState::Replicated(_) => None,
@@ -210,7 +217,7 @@ fn shortfall(state: SaveState) -> Option<String> {
     }
 }
 
-/// `sync DIR --verify`.
+/// Request for `sync DIR --verify`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct SyncVerifyRequest {
     /// Absolute path of the folder.
@@ -243,7 +250,7 @@ impl ApiCommand for SyncVerifyRequest {
     }
 }
 
-/// `sync`.
+/// Request for `sync`, which lists the synced folders.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct SyncListRequest {}
 
@@ -267,12 +274,12 @@ impl ApiCommand for SyncListRequest {
     }
 }
 
-/// Answers the open question of a synced folder with yes. It names no path, so the dashboard may send it.
+/// Request to approve the pending change of a synced folder. It contains no local path, so the dashboard may send it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct SyncConfirmRequest {
     /// The folder's name in the store.
     pub name: String,
-    /// The state whose question is answered.
+    /// The state of the folder that the user is approving. The request fails if the folder is no longer in this state.
     pub state: SyncState,
 }
 
@@ -298,7 +305,7 @@ impl ApiCommand for SyncConfirmRequest {
     }
 }
 
-/// `sync --stop DIR`.
+/// Request for `sync --stop DIR`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct SyncStopRequest {
     /// Absolute path of the folder.
@@ -317,7 +324,7 @@ impl ApiCommand for SyncStopRequest {
         async move {
             let path = by_path_or_name(&node, self.path.0, self.typed).await;
             let mut last = sync_line(node.fs(), node.folders().stop(&path).await?, 0);
-            // They are about a folder that goes on.
+            // These notes and warnings only apply to a folder that is still being synced.
             last.notes.clear();
             last.warnings.clear();
             if matches!(last.state, SyncState::Saving | SyncState::Paused) || last.unsaved {

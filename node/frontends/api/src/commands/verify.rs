@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{ApiCommand, CommandContext, ResponseFuture, single_item};
 
-/// `verify`.
+/// Request for `verify`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct VerifyRequest {}
 
@@ -22,7 +22,7 @@ impl ApiCommand for VerifyRequest {
     }
 }
 
-/// `verify REF`.
+/// Request for `verify REF`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct VerifyReferenceRequest {
     /// Reference to the content.
@@ -38,7 +38,7 @@ impl ApiCommand for VerifyReferenceRequest {
     }
 }
 
-/// `verify --drill`.
+/// Request for `verify --drill`, which runs a restore test.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct RestoreTestRequest {}
 

@@ -11,10 +11,10 @@ use serde::{Deserialize, Serialize};
 
 use super::{ApiCommand, CommandContext, ResponseFuture, ls::display_name};
 
-/// `watch`.
+/// Request for `watch`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct WatchRequest {
-    /// Position after which past updates are replayed first.
+    /// If set, the past updates after this position are replayed before the new updates.
     #[serde(default)]
     pub since: Option<u64>,
 }

@@ -11,14 +11,14 @@ use serde::{Deserialize, Serialize};
 
 use super::{ApiCommand, CommandContext, ResponseFuture, single_item};
 
-/// `web`.
+/// Request for `web`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct LinkRequest {}
 
 impl ApiCommand for LinkRequest {
     const PATH: &'static str = "web";
     const READ_ONLY: bool = true;
-    // A script in the page must not learn the token.
+    // Not offered to browsers, because a script in the dashboard must not be able to read the token.
     const LOCAL_ONLY: bool = true;
     type Answer = DashboardLink;
 
@@ -35,17 +35,18 @@ impl ApiCommand for LinkRequest {
 /// The answer to `web --new-token`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ReplacedToken {
-    /// Whether the daemon serves a dashboard, so that there is a link to ask for.
+    /// Whether the daemon serves a dashboard. If so, a new login link can be requested.
     pub served: bool,
 }
 
-/// `web --new-token`.
+/// Request for `web --new-token`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct NewTokenRequest {}
 
 impl ApiCommand for NewTokenRequest {
     const PATH: &'static str = "web-new-token";
-    // A holder of the token must not lock the owner's devices out.
+    // Not offered to browsers, because someone who has obtained the token must not be able to log out the owner's
+    // devices.
     const LOCAL_ONLY: bool = true;
     type Answer = ReplacedToken;
 
@@ -58,10 +59,10 @@ impl ApiCommand for NewTokenRequest {
     }
 }
 
-/// `web --certificate` and `web --new-certificate`.
+/// Request for `web --certificate` or `web --new-certificate`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct CertificateRequest {
-    /// Whether it is replaced first.
+    /// Whether to replace the certificate before reporting it.
     pub replace: bool,
 }
 

@@ -1,4 +1,4 @@
-//! `what-if`: the cost of losing machines.
+//! `what-if`: reports what would be lost if the given machines failed.
 
 use futures::FutureExt as _;
 use p2p_node_daemon::{node::LocalNode, report::WhatIfReport};
@@ -6,10 +6,10 @@ use serde::{Deserialize, Serialize};
 
 use super::{ApiCommand, CommandContext, ResponseFuture, single_item};
 
-/// `what-if`.
+/// Request for `what-if`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct WhatIfRequest {
-    /// Labels or ids.
+    /// Labels or ids of the machines that are assumed to be lost.
     pub machines: Vec<String>,
 }
 

@@ -1,7 +1,8 @@
-//! The time that a request's body may take, on every route, and what becomes of a body that no route reads.
+//! Enforces a minimum transfer rate on request bodies, and drains bodies that no route reads.
 //!
-//! A deadline for the whole body would end large uploads, and one for each read lets a client that drips bytes keep its
-//! connection for ever. So a body has a store of patience, which waiting uses up and bytes fill again.
+//! A deadline for the whole body would abort large uploads, while a timeout for each read would let a client that
+//! trickles bytes keep its connection for ever. Each body therefore has a time budget, its *patience*, which is spent
+//! while waiting for the client and refilled by received bytes.
 
 use std::{
     io,
@@ -22,15 +23,17 @@ use tokio::{
     time::{Instant, Sleep, sleep, timeout},
 };
 
-/// The patience at the start, and the most that bytes restore: the longest pause of a client.
+/// The initial and maximum time budget of a body, and therefore the longest that a client may pause.
 const MAX_PATIENCE: Duration = Duration::from_secs(60);
-/// The bytes that restore one second. Any real link is faster, also if many uploads share it.
+/// Receiving this many bytes adds one second to the time budget. Any real connection is faster, even when many uploads
+/// share it.
 const MIN_BYTES_PER_SECOND: f64 = 1024.0;
-/// How long the rest of an unread body is discarded. A client that reads the answer only after it has sent everything
-/// would otherwise report a broken connection, and not the refusal.
+/// Maximum time spent reading and discarding the rest of an unread body. Without draining, a client that reads the
+/// response only after sending everything would report a broken connection instead of the actual error.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Gives a request a body that fails if its client is too slow. Time that this machine takes does not count.
+/// Wraps the request's body so that reading fails if the client is too slow. Time that the server spends between reads
+/// does not count.
 pub(crate) fn paced(request: Request) -> Request {
     if request.body().is_end_stream() {
         return request;
@@ -43,11 +46,11 @@ pub(crate) fn paced(request: Request) -> Request {
 struct PacedBody {
     body: Body,
     patience: Duration,
-    /// Ends with the patience, while a reader waits.
+    /// While a read is pending, the timer that fires when the time budget runs out.
     waiting: Option<Pin<Box<Sleep>>>,
-    /// Whether the client is sending. With `Expect`, it waits for the first read.
+    /// Whether the client is sending the body. A client that sent an `Expect` header starts only after the first read.
     is_flowing: bool,
-    /// A body may be dropped on any thread.
+    /// The runtime to spawn the draining task on, since the body may be dropped on any thread.
     runtime: Handle,
 }
 
@@ -91,7 +94,8 @@ impl HttpBody for PacedBody {
 }
 
 impl Drop for PacedBody {
-    /// Discards the rest while the answer goes out. The task ends with its connection, so those bound their number.
+    /// Discards the rest of the body in a background task while the response is sent. The task ends when the connection
+    /// closes, so the connection limit also bounds the number of these tasks.
     fn drop(&mut self) {
         if self.is_flowing && !self.body.is_end_stream() {
             let mut body = std::mem::take(&mut self.body);

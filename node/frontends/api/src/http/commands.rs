@@ -1,5 +1,5 @@
-//! The commands over HTTP, with the JSON that the command line prints. All accept `POST` with a JSON body; read-only
-//! commands also accept `GET` with query parameters.
+//! Serves the commands over HTTP, with the same JSON that the command line prints. All commands accept `POST` with a
+//! JSON body; read-only commands also accept `GET` with query parameters.
 //!
 //! An error before the first item sets the HTTP status. A later error is sent as the last line and aborts the response,
 //! so that clients cannot mistake it for complete.
@@ -36,7 +36,7 @@ use crate::{
 
 /// Response pieces buffered for a slow client before the command is blocked.
 const QUEUE_CAPACITY: usize = 4;
-/// Maximum size of a request that lists the page's selection: about 30,000 paths.
+/// Maximum size of a request that lists the files selected in the dashboard. It fits about 30,000 paths.
 const MAX_SELECTION_BYTES: usize = 4 << 20;
 
 struct HttpRoutes(Router<ApiState<LocalNode>>);
@@ -85,19 +85,20 @@ struct LsArguments {
     fresh: bool,
 }
 
-/// Reads a request for `ls`. With a reference it is one for `ls-inside`, as on the command line.
+/// Parses an `ls` request. Returns an `ls-inside` request if it has a reference, as on the command line, and `None`
+/// otherwise.
 ///
 /// # Errors
-/// Fails if it is malformed.
+/// Fails if the request is malformed.
 pub async fn read_ls(request: Request) -> Result<Option<LsInsideRequest>, Error> {
     let LsArguments { reference, fresh } = read_arguments::<LsRequest, _>(request).await?;
     Ok(reference.filter(|reference| !reference.is_empty()).map(|reference| LsInsideRequest { reference, fresh }))
 }
 
-/// Reads a command from the body of a `POST`, or one that changes nothing from the query of a `GET`.
+/// Parses a command from the body of a `POST` or, if the command is read-only, from the query of a `GET`.
 ///
 /// # Errors
-/// Fails if it is malformed, or needs the token and the request lacks that.
+/// Fails if the request is malformed, or if the command needs the owner's token and the request does not have it.
 pub async fn read_command<V: ApiCommand>(request: Request) -> Result<V, Error> {
     let is_owner = request.extensions().get::<OwnerRights>().is_some();
     let command = read_arguments::<V, V>(request).await?;
@@ -120,13 +121,13 @@ async fn read_arguments<V: ApiCommand, T: DeserializeOwned>(mut request: Request
     })
 }
 
-/// Returns the refusal of what only the token may do.
+/// Returns the error for a request that needs the owner's token but was sent with a device's login.
 pub fn owner_only() -> Error {
     Error::refused("A phone's login cannot manage machines or other logins, or delete files permanently")
         .hint("use the link from `p2p-node web`")
 }
 
-/// Answers with the lines of a command.
+/// Runs a command and streams its results as the response.
 pub async fn run_command<V: ApiCommand>(api: ApiState<LocalNode>, command: V) -> Response {
     let progress = watch::channel(JobProgress::default()).0;
     let items = start_command(&api, command, CommandContext { progress, content: None });

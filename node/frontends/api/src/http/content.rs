@@ -5,7 +5,8 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 /// Content security policy for untrusted content on the dashboard's origin: display and playback only.
 pub const SANDBOX: &str = "sandbox; default-src 'none'; img-src 'self'; media-src 'self'; style-src 'unsafe-inline'";
-/// That for a PDF. Browsers do not start their viewer in a sandbox, and give it an origin of its own.
+/// Content security policy for PDFs. It omits `sandbox`, because browsers do not start their PDF viewer in a sandbox.
+/// They give the viewer its own origin anyway.
 const PDF_POLICY: &str = "default-src 'none'; object-src 'self'; style-src 'unsafe-inline'; frame-ancestors 'self'";
 /// Characters to percent-encode in a header value (RFC 8187, section 3.2.1).
 const ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');

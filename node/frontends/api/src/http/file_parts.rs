@@ -17,7 +17,8 @@ pub async fn read_into(bytes: &mut Vec<u8>, fs: &Fs, file: &FsEntry, range: Rang
     Ok(())
 }
 
-/// Gives `parse` the parts that it asks for. Returns `None` if those are too many. The first part may be unverified.
+/// Calls `parse` repeatedly, each time reading the further byte range that it asks for. Returns `None` if it needs too
+/// many ranges. The bytes at the start of the file may not have been verified against their hash.
 pub async fn parse_headers<T>(
     fs: &Fs,
     file: &FsEntry,

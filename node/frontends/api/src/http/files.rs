@@ -1,4 +1,5 @@
-//! What the restic and WebDAV fronts share: statuses for errors, checked request bodies, and file responses.
+//! HTTP helpers shared by the restic and WebDAV frontends: status codes for errors, verified request bodies, and file
+//! responses.
 
 use std::{io, sync::Arc};
 
@@ -32,23 +33,24 @@ use super::{
 };
 use crate::{encoding::ContentPiece, routes::ApiState};
 
-/// Characters of a message that go into the status line.
+/// Maximum number of characters of an error message that are copied into the HTTP status line.
 const MAX_REASON_CHARS: usize = 400;
 
-/// Marks a request that has the token, and not just the password of one front.
+/// Request extension that marks a request as authenticated with the owner's token, not just with one frontend's
+/// password.
 #[derive(Clone, Copy, Debug)]
 pub struct OwnerRights;
 
-/// The address of a request before a proxy's prefix was taken off it.
+/// The URI of a request as it was received, before a reverse proxy's path prefix was stripped.
 #[derive(Clone, Debug)]
 pub struct ReceivedUri(pub Uri);
 
-/// A request that is not served, and why.
+/// A failed request: its HTTP status and the reason.
 #[derive(Debug)]
 pub struct HttpFailure {
     /// The status of the response.
     pub status: StatusCode,
-    /// The cause, for people.
+    /// A human-readable description of the cause.
     pub message: String,
     /// Whether the same request may succeed later, for example after space is freed or another machine stops writing.
     pub is_temporary: bool,
@@ -72,7 +74,7 @@ pub fn failure(status: StatusCode, message: impl Into<String>) -> HttpFailure {
 }
 
 impl IntoResponse for HttpFailure {
-    /// The message is also the reason phrase, which is all that restic, Finder and Explorer show.
+    /// Also puts the message in the HTTP reason phrase, because restic, Finder and Explorer show nothing else.
     fn into_response(self) -> Response {
         let plain = self.message.chars().map(|c| if matches!(c, ' '..='~') { c } else { '?' }).take(MAX_REASON_CHARS);
         let reason = format!("{}: {}", self.status.canonical_reason().unwrap_or_default(), String::from_iter(plain));
@@ -87,7 +89,7 @@ impl IntoResponse for HttpFailure {
 impl From<FsError> for HttpFailure {
     fn from(error: FsError) -> Self {
         let status = match &error {
-            // The hints of the command line would mislead here.
+            // Omit the hints, which are written for the command line and would mislead an HTTP client's user.
             FsError::NotFound(_) | FsError::Read(ReadError::UnknownName(_) | ReadError::InTrash(_)) => {
                 return failure(StatusCode::NOT_FOUND, error.to_string());
             }
@@ -97,7 +99,8 @@ impl From<FsError> for HttpFailure {
             FsError::Add(AddError::Stream(why)) => {
                 return failure(StatusCode::BAD_REQUEST, format!("nothing was stored: {why}"));
             }
-            // The folder's owner can resolve each of these, and the file is then accepted.
+            // The folder's owner can resolve this error and those in the next arm, after which a retry succeeds, so
+            // they are marked as temporary.
             FsError::Read(ReadError::Ambiguous { .. }) => {
                 return failure(StatusCode::CONFLICT, Error::from(error).to_string()).temporary();
             }
@@ -109,7 +112,7 @@ impl From<FsError> for HttpFailure {
             | FsError::OldKey(_)
             | FsError::Unsealed(_) => return Self::from(Error::from(error)).temporary(),
             FsError::OldVersion { .. } | FsError::IntoItself(_) => StatusCode::FORBIDDEN,
-            // Clients take "not found" for a deletion.
+            // These errors must not become 404, because clients would conclude that the file was deleted.
             FsError::Read(ReadError::Missing { .. } | ReadError::Stopped(_))
             | FsError::Unavailable(_)
             | FsError::Unanswered(_)
@@ -150,12 +153,12 @@ pub fn header_text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     std::str::from_utf8(headers.get(name)?.as_bytes()).ok().map(str::trim)
 }
 
-/// Decodes the components of a URL's path that follow the first.
+/// Decodes the components of a URL's path, skipping the first component.
 pub fn path_below_top(path: &str) -> HttpResult<Vec<String>> {
     decode_path(path.split('/').filter(|part| !part.is_empty()).skip(1))
 }
 
-/// Decodes a name and the path in it from the components of a URL, and checks their lengths.
+/// Percent-decodes URL components into a stored name followed by the path inside it, and checks their lengths.
 pub fn decode_path<'a>(parts: impl Iterator<Item = &'a str>) -> HttpResult<Vec<String>> {
     let decode = |part| {
         let name = percent_decode_str(part).decode_utf8().ok();
@@ -170,7 +173,7 @@ pub fn decode_path<'a>(parts: impl Iterator<Item = &'a str>) -> HttpResult<Vec<S
     Ok(path)
 }
 
-/// What a client says about the bytes that it sends.
+/// The length and checksum that a client declares for a request body.
 #[derive(Default)]
 pub struct BodyClaims {
     /// The number of bytes.
@@ -208,7 +211,8 @@ impl IncomingBody {
         Ok(bytes)
     }
 
-    /// Returns a reader that fails at the end if the bytes are not as claimed.
+    /// Returns a reader that fails at the end of the body if its length or checksum differs from what the client
+    /// declared.
     pub fn reader(&self, BodyClaims { length, digest }: BodyClaims) -> Box<dyn AsyncRead + Send + Unpin> {
         let hasher = digest.map(|(algorithm, claimed)| (digest::Context::new(algorithm), claimed));
         let pieces = stream::try_unfold((self.clone(), hasher, 0), move |(body, mut hasher, read)| async move {
@@ -252,7 +256,8 @@ pub async fn file_response(
     let mut response = Response::default();
     if method != Method::HEAD && length > 0 {
         let mut pieces = api.node.fs().open(file, offset, length).await?;
-        // The first piece decides the status. A later error breaks the connection.
+        // Read the first piece before responding, so that its error can set the status. A later error aborts the
+        // connection.
         let first = pieces.try_next().await?.unwrap_or_default();
         response = if first.len() as u64 == length {
             Response::new(first.into())

@@ -1,4 +1,5 @@
-//! SHA-1 for small files that have none. Without it a client takes two edits of equal size and second for the same.
+//! Computes SHA-1 checksums for small files that were stored without one. Without a checksum, a client treats two
+//! different edits as identical if they have the same size and were made in the same second.
 
 use std::{cmp::Reverse, collections::HashMap, time::Duration};
 
@@ -10,10 +11,11 @@ use p2p_protocol::{Cid, catalogue::ContentKind};
 use crate::properties::DavAttributes;
 
 const MAX_FILE_BYTES: u64 = 1 << 20;
-/// What one listing reads. The newest files come first, since conflicts are among those.
+/// Maximum number of files that one listing hashes. The newest files are hashed first, because conflicts occur among
+/// recent files.
 const MAX_FILES: usize = 1000;
 const MAX_BYTES: u64 = 32 << 20;
-/// A listing must not wait long for content on a machine that is away.
+/// Time limit for hashing, so that a listing does not wait long for content that is on an offline machine.
 const READING_TIME: Duration = Duration::from_secs(5);
 const CONCURRENT_READS: usize = 8;
 

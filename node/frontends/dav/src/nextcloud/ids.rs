@@ -1,12 +1,12 @@
-//! The ids of files. They follow from the path, so they need no table, and all machines agree.
+//! Nextcloud file ids. An id is a hash of the file's path, so ids need not be stored, and are the same on all machines.
 
 use std::{collections::HashMap, sync::Mutex};
 
 use p2p_node_util::{lock, plain_text::composed};
 
-/// JavaScript and some JSON readers hold no more in a number.
+/// Number of bits in a file id. JavaScript and some JSON parsers cannot represent larger integers exactly.
 const ID_BITS: u32 = 53;
-/// Of one generation, which then has about 40,000 paths.
+/// Maximum size of one generation of the id-to-path cache, enough for about 40,000 paths.
 const MAX_BYTES: usize = 4 << 20;
 const ENTRY_BYTES: usize = 64;
 
@@ -23,7 +23,7 @@ struct MediaGenerations {
     new: HashMap<u64, String>,
     new_bytes: usize,
     old: HashMap<u64, String>,
-    /// Changes whenever paths are forgotten.
+    /// A random number that changes whenever paths are evicted.
     stamp: u64,
 }
 

@@ -1,4 +1,5 @@
-//! Listings with what a sync client needs: tags of folders, ids and permissions.
+//! Builds folder listings with the extra properties that Nextcloud's sync clients need: folder entity tags, file ids
+//! and permissions.
 
 use std::collections::HashMap;
 
@@ -18,7 +19,7 @@ use crate::{
 #[derive(Clone, Copy, Default)]
 pub(crate) struct SyncFacts {
     is_writable: bool,
-    /// Those of a folder are about the size of all that is in it.
+    /// The size in bytes. For a folder, this is the approximate total size of its contents.
     bytes: u64,
     dimensions: Option<PictureDimensions>,
 }
@@ -48,7 +49,8 @@ impl SyncFacts {
         })
     }
 
-    /// G reads, D deletes, N renames, V moves, W writes, C creates files and K creates folders.
+    /// Returns Nextcloud's permission letters for a resource: G (read), D (delete), N (rename), V (move), W (write), C
+    /// (create files) and K (create folders).
     ///
     /// Every folder has C and K, even a read-only one. From version 3.16 on, the desktop client permanently deletes new
     /// local files in a folder without them, but keeps a file whose upload is refused with 403.
@@ -108,7 +110,7 @@ impl NextcloudState {
         let mut bytes = 0;
         for name in &mut all[1..] {
             if self.describe_name(call, name).await.is_err() {
-                // It stays listed, and asking for it gives the cause.
+                // Keep the unreadable name in the listing. The client gets the error when it requests the name itself.
                 name.tag = Some("\"unavailable\"".to_owned());
             }
             bytes = name.sync.get_or_insert_default().bytes.saturating_add(bytes);
@@ -132,7 +134,8 @@ impl NextcloudState {
         Ok(())
     }
 
-    /// Tags and entries come from one view, so that no tag is newer than what it stands for.
+    /// Lists a path inside the stored name `name`. Entity tags and entries are read from the same view, so that a tag
+    /// is never newer than the content that it describes.
     async fn inside(
         &self,
         call: &DavCall,
@@ -157,8 +160,8 @@ impl NextcloudState {
         if inside.is_empty() {
             own.link.tsize = view.tree().head.size;
         }
-        // Android asks about a single file to decide whether it has uploaded that photo before. In the listing of a
-        // folder, dimensions would cost a read for each picture.
+        // Dimensions are read only when a single file is requested, which the Android app does to decide whether it has
+        // already uploaded a photo. In a folder listing, they would cost one read for each picture.
         let mut dimensions = None;
         if own.kind == ContentKind::File && is_picture(&own.name) && query.asks_for(NEXTCLOUD, "metadata-photos-size") {
             dimensions = parse_headers(call.fs(), &own, PictureDimensions::of).await.ok().flatten().flatten();

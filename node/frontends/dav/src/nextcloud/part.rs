@@ -1,4 +1,5 @@
-//! One part of an upload on the disk. Its key is only in memory, since the file may be meant for an encrypted name.
+//! Stores one part of a multi-part upload in an encrypted temporary file. The key is kept only in memory, because the
+//! upload may be destined for an encrypted folder.
 
 use std::{io, path::Path};
 
@@ -11,10 +12,10 @@ use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
 };
 
-/// The plain bytes of each frame but the last.
+/// Number of plaintext bytes in each encrypted frame except the last.
 pub(super) const FRAME_BYTES: u64 = 256 << 10;
 
-/// Dropping it deletes the file.
+/// An upload part in an encrypted temporary file, which is deleted on drop.
 pub(super) struct SealedPart {
     path: TempPath,
     key: [u8; 32],
@@ -28,7 +29,7 @@ impl SealedPart {
         Ok((Self { path, key: rand::random(), bytes: 0 }, file.into()))
     }
 
-    /// Each part has its own key, so the offset of a frame will do as its nonce.
+    /// Returns the key and nonce for the frame at `offset`. Each part has its own key, so the offset is a unique nonce.
     fn cipher(&self, offset: u64) -> io::Result<(LessSafeKey, Nonce)> {
         let key = UnboundKey::new(&CHACHA20_POLY1305, &self.key).map_err(io::Error::other)?;
         let mut nonce = [0; NONCE_LEN];
@@ -36,7 +37,7 @@ impl SealedPart {
         Ok((LessSafeKey::new(key), Nonce::assume_unique_for_key(nonce)))
     }
 
-    /// Writes a frame, and leaves the buffer empty.
+    /// Encrypts `frame`, appends it to `file`, and clears the buffer.
     pub(super) async fn append(&mut self, file: &mut File, frame: &mut Vec<u8>) -> io::Result<()> {
         let (key, nonce) = self.cipher(self.bytes)?;
         self.bytes += frame.len() as u64;

@@ -1,8 +1,9 @@
-//! The entity tags of folders.
+//! Computes the entity tags of folders, which Nextcloud's clients use to detect changes.
 //!
-//! Content alone will not do. A client keeps the tag that it saw before its own writes. If a member undoes those, as
-//! after ransomware, that tag would be back, and the client would never look. Nor would it ask again for a subfolder
-//! that could not be read. So both events change the tags above them.
+//! A tag cannot depend on content alone. A client remembers the tag that it saw before its own writes. If another
+//! machine reverts those writes, for example after ransomware, the old tag would return, and the client would never
+//! list the folder again. Likewise, a client would never retry a subfolder that could not be read. Writes and failed
+//! reads therefore change the tags of all ancestor folders.
 
 use std::{
     collections::HashMap,
@@ -13,15 +14,17 @@ use p2p_node_daemon::{node::LocalNode, report::LoginLine};
 
 use super::ids::file_id;
 
-/// Folders that share a slot cost each other a listing.
+/// Number of salt slots. If two folders share a slot, a change in one costs an unnecessary listing of the other.
 const SLOTS: u64 = 1 << 14;
 
 pub(super) struct FolderTags {
-    /// A restore changes all tags.
+    /// The restore epoch, which is part of every tag so that a restore changes all tags.
     epoch: String,
-    /// Random after an event, so that no run repeats another's.
+    /// Salts that are mixed into the tags, indexed by a hash of the folder's path. A write or a failure sets a salt to
+    /// a random value, so that tags do not repeat across restarts.
     salts: Vec<AtomicU32>,
-    /// By login, its last write before this run. That stands for the events which a restart has forgotten.
+    /// The time of each login's last write before the daemon started, by login id. It is mixed into the tags in place
+    /// of the salts that were lost in the restart.
     earlier_writes: HashMap<String, Option<String>>,
 }
 
@@ -38,14 +41,16 @@ impl FolderTags {
         &self.salts[(file_id(folder) % SLOTS) as usize]
     }
 
-    /// The top needs no salt: its tag is made of those of the names.
+    /// Changes the tags of all ancestor folders of `path`. The root of the drive needs no salt, because its tag is
+    /// derived from the tags of the stored names.
     pub(super) fn change_above(&self, path: &[String]) {
         for end in 1..path.len() {
             self.salt(&path[..end]).store(rand::random(), Ordering::Relaxed);
         }
     }
 
-    /// `state` stands for all that a client sees at and below the folder.
+    /// Returns the entity tag of `folder`. `state` must change whenever anything that a client sees at or below the
+    /// folder changes.
     pub(super) fn tag(&self, login: Option<&LoginLine>, folder: &[String], state: &str) -> String {
         let earlier = login.and_then(|login| self.earlier_writes.get(&login.id)?.as_deref()).unwrap_or_default();
         let salt = self.salt(folder).load(Ordering::Relaxed);

@@ -1,6 +1,8 @@
-//! Files that come in parts: `MKCOL` of a folder, `PUT` of each part, and `MOVE` of `.file`, which is an ordinary put.
+//! Nextcloud's multi-part uploads. A client creates an upload folder with `MKCOL`, sends each part with `PUT`, and
+//! finishes with a `MOVE` of `.file`, which is handled as an ordinary `PUT` of the assembled file.
 //!
-//! Android sends no total length. So a restart forgets an upload as a whole, and its later parts are refused.
+//! The Android app does not send the total length, so missing parts could go unnoticed. A restart therefore discards
+//! the whole upload, and later parts are refused.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -30,18 +32,19 @@ use super::{
 };
 use crate::{DavCall, capabilities, properties::DavResource};
 
-/// In the data directory.
+/// The subdirectory of the data directory that holds the upload parts.
 const DIRECTORY: &str = "uploads";
 /// How long an upload waits for its next part.
 const IDLE_TIME: Duration = Duration::from_secs(24 * 3600);
-/// Of one login. A further upload ends its idlest one, and a further part is refused. A part takes about 300 bytes.
+/// Limits on the open uploads and parts of one login. Beyond them, a new upload evicts the login's least recently used
+/// upload, and a new part is refused. Each part takes about 300 bytes of memory.
 const MAX_UPLOADS: usize = 64;
 const MAX_PARTS: usize = 20_000;
 const MAX_NAME_BYTES: usize = 64;
-/// The final put has about one part on the disk twice.
+/// Disk space that must remain free while parts are received. During assembly, about one part is on the disk twice.
 const SPARE_BYTES: u64 = 64 << 20;
 
-/// The id of a login, or nothing for the machine's password, and the name of its folder.
+/// Identifies an upload by the login's id (empty for the machine's own password) and the name of the upload folder.
 type UploadKey = (String, String);
 
 pub(super) struct PartedUploads {
@@ -50,7 +53,7 @@ pub(super) struct PartedUploads {
 }
 
 struct PartedUpload {
-    /// By the number that each name starts with.
+    /// The parts, keyed by the number at the start of each part's name.
     parts: BTreeMap<u64, UploadPart>,
     announced_bytes: Option<u64>,
     used: Instant,
@@ -59,9 +62,9 @@ struct PartedUpload {
 
 struct UploadPart {
     name: String,
-    /// Where it begins in the file, if the client has said so.
+    /// The part's offset in the file, if the client has sent it.
     offset: Option<u64>,
-    /// `None` while it arrives, and if it has broken off.
+    /// The stored part. `None` while it is being received, or if its transfer was interrupted.
     content: Option<(SealedPart, SpaceClaim)>,
 }
 
@@ -73,7 +76,7 @@ fn unwritable(why: &io::Error) -> HttpFailure {
     failure(StatusCode::INSUFFICIENT_STORAGE, format!("the part cannot be stored: {}", reason(why)))
 }
 
-/// Reads `7`, `00007`, or rclone's `FIRST-LAST`, whose numbers count bytes.
+/// Parses the number in a part's name: `7`, `00007`, or the first byte offset in rclone's `FIRST-LAST`.
 fn number_of(name: &str) -> HttpResult<u64> {
     match name.split('-').next().map(str::parse) {
         Some(Ok(number)) if name.len() <= MAX_NAME_BYTES => Ok(number),
@@ -149,7 +152,7 @@ impl PartedUploads {
         Ok(())
     }
 
-    /// Returns the number and the bytes of a login's parts.
+    /// Returns the number and the total size in bytes of the parts that a login has waiting.
     fn waiting(&self, login: &str) -> (usize, u64) {
         let open = lock(&self.open);
         let parts = || open.iter().filter(|(key, _)| key.0 == login).flat_map(|(_, upload)| upload.parts.values());
@@ -201,7 +204,8 @@ impl PartedUploads {
             Some(DavResource { path, size: Some(part.bytes()?), ..DavResource::default() })
         };
         self.with(key, |upload| {
-            // The client resumes after what it sees here, and may cut the rest in another way.
+            // Discard incomplete parts. The client resumes after the parts in this listing, and may split the rest of
+            // the file differently.
             upload.parts.retain(|_, part| part.content.is_some());
             all.extend(upload.parts.values().filter_map(describe));
         })?;
@@ -209,12 +213,13 @@ impl PartedUploads {
         Ok(call.property_query().await?.respond(Box::new(all.into_iter())))
     }
 
-    /// Returns the file. Reading it ends the upload, and frees each part in turn; a put that is refused leaves it.
+    /// Returns the assembled file as a body. Reading the body ends the upload and deletes each part after it is read.
+    /// If the `PUT` is refused before the body is read, the upload stays open.
     fn content(self: Arc<Self>, key: UploadKey) -> Body {
         let take = async move {
             let upload = lock(&self.open).remove(&key).filter(PartedUpload::is_whole);
             let parts = upload.ok_or_else(|| io::Error::other("its parts have changed"))?.parts.into_values();
-            // The put claims the room anew.
+            // Release the space reserved for the parts, because the `PUT` makes its own reservation.
             let parts = Vec::from_iter(parts.filter_map(|part| Some(part.content?.0)));
             io::Result::Ok(stream::iter(parts).then(SealedPart::read).try_flatten())
         };
@@ -264,7 +269,8 @@ impl NextcloudState {
         }
         call.request.method = Method::PUT;
         call.body = IncomingBody::new(self.uploads.clone().content(key));
-        // A client that loses patience finds the file at its next try.
+        // Assemble the file in a separate task, so that it completes even if the client times out. The client then
+        // finds the file when it retries.
         let putting = call.api.node.tasks().clone().task(async move { self.serve_files(&call).await });
         putting.await.ok().flatten().ok_or_else(|| unavailable("the daemon is stopping"))?
     }

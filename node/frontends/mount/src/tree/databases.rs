@@ -1,7 +1,8 @@
-//! Ends the writes to an open SQLite database that another machine has changed, as NFS does for a stale file.
+//! Fails writes to an open SQLite database that another machine has changed, as NFS does for a stale file.
 //!
-//! The program goes on reading the content that it has opened. Its log would lie beside the other machine's database,
-//! and SQLite would apply it to that. What the log has taken by then is saved with the opened content, as a copy.
+//! The program keeps reading the content that it opened. If its write-ahead log were saved, the log would lie next to
+//! the other machine's version of the database, and SQLite would apply it to the wrong content. Transactions that are
+//! already in the log are saved as a separate copy, together with the content that was opened.
 
 use p2p_node_content::scanner::is_database_size;
 use p2p_node_daemon::error::Error;
@@ -21,7 +22,8 @@ impl MountState {
         has_writes && self.inodes.get(id).is_ok_and(|inode| inode.name.ends_with("-journal"))
     }
 
-    /// Returns the open files of this name. There are several if it was replaced while open.
+    /// Returns the files called `name` in `parent` that are open for writing. There are several if the file was
+    /// replaced while open.
     fn open_named(&self, parent: InodeId, name: &str) -> Vec<InodeId> {
         let is_named = |id: &InodeId| {
             self.inodes
@@ -31,10 +33,11 @@ impl MountState {
         self.files.iter().filter(|(_, file)| file.has_writers()).map(|(id, _)| *id).filter(is_named).collect()
     }
 
-    /// Returns the open files that must be the stored ones before the entry `id` changes.
+    /// Returns the open files of the database that `id` belongs to. They must still match their stored versions before
+    /// `id` may be changed.
     fn database_of(&self, id: InodeId) -> Result<Vec<InodeId>> {
         let inode = self.inodes.get(id)?;
-        // A journal that is emptied harms no database, and ends its transaction.
+        // Emptying a rollback journal is always allowed: it only ends the transaction, and cannot damage a database.
         let is_emptied = self.files.get(&id).is_some_and(|file| file.was_written() && file.status().size == 0);
         let of_log = match inode.name.strip_suffix("-journal") {
             Some(name) if !is_emptied => Some(name),
@@ -53,7 +56,7 @@ impl MountState {
         Ok(members)
     }
 
-    /// Returns the database that `id` belongs to and its write-ahead log, if that has unsaved transactions.
+    /// Returns the database that `id` belongs to and its write-ahead log, if the log has unsaved transactions.
     fn with_unsaved_log(&self, id: InodeId) -> Option<[InodeId; 2]> {
         let inode = self.inodes.get(id).ok()?;
         let name = inode.name.strip_suffix("-wal").unwrap_or(&inode.name);
@@ -65,7 +68,8 @@ impl MountState {
 }
 
 impl MountedTree {
-    /// Fails if `id` belongs to an open database that is no longer the stored one. The caller has no turn.
+    /// Fails if `id` belongs to an open database whose stored version has changed since it was opened. The caller must
+    /// not hold a path lock (`PathTurn`).
     pub(super) async fn check_database(&self, id: InodeId) -> Result<()> {
         match self.changed_member(id).await? {
             Some(name) => Err(changed_elsewhere(&name, REOPEN)),
@@ -73,8 +77,9 @@ impl MountedTree {
         }
     }
 
-    /// Saves such a database under another name if its log has unsaved transactions. The error names the copy.
-    /// Without a copy, a file that `is_closing` loses them: saved alone, the log would spoil the stored database.
+    /// If `id` belongs to an open database that was changed elsewhere and whose log has unsaved transactions, saves
+    /// both files under another name, and returns an error that names the copy. If the copy fails and `is_closing` is
+    /// set, the transactions are discarded, because saving the log alone would corrupt the stored database.
     pub(super) async fn rescue_database(&self, id: InodeId, is_closing: bool) -> Result<()> {
         self.drop_outdated_journal(id).await?;
         let Some(pair @ [_, log]) = self.state().with_unsaved_log(id) else { return Ok(()) };
@@ -91,13 +96,14 @@ impl MountedTree {
         for member in pair {
             let mut state = self.state();
             state.file(member)?.give_up_writes();
-            // The kernel's pages are those of the copy.
+            // Invalidate the kernel's cached pages, which hold the content of the rescued copy.
             state.inodes.get_mut(member)?.tag = 0;
         }
         Err(fault)
     }
 
-    /// Fails instead of saving a rollback journal beside a changed database. It has only pages of the old one.
+    /// If `id` is the unsaved rollback journal of a database that was changed elsewhere, discards it and fails. The
+    /// journal holds only pages of the old database.
     async fn drop_outdated_journal(&self, id: InodeId) -> Result<()> {
         if !self.state().is_unsaved_journal(id) {
             return Ok(());
@@ -107,7 +113,7 @@ impl MountedTree {
         Err(changed_elsewhere(&changed, REOPEN))
     }
 
-    /// Returns the name of the copy.
+    /// Saves a database and its log under an unused name with `(rescued)` in it, and returns that name.
     async fn save_as_rescued(&self, [database, log]: [InodeId; 2]) -> Result<String> {
         let parent = self.state().inodes.get(database)?.parent;
         let mut name = self.state().inodes.get(database)?.name.to_string();
@@ -125,7 +131,8 @@ impl MountedTree {
         Ok(name)
     }
 
-    /// Returns the name of a file of the database of `id` that is no longer the stored one.
+    /// Returns the name of an open file of `id`'s database whose stored version has changed since it was opened, if
+    /// there is one.
     async fn changed_member(&self, id: InodeId) -> Result<Option<String>> {
         let members = self.state().database_of(id)?;
         for member in members {

@@ -1,4 +1,4 @@
-//! Looks entries up, and makes, changes, moves and removes them.
+//! Looks up, creates, changes, moves and removes directory entries.
 
 use p2p_node_daemon::error::Error;
 use p2p_node_platform::FileTime;
@@ -24,7 +24,7 @@ pub struct AttributeChanges {
 }
 
 impl MountState {
-    /// Counts a lookup of an entry with changes that the drive does not have yet.
+    /// If the entry is an open file with unsaved changes, increments its lookup count and returns its attributes.
     fn find_unsaved(&mut self, parent: InodeId, name: &str) -> Option<Result<InodeStatus>> {
         let id = self.inodes.child(parent, name)?;
         let status = self.files.get(&id).filter(|file| file.is_unsaved())?.status();
@@ -32,8 +32,9 @@ impl MountState {
         Some(self.show(id, status))
     }
 
-    /// Counts a lookup of what the drive has at an entry. Other content than an open file's gets an inode of its own,
-    /// because the kernel has one set of pages for each.
+    /// Increments the lookup count of the inode for an entry that was `found` on the drive, and returns its attributes.
+    /// If the content differs from that of an open file at the same path, it gets a new inode, because the kernel has
+    /// one page cache for each inode.
     fn enter(&mut self, parent: InodeId, name: &str, found: DriveStatus, lists_versions: bool) -> Result<InodeStatus> {
         let is_same = |id: &InodeId| {
             self.inodes.get(*id).is_ok_and(|inode| inode.kind == found.kind && inode.lists_versions == lists_versions)
@@ -46,7 +47,8 @@ impl MountState {
         self.show(id, found)
     }
 
-    /// Fails if the drive would take a directory for empty only because its files are not saved yet.
+    /// Fails with `NotEmpty` if the entry is a directory with new files that are not saved yet, since the drive would
+    /// consider it empty.
     fn check_no_new_files(&self, parent: InodeId, name: &str) -> Result<()> {
         let has_any = self.inodes.child(parent, name).is_some_and(|id| self.new_files(id).next().is_some());
         if has_any { Err(MountFaultKind::NotEmpty.into()) } else { Ok(()) }
@@ -115,11 +117,12 @@ impl MountedTree {
         }
     }
 
-    /// Changes the attributes of an inode. A file that is being written gets them with its next save.
+    /// Changes the attributes of an inode. For a file that is being written, they are stored with its next save.
     #[boxed]
     pub async fn set_attributes(&self, id: InodeId, changes: AttributeChanges) -> Result<InodeStatus> {
         let AttributeChanges { mode, size, accessed, modified } = changes;
-        // The time of access follows that of the modification, unless it is held here.
+        // The access time defaults to the modification time. Record its current value, so that setting only the
+        // modification time does not change it.
         let accessed = match accessed {
             None if modified.is_some() => Some(self.status(id).await?.accessed),
             given => given,
@@ -187,7 +190,8 @@ impl MountedTree {
         Ok(())
     }
 
-    /// Moves the entry `from` of a directory, and with `replaces` deletes what is at `to`.
+    /// Moves the entry `from` in `old_parent` to `to` in `new_parent`. If `replaces` is set, an existing entry at the
+    /// destination is deleted.
     #[boxed]
     pub async fn rename(
         &self,
@@ -201,7 +205,7 @@ impl MountedTree {
         let _turn = self.turn_alone(&places).await;
         self.state().check_no_new_files(new_parent, to)?;
         let id = self.state().inodes.child(old_parent, from).ok_or(MountFaultKind::Stale)?;
-        // A file that replaces another must not arrive before its content.
+        // Save pending writes first, so that a file never replaces another before its own content is stored.
         self.save_in_turn(id).await?;
         let request = MountRequest::Rename { from: self.path(places[0])?, to: self.path(places[1])?, replaces };
         self.change::<()>(request).await?;

@@ -1,4 +1,5 @@
-//! Open files. Each has the content that it was opened with, and the writes since its last save.
+//! Opens, reads, writes and saves files. An open file consists of the content that it was opened with, plus the writes
+//! since its last save.
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
@@ -20,14 +21,16 @@ use crate::{
     wire::MountRequest,
 };
 
-/// Memory for the writes of one file, beyond which they are staged in the daemon.
+/// Maximum memory for the buffered writes of one file. Beyond it, the writes are staged in the daemon.
 const MAX_PATCH_BYTES: u64 = 16 << 20;
-/// The same for all files. Each may still have one leaf.
+/// Maximum memory for the buffered writes of all files. Beyond it, each file may still buffer one leaf chunk.
 const MAX_PATCHES_BYTES: u64 = 64 << 20;
-/// The kernel repeats a refused open after a lookup, which takes less than this.
+/// How long a refused `open` is remembered. The kernel repeats the call after a new lookup, which takes less time than
+/// this.
 const REFUSAL_LIFETIME: Duration = Duration::from_secs(10);
 const DAEMON_POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// How long the writes to a log or a document stay unsaved: as long as Linux leaves them in its own memory.
+/// How long writes to an open file, such as a log or a document, normally stay unsaved. Linux keeps dirty pages for the
+/// same time.
 const PROMPT_WRITE_BACK: Duration = Duration::from_secs(30);
 
 /// What a file is opened for.
@@ -38,18 +41,18 @@ pub enum OpenMode {
     Write,
 }
 
-/// What the kernel may keep of a file that is opened.
+/// Which of its cached data the kernel may keep when a file is opened.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PageState {
-    /// Its pages and its attributes.
+    /// Both the cached pages and the attributes may be kept.
     Valid,
-    /// Its attributes.
+    /// Only the attributes may be kept.
     Unknown,
-    /// Nothing.
+    /// Neither the cached pages nor the attributes may be kept.
     Outdated,
 }
 
-/// An open that the kernel is about to repeat, once.
+/// An `open` that was refused as stale, and that the kernel is about to repeat once.
 #[derive(Debug)]
 pub(super) struct RefusedOpen {
     thread: u32,
@@ -57,7 +60,7 @@ pub(super) struct RefusedOpen {
     at: Instant,
 }
 
-/// All handles of an inode share this.
+/// The state of an open file, shared by all handles of its inode.
 #[derive(Clone, Debug)]
 pub(super) struct MountedFile {
     handles: usize,
@@ -94,7 +97,8 @@ impl MountedFile {
         self.unsaved_since.is_some()
     }
 
-    /// Returns whether it is due to be saved. A large copy, or a rewrite that is not finished, has the whole `period`.
+    /// Returns whether the file's unsaved writes are old enough to be saved. A large copy or an unfinished rewrite may
+    /// wait for the whole `period`, while other files are saved sooner.
     fn is_due(&self, period: Duration) -> bool {
         let is_staged = self.base.as_deref() != self.seen.as_ref();
         let is_under_way = is_staged || self.patch.size() < self.status.size;
@@ -121,12 +125,13 @@ impl MountedFile {
         &mut self.patch
     }
 
-    /// Returns its content as that of a new file.
+    /// Returns the file's current content as a draft that can be saved as a new file.
     pub(super) fn copy(&self) -> Box<FileDraft> {
         Box::new(FileDraft { seen: None, ..*self.draft() })
     }
 
-    /// Keeps its writes from its own path, since a copy has them.
+    /// Marks the file as saved, so that its writes are never saved to its own path. Used once they are in a rescued
+    /// copy or must be discarded.
     pub(super) fn give_up_writes(&mut self) {
         self.unsaved_since = None;
     }
@@ -143,7 +148,7 @@ impl MountState {
         Ok(self.files.get_mut(&id).ok_or(MountFaultKind::Stale)?)
     }
 
-    /// Counts a handle. A file that is not open yet gets the content that was `found`.
+    /// Adds a handle to a file. If the file is not open yet, it is opened with the content that was `found`.
     fn add_handle(&mut self, id: InodeId, found: Option<DriveEntry>, writes: bool) -> Result<&mut MountedFile> {
         if let Some(found) = found.filter(|found| found.status.kind == DriveKind::File && !self.files.contains_key(&id))
         {
@@ -157,7 +162,8 @@ impl MountState {
         Ok(file)
     }
 
-    /// Has the kernel look up a file that `has_changed` again, unless `thread` comes from doing so.
+    /// If the file `has_changed`, fails with `Stale` so that the kernel looks it up again. Does not fail if `thread` is
+    /// already retrying after such a failure.
     fn check_unchanged(&mut self, id: InodeId, thread: u32, has_changed: bool) -> Result<()> {
         let slot = self.inodes.get(id).map(|inode| slot(inode.parent, &inode.name))?;
         self.refused_opens.retain(|open| open.at.elapsed() < REFUSAL_LIFETIME);
@@ -182,8 +188,8 @@ fn check_size(size: u64) -> Result<()> {
 }
 
 impl MountedTree {
-    /// Opens the newest content of a file for the caller's `thread`, unless this mount has unsaved changes of it.
-    /// Also returns its size.
+    /// Opens a file for the calling `thread`, and returns the state of the kernel's cache and the file's size. The
+    /// newest stored content is opened, unless this mount has unsaved changes to the file.
     #[boxed]
     pub async fn open_file(&self, id: InodeId, mode: OpenMode, thread: u32) -> Result<(PageState, u64)> {
         let _turn = self.turn_to_use(Inode(id)).await;
@@ -213,7 +219,7 @@ impl MountedTree {
         }
     }
 
-    /// Makes a file and opens it for writing. The drive gets it with its first save.
+    /// Creates a file and opens it for writing. The file appears on the drive when it is first saved.
     #[boxed]
     pub async fn create_file(&self, parent: InodeId, name: &str, mode: u32) -> Result<InodeStatus> {
         let _turn = self.turn_to_use(Inode(parent)).await;
@@ -240,11 +246,11 @@ impl MountedTree {
         Ok(patch.read(range, &stored))
     }
 
-    /// Writes to an open file. After an error nothing is written.
+    /// Writes to an open file. If this fails, none of the bytes were written.
     #[boxed]
     pub async fn write(&self, id: InodeId, offset: u64, bytes: Bytes) -> Result<()> {
         check_size(offset.saturating_add(bytes.len() as u64))?;
-        // Once for each save.
+        // Check for a database that was changed elsewhere only on the first write after each save.
         if self.state().file(id).map(|file| !file.was_written || !file.is_unsaved())? {
             self.check_database(id).await?;
         }
@@ -258,7 +264,7 @@ impl MountedTree {
         Ok(())
     }
 
-    /// Makes `stored`, which has all of a file's writes, the base of the next.
+    /// Makes `stored`, which contains all writes to `file` so far, the base for further writes.
     fn rebase(&self, file: &mut MountedFile, stored: FileToken) {
         file.patch = FilePatch::new(stored.size());
         file.base.replace(Arc::new(stored)).inspect(|old| self.blocks.forget(old));
@@ -288,7 +294,7 @@ impl MountedTree {
         self.drop_handle(id, false).and(saved)
     }
 
-    /// Puts the changes of an open file on this machine's disk. After an error they stay unsaved.
+    /// Saves the changes of an open file to this machine's disk. If this fails, they remain unsaved.
     #[boxed]
     pub async fn save(&self, id: InodeId) -> Result<()> {
         self.rescue_database(id, false).await?;
@@ -316,7 +322,7 @@ impl MountedTree {
         Ok(())
     }
 
-    /// Saves the new files in a directory, or else all open files. Returns the first error.
+    /// Saves the new files in `directory`, or all open files if it is `None`. Returns the first error.
     #[boxed]
     pub async fn save_all(&self, directory: Option<InodeId>) -> Result<()> {
         let files: Vec<_> = {
@@ -333,7 +339,7 @@ impl MountedTree {
         outcome
     }
 
-    /// Saves the files whose writes wait for too long, and reports failures.
+    /// Periodically saves the files whose writes have been unsaved for too long, and passes failures to `report`.
     pub async fn write_back(&self, report: &(dyn Fn(&MountFault) + Sync)) -> Infallible {
         loop {
             let Ok(period) = self.link.call::<Duration>(MountRequest::WriteBackPeriod).await else {
@@ -349,7 +355,8 @@ impl MountedTree {
         }
     }
 
-    /// Ends a handle. No program waits for this, so its writes are saved however long the daemon is away.
+    /// Closes a file handle. No program waits for the result, so saving the writes is retried for as long as the daemon
+    /// is down.
     #[boxed]
     pub async fn close_file(&self, id: InodeId, writes: bool) -> Result<()> {
         loop {
@@ -379,7 +386,7 @@ impl MountedTree {
         if file.handles == 0 {
             file.base.iter().for_each(|base| self.blocks.forget(base));
             if file.is_unsaved() {
-                // The kernel has the size of what is dropped here.
+                // The kernel's cached size includes the unsaved writes that are discarded here, so invalidate it.
                 state.inodes.get_mut(id)?.tag = 0;
             }
             state.files.remove(&id);

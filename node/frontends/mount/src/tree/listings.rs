@@ -1,4 +1,4 @@
-//! Lists directories. The newest listings also answer the `stat` of each entry that usually follows.
+//! Lists directories, and caches recent listings to answer the `stat` calls that usually follow for each entry.
 
 use std::{
     collections::BTreeMap,
@@ -17,9 +17,9 @@ use super::{
 };
 use crate::{InodeId, ROOT_INODE, Result, wire::MountRequest};
 
-/// How long a listing is trusted before the daemon is asked for its revision.
+/// How long a cached listing is used before its revision is checked with the daemon.
 const TRUST_PERIOD: Duration = Duration::from_millis(250);
-/// Bounds of the listings that are kept beside the newest, at 100 bytes an entry.
+/// Limits on the cached listings other than the newest: their number, and their total entries at 100 bytes each.
 const MAX_LISTINGS: usize = 32;
 const MAX_LISTED_ENTRIES: usize = 100_000;
 
@@ -27,9 +27,10 @@ const MAX_LISTED_ENTRIES: usize = 100_000;
 pub(super) struct MountedListing {
     directory: InodeId,
     stored: DriveListing,
-    /// The files that the drive does not have yet.
+    /// New files that have not been saved to the drive yet.
     new: Vec<(String, DriveStatus)>,
-    /// When it was last found current, and the mount's count of changes then. `None` once it is outdated.
+    /// When the listing was last confirmed to be current, and the mount's change counter at that time. `None` once it
+    /// is outdated.
     checked: Mutex<Option<(Instant, u64)>>,
 }
 
@@ -41,7 +42,8 @@ impl MountedListing {
 }
 
 impl MountState {
-    /// Counts a lookup of a listed entry. It is left to a lookup to find that an inode was superseded.
+    /// Increments the lookup count of a listed entry, and returns its attributes. Unlike a real lookup, this never
+    /// supersedes an existing inode.
     fn enter_listed(&mut self, directory: InodeId, name: &str, listed: DriveStatus) -> Result<InodeStatus> {
         let known = self.inodes.child(directory, name);
         known.into_iter().for_each(|id| self.inodes.hold(id));
@@ -53,8 +55,9 @@ impl MountState {
 }
 
 impl MountedTree {
-    /// Passes the entries of a directory after the first `offset` to `add`, until that has no room. `.` and `..` come
-    /// first, and count as no lookup. A `handle` reads one state of the directory until it starts over.
+    /// Passes the entries of a directory after the first `offset` to `add`, until `add` returns `false` because its
+    /// buffer is full. `.` and `..` come first, and do not count as lookups. A `handle` reads from one snapshot of the
+    /// directory until it restarts at offset 0.
     pub async fn read_directory(
         &self,
         id: InodeId,
@@ -90,7 +93,7 @@ impl MountedTree {
         Ok(())
     }
 
-    /// Ends a handle of a directory.
+    /// Closes a directory handle.
     pub fn close_directory(&self, handle: u64) {
         self.state().directories.remove(&handle);
     }
@@ -99,7 +102,8 @@ impl MountedTree {
     async fn list(&self, directory: InodeId) -> Result<Arc<MountedListing>> {
         let at = self.path(Inode(directory))?;
         let checked = Mutex::new(Some((Instant::now(), self.state().changes)));
-        // They are taken first, because a save takes a file from here to the drive.
+        // Collect the unsaved files before listing the drive. In the other order, a file that is saved in between would
+        // be missed by both.
         let mut new: Vec<_> =
             self.state().new_files(directory).map(|(name, file)| (name.to_owned(), file.status())).collect();
         let stored = if self.state().inodes.get(directory)?.lists_versions {
@@ -138,7 +142,7 @@ impl MountedTree {
         newest.map(|_| is_current && self.state().changes == now.1)
     }
 
-    /// Returns what a current listing has at a place. That it has nothing proves nothing.
+    /// Returns the status of `place` from a current cached listing. `None` does not mean that the entry does not exist.
     pub(super) async fn listed_status(&self, place: MountPlace<'_>) -> Result<Option<DriveStatus>> {
         let listed = {
             let state = self.state();

@@ -1,6 +1,6 @@
-//! The places in the drive that inodes stand for. `NAME/.versions/DATE` stands for `NAME@DATE`.
+//! Maps inodes to paths on the drive. `NAME/.versions/DATE` maps to the reference `NAME@DATE`.
 //!
-//! Dates are read and written here, because the daemon may run in another time zone.
+//! Dates are parsed and formatted in the mount process, because the daemon may run in another time zone.
 
 use jiff::{Timestamp, ZonedDateTime, tz::TimeZone};
 use p2p_node_content::inspect::Moment;
@@ -9,10 +9,10 @@ use p2p_node_vfs::drive::DrivePath;
 use super::{MountedTree, turns::MountPlace};
 use crate::{MountFaultKind, Result};
 
-/// The hidden directory at the top of a name.
+/// The hidden directory at the top of each stored folder that lists its versions.
 pub(super) const VERSIONS: &str = ".versions";
 
-/// Returns what follows the `@` for an entry of [`VERSIONS`].
+/// Converts the name of an entry of [`VERSIONS`] to the version part of a reference, which follows the `@`.
 fn version_of(name: &str) -> Result<String> {
     match Moment::parse(name, &ZonedDateTime::now()) {
         Ok(moment) => Ok(moment.end_with_offset()),
@@ -21,13 +21,14 @@ fn version_of(name: &str) -> Result<String> {
     }
 }
 
-/// Returns the entry of [`VERSIONS`] for the last version of a second.
+/// Returns the name of the entry of [`VERSIONS`] that denotes the last version saved in the given Unix second.
 pub(super) fn version_name(seconds: i64) -> Option<String> {
     Some(TimeZone::system().to_datetime(Timestamp::from_second(seconds).ok()?).to_string())
 }
 
 impl MountedTree {
-    /// [`VERSIONS`] itself stands for the current version, so that it has attributes and takes no change.
+    /// Returns the path on the drive for `place`. [`VERSIONS`] itself maps to the current version, so that it has
+    /// attributes and is read-only.
     pub(super) fn path(&self, place: MountPlace) -> Result<DrivePath> {
         let state = self.state();
         let (id, mut steps) = match place {

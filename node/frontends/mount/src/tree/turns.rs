@@ -1,7 +1,8 @@
-//! Keeps a path from changing while the daemon is asked about it.
+//! Path locks (*turns*), which keep a path from changing while a request about it is sent to the daemon.
 //!
-//! A call *uses* an inode and the directories above it. One that moves, deletes or saves an inode has it *alone*. A call
-//! gets all of its inodes at once and holds none while it waits, so a slow call delays only changes of its own path.
+//! A call takes a shared lock (`used`) on an inode and its ancestors. A call that moves, deletes or saves an inode
+//! takes an exclusive lock (`alone`) on it. A call acquires all of its locks at once and holds none while it waits, so
+//! a slow call only delays changes to its own path.
 
 use std::sync::Arc;
 
@@ -21,7 +22,7 @@ pub(super) struct TurnClaim {
     alone: Vec<InodeId>,
 }
 
-/// Lasts until it is dropped, which must not happen under the lock of the state.
+/// A guard that holds path locks until it is dropped. It must not be dropped while the state's mutex is held.
 pub(super) struct PathTurn<'a>(&'a MountedTree, Arc<TurnClaim>);
 
 impl TurnClaim {

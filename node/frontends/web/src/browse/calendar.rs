@@ -1,4 +1,4 @@
-//! Groups photos by month. A camera's clock has no zone, so its times are counted as if they were UTC.
+//! Groups photos by month. A camera's clock has no time zone, so its times are treated as UTC.
 
 use jiff::{
     Timestamp,
@@ -7,10 +7,10 @@ use jiff::{
 };
 use serde::Serialize;
 
-/// Neighbours in a list that are of one month.
+/// A run of consecutive list entries from the same month.
 #[derive(Serialize)]
 pub(crate) struct MonthRun {
-    /// As `2026-05`. Folders have none.
+    /// The month, such as `2026-05`. `None` for folders.
     month: Option<String>,
     count: usize,
 }

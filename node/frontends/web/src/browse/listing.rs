@@ -1,4 +1,5 @@
-//! The rows of the folders that were opened last. An entry's root is read only when a page or an order needs it.
+//! Sorts, filters and pages folder listings, and caches the rows of recently opened folders. An entry's root chunk is
+//! read only when the requested page or sort order needs it.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -30,12 +31,13 @@ use super::{
 };
 use crate::thumbnails::missing_programs;
 
-/// A folder of 100,000 files takes 15 MB.
+/// Maximum number of cached folders. A folder of 100,000 files takes 15 MB.
 const MAX_OPEN: usize = 4;
 const IDLE_TIME: Duration = Duration::from_secs(120);
-/// Entries up to which all roots are read at once, so that folders can come first.
+/// In a folder with at most this many entries, all root chunks are read up front, so that subfolders can be sorted
+/// before files.
 pub(crate) const MAX_GROUPED: usize = 5000;
-/// Roots that are read at once, which hides the latency of a slow link.
+/// Number of root chunks that are read concurrently, to hide the latency of a slow link.
 const CONCURRENT_READS: usize = 64;
 
 #[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
@@ -44,7 +46,7 @@ pub(crate) enum RowOrder {
     Name,
     Date,
     Size,
-    /// When a photo was taken, or else the date.
+    /// By the time a photo was taken, or else by modification time.
     Taken,
 }
 
@@ -57,9 +59,9 @@ pub(crate) struct PageRequest {
     pub(crate) search: String,
     pub(crate) offset: usize,
     pub(crate) limit: usize,
-    /// A name whose position is wanted.
+    /// The name of an entry whose position in the sorted list is requested.
     pub(crate) find: Option<String>,
-    /// Whether a Live Photo is one row.
+    /// Whether the picture and the video of a Live Photo are combined into one row.
     pub(crate) live: bool,
 }
 
@@ -80,32 +82,32 @@ impl Default for PageRequest {
 #[derive(Default)]
 pub(crate) struct FolderPage {
     pub(crate) rows: Vec<FolderRow>,
-    /// The entries that match the search, and the pictures and videos among them.
+    /// The number of entries that match the search. The next two fields count the pictures and videos among them.
     pub(crate) total: usize,
     pub(crate) pictures: usize,
     pub(crate) videos: usize,
-    /// The pictures whose time is still being read.
+    /// The number of pictures whose capture time is still being read.
     pub(crate) undated: usize,
-    /// The programs that their thumbnails lack.
+    /// The external programs that must be installed to make thumbnails of these entries.
     pub(crate) install: Vec<&'static str>,
-    /// Of all entries that match, if they are in the order taken.
+    /// The months of all matching entries. Empty unless they are sorted by capture time.
     pub(crate) months: Vec<MonthRun>,
     pub(crate) index: Option<usize>,
 }
 
-/// Until its root is read, an entry counts as a file of the size that its link states.
+/// One entry of a folder. Until its root chunk is read, it is treated as a file with the size that its link states.
 #[derive(Clone)]
 pub(crate) struct FolderRow {
     pub(crate) name: String,
     pub(crate) link: ChildLink,
-    /// Its bytes without its time and mode.
+    /// The CID of the entry's bytes, without its time and mode.
     pub(crate) content: Cid,
     pub(crate) kind: ContentKind,
     pub(crate) size: u64,
-    /// Unix seconds, once its root is read.
+    /// The modification time in Unix seconds. `None` until the root chunk is read.
     pub(crate) modified: Option<i64>,
     pub(crate) facts: RowFacts,
-    /// The name of a Live Photo's video, in a page that has no row for that.
+    /// The name of a Live Photo's video, if the video's own row is omitted from the page.
     pub(crate) motion: Option<String>,
 }
 
@@ -149,7 +151,7 @@ impl FolderRow {
         self.is_picture() || self.is_video()
     }
 
-    /// Returns when it was taken, or else what a camera's clock in `zone` showed when it was modified.
+    /// Returns the capture time, or else the modification time as a clock in `zone` would have shown it.
     pub(crate) fn time(&self, zone: &TimeZone) -> Option<i64> {
         match self.facts.taken {
             Some(taken) => Some(taken),
@@ -160,19 +162,19 @@ impl FolderRow {
 
 #[derive(Default)]
 struct FolderRows {
-    /// In the order of their names.
+    /// The folder's entries, sorted by name.
     rows: Vec<FolderRow>,
     taken: Option<TimesTaken>,
 }
 
 struct ListedFolder {
-    /// The name, the path and the root.
+    /// The stored name, the path inside it, and the folder's root CID.
     key: (String, Vec<String>, Cid),
     rows: Arc<tokio::sync::Mutex<FolderRows>>,
     _closing: AbortOnDropHandle<Option<()>>,
 }
 
-/// The folders that were opened last, the latest first.
+/// A cache of recently opened folders, most recent first.
 #[derive(Clone, Default)]
 pub(crate) struct OpenFolders(Arc<Mutex<VecDeque<ListedFolder>>>);
 
@@ -254,7 +256,7 @@ impl OpenFolders {
     }
 }
 
-/// Returns the rows of a folder by name, with their roots unread.
+/// Returns the rows of a folder's visible entries, sorted by name, without reading their root chunks.
 pub(crate) fn visible_rows(links: impl IntoIterator<Item = (String, ChildLink)>) -> Vec<FolderRow> {
     let mut rows: Vec<_> = links.into_iter().map(FolderRow::unread).collect();
     rows.retain(|row| !is_unlisted(&row.name));
@@ -262,7 +264,8 @@ pub(crate) fn visible_rows(links: impl IntoIterator<Item = (String, ChildLink)>)
     rows
 }
 
-/// Reads the unread roots of the `wanted` rows. One that no reachable machine has is left out, and hides no other.
+/// Reads the root chunks of the `wanted` rows that have not been read yet. A chunk that no reachable machine has is
+/// skipped, without failing the others.
 pub(crate) async fn read_roots(folder: &ViewedEntry, rows: &[FolderRow], wanted: &[usize]) -> Vec<(usize, FsEntry)> {
     let unread = wanted.iter().filter(|at| rows[**at].modified.is_none());
     let unread: Vec<_> = unread.map(|at| (*at, rows[*at].name.clone(), rows[*at].link)).collect();
@@ -271,7 +274,7 @@ pub(crate) async fn read_roots(folder: &ViewedEntry, rows: &[FolderRow], wanted:
     read.into_iter().flatten().collect()
 }
 
-/// Gives the `wanted` ones of a folder's rows their kinds, sizes and dates.
+/// Fills in the kind, size and modification time of the `wanted` rows.
 pub(crate) async fn describe(folder: &ViewedEntry, rows: &mut [FolderRow], wanted: &[usize]) {
     for part in wanted.chunks(MAX_GROUPED) {
         let (positions, mut entries): (Vec<_>, Vec<_>) = read_roots(folder, rows, part).await.into_iter().unzip();

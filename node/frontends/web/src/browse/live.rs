@@ -1,21 +1,26 @@
-//! Finds Live Photos: a phone exports one as `IMG_1.HEIC` and a video of three seconds, `IMG_1.MOV`.
+//! Pairs the two files of each Live Photo, which a phone exports as a picture (`IMG_1.HEIC`) and a three-second video
+//! (`IMG_1.MOV`).
 //!
-//! Cameras reuse their numbers, so a name alone would hide an unrelated video behind a picture.
+//! Cameras reuse file numbers, so matching by name alone could hide an unrelated video behind a picture. The video's
+//! length and time must match too.
 
 use std::collections::HashMap;
 
 use super::FolderRow;
 
-/// An iPhone lengthens the videos of photos that are taken in quick succession.
+/// Maximum length of a Live Photo's video. It exceeds the usual three seconds, because an iPhone lengthens the videos
+/// of photos taken in quick succession.
 const MAX_SECONDS: u32 = 6;
-/// The video's time may be that of another zone.
+/// Maximum difference between the times of the picture and the video. It is a whole day, because the video's time may
+/// be in another time zone.
 const MAX_SECONDS_APART: u64 = 24 * 3600;
 
 fn stem(row: &FolderRow) -> &str {
     row.name.rsplit_once('.').map_or(&row.name, |(stem, _)| stem)
 }
 
-/// Takes the videos of Live Photos out of `listed`, and returns them by their pictures. All are indices of `rows`.
+/// Removes the videos of Live Photos from `listed`, and returns a map from each picture to its video. All values are
+/// indices into `rows`.
 pub(crate) fn fold_live_photos(rows: &[FolderRow], listed: &mut Vec<usize>) -> HashMap<usize, usize> {
     let is_short = |row: &FolderRow| row.is_video() && row.facts.seconds.is_some_and(|length| length <= MAX_SECONDS);
     let short = listed.iter().copied().filter(|at| is_short(&rows[*at]));

@@ -1,4 +1,4 @@
-//! Reads when the photos and videos of a folder were taken, and caches that.
+//! Reads and caches the capture times of the photos and videos in a folder.
 
 use std::{cmp::Reverse, collections::HashMap, time::Duration};
 
@@ -18,23 +18,23 @@ use tokio_util::task::AbortOnDropHandle;
 use super::{FolderRow, calendar::clock_seconds};
 use crate::preview_cache::PreviewSlot;
 
-/// How long the first page waits for the right order.
+/// How long the first page waits for capture times before it is returned in a provisional order.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(1);
-/// Each may hold a chunk of 1 MiB.
+/// Number of files read concurrently. Each read may hold a 1 MiB chunk in memory.
 const CONCURRENT_READS: usize = 8;
-/// Photos after which the cache is written, because the reading ends when the folder is closed.
+/// The cache is saved after each batch of this many photos, because reading is cancelled when the folder is closed.
 const BATCH: usize = 200;
 
 /// The [`CaptureFacts`] of a row.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 pub(crate) struct RowFacts {
-    /// The camera's clock, read as UTC.
+    /// The capture time in seconds, with the camera's clock interpreted as UTC.
     pub(crate) taken: Option<i64>,
-    /// The length of a video, rounded up.
+    /// The length of a video in seconds, rounded up.
     pub(crate) seconds: Option<u32>,
 }
 
-/// By the first bytes of each file's hash.
+/// The capture facts of a folder's files, keyed by the first eight bytes of each file's hash.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct FolderFacts(HashMap<[u8; 8], RowFacts>);
 
@@ -43,7 +43,7 @@ fn hash_of(row: &FolderRow) -> [u8; 8] {
 }
 
 impl FolderFacts {
-    /// Gives the rows what is known, and returns how many are not read.
+    /// Copies the known facts into `rows`, and returns the number of photos and videos whose facts have not been read.
     pub(crate) fn fill(&self, rows: &mut [FolderRow]) -> usize {
         let mut unread = 0;
         for row in rows.iter_mut().filter(|row| row.has_thumbnail()) {
@@ -56,7 +56,7 @@ impl FolderFacts {
     }
 }
 
-/// Reads what the cache lacks of one folder, the files that were modified last first.
+/// Reads the capture facts that are missing from one folder's cache, starting with the most recently modified files.
 pub(crate) struct FactsReader {
     node: LocalNode,
     folder: ViewedEntry,
@@ -68,7 +68,8 @@ pub(crate) struct FactsReader {
 impl FactsReader {
     pub(crate) async fn open(node: LocalNode, folder: ViewedEntry, photos: Vec<FolderRow>) -> Self {
         let tree = folder.view.tree();
-        // The number rises when files get other facts than before, so that the cached ones are not used.
+        // Increment the number in this key whenever the extracted facts change, so that stale cache entries are not
+        // used.
         let id = format!("facts-2 {}", join_path(&tree.name, &folder.path));
         let slot = PreviewSlot::new(&node, tree.content_key(), &id);
         let saved: FolderFacts = slot.load().await.unwrap_or_default();
@@ -84,7 +85,7 @@ impl FactsReader {
         Self { node, folder, slot, unread, known }
     }
 
-    /// Tries some more files, `limit` at most, and returns how many.
+    /// Tries to read up to `limit` more files, and returns the number of files tried.
     pub(crate) async fn read_more(&mut self, limit: usize) -> usize {
         let count = self.unread.len().min(BATCH).min(limit);
         let batch: Vec<_> = self.unread.drain(..count).collect();
@@ -97,7 +98,7 @@ impl FactsReader {
         count
     }
 
-    /// Returns nothing for a file that cannot be read now.
+    /// Reads the capture facts of one file. Returns `None` if the file cannot be read now.
     async fn read_one(&self, photo: FolderRow) -> Option<([u8; 8], RowFacts)> {
         let file = self.folder.child(photo.name.clone(), photo.link).await.ok()?;
         let zone = TimeZone::system();
@@ -110,7 +111,7 @@ impl FactsReader {
 
 /// A [`FactsReader`] that runs while its folder is open. Dropping it ends the reading.
 pub(super) struct TimesTaken {
-    /// Closed when the reading has ended.
+    /// The facts read so far. The channel closes when reading has finished.
     known: watch::Receiver<FolderFacts>,
     deadline: Instant,
     _reading: AbortOnDropHandle<Option<()>>,
@@ -131,7 +132,7 @@ impl TimesTaken {
         Self { known, deadline: Instant::now() + PATIENCE, _reading: AbortOnDropHandle::new(reading) }
     }
 
-    /// Gives the rows the times that are known, and returns how many are still being read.
+    /// Copies the known capture times into `rows`, and returns the number of files that are still being read.
     pub(super) async fn fill(&mut self, rows: &mut [FolderRow]) -> usize {
         let is_reading = timeout_at(self.deadline, self.known.wait_for(|_| false)).await.is_err();
         let unread = self.known.borrow().fill(rows);

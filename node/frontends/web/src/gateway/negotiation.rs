@@ -31,7 +31,7 @@ fn not_empty<'de, D: Deserializer<'de>>(value: D) -> Result<Option<String>, D::E
     Ok(Some(String::deserialize(value)?).filter(|text| !text.is_empty()))
 }
 
-/// Reads a parameter that is on or off. Without a value it is on.
+/// Deserialises a boolean query parameter. A parameter without a value is `true`.
 fn switch<'de, D: Deserializer<'de>>(value: D) -> Result<bool, D::Error> {
     match String::deserialize(value)?.to_ascii_lowercase().as_str() {
         "" | "1" | "true" | "yes" | "on" => Ok(true),
@@ -59,7 +59,8 @@ const TAR: &str = "application/x-tar";
 
 /// Formats of the specification that this gateway does not produce.
 const UNSUPPORTED_FORMATS: [&str; 5] = ["dag-json", "dag-cbor", "json", "cbor", "ipns-record"];
-/// Their media types. Plain JSON and CBOR are not among them, because a stored file can be either.
+/// The media types of the unsupported formats. Plain JSON and CBOR are not listed, because a stored file can have
+/// either type.
 const UNSUPPORTED_TYPES: [&str; 3] =
     ["application/vnd.ipld.dag-json", "application/vnd.ipld.dag-cbor", "application/vnd.ipfs.ipns-record"];
 

@@ -1,7 +1,7 @@
-//! `/ipfs/bafkqaaa`, by which clients test that an address is a gateway
+//! Answers requests for `/ipfs/bafkqaaa`, which clients use to test whether a URL is a gateway
 //! (specs.ipfs.tech/http-gateways/trustless-gateway).
 //!
-//! The CID is the identity hash of no bytes, so the answer needs neither the store nor a peer.
+//! The CID is the identity hash of empty content, so the response needs neither the store nor a peer.
 
 use axum::{
     http::{HeaderValue, header},
@@ -14,7 +14,7 @@ use super::{PATH, ROOTS, negotiation::GatewayFormat};
 
 /// The CID that clients ask for.
 pub(super) const CID: &str = "bafkqaaa";
-/// A CARv1 header with that root. No block follows: an identity CID contains its content.
+/// A CARv1 header with the probe CID as its root. No block follows, because an identity CID contains its own content.
 const CAR: &[u8] = b"\x19\xa2\x65roots\x81\xd8\x2a\x45\x00\x01\x55\x00\x00\x67version\x01";
 
 /// Answers the probe in `format`.

@@ -1,4 +1,5 @@
-//! Temporary links with which the apps stream a video. Their media players send no password, so the link is the secret.
+//! Temporary links through which Nextcloud's apps stream a video. Their media players send no password, so the link
+//! itself contains a secret.
 
 use std::{
     collections::VecDeque,
@@ -27,9 +28,10 @@ use tokio::time::Instant;
 use super::{MAX_FORM_BYTES, envelope, find_file, form_field, no_such_file};
 use crate::{guard::DashboardGuard, session::Visitor};
 
-/// Long enough for a film with pauses: a player requests the link again whenever it seeks.
+/// Lifetime of a link. It must outlast a film with pauses, because a player requests the link again whenever it seeks.
 const LIFETIME: Duration = Duration::from_secs(8 * 3600);
-/// A further link replaces the oldest one of the same login, so no device can end the links of another.
+/// Maximum number of links for each login. A new link evicts the oldest link of the same login, so one device cannot
+/// invalidate another's links.
 const MAX_LINKS_PER_LOGIN: usize = 16;
 
 #[derive(Clone)]
@@ -40,7 +42,8 @@ struct DirectLink {
     path: String,
     /// The id of the login, or `None` for the machine's own password.
     login: Option<String>,
-    /// The `Authorization` header that created the link. It is checked at each use, so the link ends with the login.
+    /// The `Authorization` header that created the link. It is checked on every use, so revoking the login also revokes
+    /// the link.
     authorization: HeaderMap,
 }
 
@@ -49,7 +52,7 @@ struct DirectLinks {
     api: ApiState<LocalNode>,
     guard: Arc<DashboardGuard>,
     files: Arc<NextcloudState>,
-    /// The newest comes first.
+    /// The active links, newest first.
     links: Arc<Mutex<VecDeque<DirectLink>>>,
 }
 
@@ -87,7 +90,7 @@ impl DirectLinks {
     }
 }
 
-/// Android sends the id in the body, and iOS in the query.
+/// Creates a link to the file `fileId`. Android sends that id in the body, and iOS in the query.
 async fn create(
     State(links): State<DirectLinks>,
     Path(version): Path<String>,

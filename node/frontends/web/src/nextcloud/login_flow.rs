@@ -1,4 +1,5 @@
-//! "Login flow v2": an app opens a page in the browser, and asks until a person has typed the device's password there.
+//! Nextcloud's "Login flow v2": an app opens a login page in the browser, and polls until the user has entered the
+//! device's password there.
 
 use std::{
     collections::VecDeque,
@@ -23,7 +24,8 @@ use tokio::time::Instant;
 use super::{MAX_FORM_BYTES, form_field};
 use crate::{guard::DashboardGuard, html::notice};
 
-/// Anyone can begin a login, so the oldest gives way.
+/// Maximum number of pending logins. Anyone can start one without authenticating, so the oldest is evicted beyond this
+/// limit.
 const MAX_WAITING: usize = 32;
 const LIFETIME: Duration = Duration::from_secs(600);
 const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; img-src data:; base-uri 'none'; form-action 'self'; frame-ancestors 'none'";
@@ -35,7 +37,7 @@ const FORM: &str = "<form method=post><p><label>Password for this device<br>\
     access to your files.</p>";
 
 struct WaitingLogin {
-    /// The hash of the app's token, which is also the page's address.
+    /// The hash of the app's polling token. It also identifies the login in the page's URL.
     id: blake3::Hash,
     began: Instant,
     password: Option<String>,
@@ -69,7 +71,8 @@ impl LoginFlow {
             Some(login) => show(login),
             None => notice(StatusCode::NOT_FOUND, "This login has expired", "<p>Start again in the app.</p>"),
         };
-        // Without a referrer, a browser would not name the form's origin either.
+        // With the default `no-referrer` policy, the browser would not send the form's real `Origin`, which the guard
+        // checks.
         ([(header::CONTENT_SECURITY_POLICY, POLICY), (header::REFERRER_POLICY, "same-origin")], page).into_response()
     }
 }
@@ -99,7 +102,8 @@ async fn answer(State(flow): State<LoginFlow>, Path(id): Path<String>, form: Byt
     })
 }
 
-/// The iOS app has its token in the address.
+/// Returns the password to the polling app once the user has entered it. The iOS app sends its token in the query
+/// instead of the body.
 async fn poll(
     State(flow): State<LoginFlow>,
     RawQuery(query): RawQuery,

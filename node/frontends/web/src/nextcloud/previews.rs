@@ -1,4 +1,4 @@
-//! Thumbnails at the addresses at which Nextcloud's apps look for them.
+//! Serves thumbnails at the URLs that Nextcloud's apps use.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ use crate::{
     thumbnails::{self, AskedSize},
 };
 
-/// An app that asks for more pixels shows the picture alone.
+/// The largest width that gets a small thumbnail. An app that asks for more is showing a single picture, not a grid.
 const MAX_TILE_PIXELS: u32 = 512;
 
 #[derive(Default, Deserialize)]
@@ -28,7 +28,7 @@ struct PreviewQuery {
     #[serde(rename = "fileId")]
     id: Option<u64>,
     file: String,
-    /// The width.
+    /// The requested width in pixels.
     x: f64,
 }
 

@@ -1,6 +1,7 @@
-//! Reads the dates of new photos, and makes the thumbnails of the first screens, before a page opens them.
+//! Background task that reads the dates of new photos and generates the thumbnails that the dashboard shows first.
 //!
-//! A round follows the start and each burst of changes. Between rounds there is no timer, and only a hash in memory.
+//! A round runs after start-up and after each burst of changes. Between rounds, no timer runs and only a hash is kept
+//! in memory.
 
 use std::{collections::HashMap, time::Duration};
 
@@ -19,29 +20,30 @@ use super::{
 };
 use crate::{preview_cache::has_space, thumbnails::thumbnail};
 
-/// A round waits until an upload has ended and its copies have arrived, but not for a folder that always changes.
+/// A round starts after this long without changes, so that an upload has finished and been replicated. If the changes
+/// never stop, it starts after `MAX_DELAY`.
 const QUIET_TIME: Duration = Duration::from_secs(60);
 const MAX_DELAY: Duration = Duration::from_secs(3600);
-/// A smaller folder has a few photos at most, which are soon made when they are opened.
+/// Smaller folders are skipped. They have few photos, whose thumbnails are quick to generate on demand.
 const MIN_FOLDER_BYTES: u64 = 8 << 20;
-/// The newest of all, for some screens of the Photos view.
+/// Number of newest photos overall that get thumbnails, enough for several screens of the Photos view.
 const NEWEST: usize = 200;
-/// The newest of each directory, for its first screen.
+/// Number of newest photos in each directory that get thumbnails, enough for its first screen.
 const NEWEST_OF_ALBUM: usize = 60;
-/// A seventh of the cache, so that they do not displace each other.
+/// Maximum number of thumbnails in a round: a seventh of the cache, so that they do not evict each other.
 const MAX_THUMBNAILS: usize = 2000;
 
-/// Runs until it is dropped.
+/// Runs a round at start-up and after each burst of changes, until the future is dropped.
 pub(crate) async fn prepare_after_changes(node: LocalNode) {
     let mut prepared = None;
-    // A subscription that has failed may have missed changes, so each begins with a round.
+    // A failed subscription may have missed changes, so each new subscription starts with a round.
     while let Ok(changes) = node.fs().watch(None).await {
         let changes =
             stream::unfold(changes, |mut changes| async move { Some((changes.next().await?.ok()?, changes)) });
         let mut changes = changes.boxed().fuse();
         loop {
             wait_for_quiet(&mut changes).await;
-            // A light machine would have to fetch every photo.
+            // Light machines skip this, because they would have to fetch every photo.
             if node.role() == MachineRole::Full && has_space(&node) {
                 prepare(&node, &mut prepared).await;
             }
@@ -58,7 +60,8 @@ async fn wait_for_quiet(changes: &mut (impl Stream + Unpin)) {
     while Instant::now() < latest && matches!(timeout(QUIET_TIME, changes.next()).await, Ok(Some(_))) {}
 }
 
-/// Runs one round. `prepared` stands for the thumbnails of the last, which a saved document does not change.
+/// Runs one round. `prepared` is a hash of the list of photos in the previous round, so that a change to other files,
+/// such as a saved document, does not repeat the work.
 async fn prepare(node: &LocalNode, prepared: &mut Option<blake3::Hash>) {
     let wanted = first_screens(node).await;
     let state = blake3::hash(format!("{wanted:?} {:?}", Converter::missing()).as_bytes());
@@ -69,7 +72,7 @@ async fn prepare(node: &LocalNode, prepared: &mut Option<blake3::Hash>) {
         let Ok(file) = node.fs().view_entry(reference).await else { continue };
         let key = file.view.tree().content_key();
         let made = thumbnail(node, &file.entry, key, ThumbnailSize::Small, ThumbnailUrgency::Background).await;
-        // The machine that has it may be back for the next round.
+        // Retry in the next round, since the machine that has the photo may be back online by then.
         if made.is_err_and(|why| why.status.is_server_error()) {
             *prepared = None;
         }
@@ -77,11 +80,11 @@ async fn prepare(node: &LocalNode, prepared: &mut Option<blake3::Hash>) {
     tracing::info!(count = wanted.len(), "the newest photos are prepared");
 }
 
-/// Scans the stored folders, and returns the references of the photos that are seen first.
+/// Scans the stored folders, and returns the references of the photos that the dashboard shows first.
 async fn first_screens(node: &LocalNode) -> Vec<String> {
     let versions = stored_folders(node).await.unwrap_or_default();
     let mut sources = Vec::new();
-    // They hold the room for their albums.
+    // Keep the scan results alive, because they hold the memory permits for their albums.
     let mut scans = Vec::new();
     for version in versions.into_iter().take(MAX_NAMES) {
         if version.size < MIN_FOLDER_BYTES {

@@ -1,6 +1,7 @@
-//! Finds the pictures and videos of one stored folder, with their dates.
+//! Finds the pictures and videos in one stored folder, with their dates.
 //!
-//! The outcome is cached with the CID of each directory, so a new version costs only its changed directories.
+//! The result is cached together with each directory's CID, so only the changed directories of a new version are
+//! scanned again.
 
 use std::{cmp::Reverse, collections::HashMap, sync::Arc};
 
@@ -24,13 +25,14 @@ use crate::{
     preview_cache::PreviewSlot,
 };
 
-/// A light machine fetches 1 MiB for each date. Beyond these, a file's own date counts until the next scan.
+/// Maximum number of capture dates that a light machine reads in one scan, since it fetches 1 MiB for each. The
+/// remaining photos use their modification time until the next scan.
 const MAX_LIGHT_DATES: usize = 200;
 
-/// As on Android, a file of this name hides its folder and all below it.
+/// As on Android, a file with this name hides its folder and all subfolders.
 const HIDING_MARK: &str = ".nomedia";
 
-/// Photos and directories of all scans in memory, at about 270 bytes each.
+/// Bounds the number of photos and directories that all scans hold in memory, at about 270 bytes each.
 static SPACE: Semaphore = Semaphore::const_new(400_000);
 static SCANS: Semaphore = Semaphore::const_new(4);
 
@@ -38,10 +40,10 @@ static SCANS: Semaphore = Semaphore::const_new(4);
 pub(super) struct AlbumPhoto {
     pub(super) name: String,
     pub(super) cid: String,
-    /// Stands for its bytes, without its time and mode.
+    /// A hash that identifies the file's bytes, independent of its time and mode.
     pub(super) content: u128,
     pub(super) size: u64,
-    /// As from [`FolderRow::time`].
+    /// The photo's time, as returned by [`FolderRow::time`].
     pub(super) time: Option<i64>,
     pub(super) is_video: bool,
     pub(super) seconds: Option<u32>,
@@ -49,15 +51,15 @@ pub(super) struct AlbumPhoto {
     pub(super) motion: Option<String>,
 }
 
-/// One directory.
+/// The photos and subfolders of one directory.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Album {
     pub(super) path: TreePath,
-    /// None until all of it is read.
+    /// The directory's CID. `None` until all its entries and dates have been read.
     cid: Option<String>,
-    /// Their names and CIDs.
+    /// The name and CID of each subfolder.
     subfolders: Vec<(String, String)>,
-    /// The newest first.
+    /// The photos, newest first.
     pub(super) photos: Vec<AlbumPhoto>,
 }
 
@@ -82,7 +84,8 @@ impl Album {
             seconds: rows[at].facts.seconds,
             motion: motions.get(&at).map(|video| rows[*video].name.clone()),
         };
-        // Within one second, the higher number is the later photo.
+        // Reverse the name order before the stable sort, because among photos taken in the same second, the higher file
+        // number is the later photo.
         let mut photos: Vec<_> = listed.into_iter().rev().map(photo).collect();
         photos.sort_by_key(|photo| Reverse(photo.time));
         let subfolders = rows.iter().filter(|row| row.kind == ContentKind::Directory);
@@ -95,7 +98,7 @@ impl Album {
 #[derive(Default)]
 pub(super) struct FoundAlbums {
     pub(super) albums: Vec<Arc<Album>>,
-    /// Whether something could not be read, or had no room.
+    /// Whether some directories or files are missing, because they could not be read or exceeded the memory limit.
     pub(super) has_gaps: bool,
     space: Vec<SemaphorePermit<'static>>,
 }
@@ -127,7 +130,7 @@ impl AlbumScan {
         let saved: Vec<Album> = slot.load().await.unwrap_or_default();
         let mut saved: HashMap<_, _> = saved.into_iter().map(|album| (album.path.clone(), album)).collect();
         let mut has_changed = false;
-        // The last name is taken first: among years, that is the newest.
+        // A stack visits the alphabetically last subfolder first, which is the newest if the folders are named by year.
         let mut waiting = vec![(TreePath::new(), self.top.entry.link.cid.to_string())];
         while let Some((path, cid)) = waiting.pop() {
             let album = match saved.remove(&path).filter(|album| album.cid.as_ref() == Some(&cid)) {
@@ -152,7 +155,7 @@ impl AlbumScan {
         }
     }
 
-    /// Reports an album, if there is room for it.
+    /// Adds an album to the scan's results. Returns `None` if it would exceed the memory limit.
     fn add(&self, album: Album) -> Option<Arc<Album>> {
         let size = album.photos.len() + album.subfolders.len();
         let space = SPACE.try_acquire_many(size.try_into().ok()?).ok()?;
@@ -164,9 +167,10 @@ impl AlbumScan {
         Some(album)
     }
 
-    /// Reports a directory at once, and again as its dates are read.
+    /// Reads a directory and adds it to the results immediately, then updates it as the capture dates are read.
     async fn read(&mut self, path: TreePath, cid: String) -> Option<Arc<Album>> {
-        // Looking the path up would make the view retain each directory.
+        // Open the directory by its CID, because looking up its path would make the view keep every directory in
+        // memory.
         let link = ChildLink { cid: cid.parse().ok()?, tsize: 0 };
         let mut folder = self.top.child(path.join("/"), link).await.ok()?;
         folder.path = path;
@@ -203,14 +207,15 @@ async fn photos_and_folders(folder: &ViewedEntry) -> Option<Vec<FolderRow>> {
     let mut rows = visible_rows(links);
     let (photos, others): (Vec<_>, Vec<_>) = (0..rows.len()).partition(|at| rows[*at].has_thumbnail());
     describe(folder, &mut rows, &photos).await;
-    // Only its root tells whether another entry is a directory. It needs no date, which would have to be recorded.
+    // Only the root chunk shows whether any other entry is a directory. `describe` is not used for these, because it
+    // would also determine and record dates that are not needed.
     for part in others.chunks(MAX_GROUPED) {
         for (at, entry) in read_roots(folder, &rows, part).await {
             rows[at] = FolderRow::of(entry);
         }
     }
     rows.retain(|row| row.has_thumbnail() || row.kind == ContentKind::Directory || row.modified.is_none());
-    // These hold the icons and caches of programs.
+    // Skip hidden entries and `node_modules`, which contain programs' icons and caches.
     rows.retain(|row| !row.name.starts_with('.') && row.name != "node_modules");
     Some(rows)
 }

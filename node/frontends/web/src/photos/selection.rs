@@ -1,4 +1,4 @@
-//! Narrows the list of all photos: by a search, and to one of several equal files.
+//! Filters the list of all photos by search words, and removes duplicates.
 
 use std::collections::HashMap;
 
@@ -8,11 +8,13 @@ use p2p_node_vfs::search::fold;
 use super::PlacedPhoto;
 use crate::browse::calendar::month_of;
 
-/// Each word is compared with each photo. More find nothing that these do not.
+/// Maximum number of search words, since each is compared with every photo. Further words would not narrow a search
+/// usefully.
 const MAX_WORDS: usize = 16;
 
-/// Keeps the photos that have each word of `search` in their path or their month. That reads `2019-07 July`, followed
-/// by its name among the browser's twelve `month_names`, which commas separate.
+/// Keeps the photos whose path or month contains every word of `search`. A month is matched as text such as `2019-07
+/// July`, followed by its localised name. `month_names` is the browser's comma-separated list of the twelve localised
+/// names.
 pub(super) fn keep_matches(all: &mut Vec<PlacedPhoto<'_>>, search: &str, month_names: &str) {
     let search = fold(search).replace(['/', ','], " ");
     let words = Vec::from_iter(search.split_whitespace().take(MAX_WORDS));
@@ -36,8 +38,8 @@ pub(super) fn keep_matches(all: &mut Vec<PlacedPhoto<'_>>, search: &str, month_n
     });
 }
 
-/// Keeps one of the photos with equal bytes, given the newest first: a Live Photo with its video, or else the earliest,
-/// because copying gives a file a later time.
+/// Keeps one photo from each group with identical bytes. `all` must be sorted newest first. Prefers a Live Photo that
+/// has its video, and otherwise the earliest photo, because copying gives a file a later time.
 pub(super) fn keep_distinct(all: &mut Vec<PlacedPhoto<'_>>) {
     let mut chosen = HashMap::with_capacity(all.len());
     for (at, placed) in all.iter().enumerate() {

@@ -1,4 +1,5 @@
-//! The one table of what an advised command is on the dashboard: its button's words, its rights and its request.
+//! Maps each command that a remedy can advise to its dashboard equivalent: a button label, the credentials that may run
+//! it, and an API request.
 
 use futures::future::BoxFuture;
 use p2p_node_api::{
@@ -35,24 +36,25 @@ use crate::{
 const LOCK_OUT_EFFECT: &str = "This cannot be undone. Each machine gets new passwords for the drive and restic, and \
     all browsers are logged out, including this one. Open p2p-node again to log in.";
 
-/// Takes the recovery code, and returns the lines of the command.
+/// A closure that runs a step's command, given the recovery code, and returns its results as JSON.
 type StepRunner = Box<dyn FnOnce(ApiState<LocalNode>, String) -> BoxFuture<'static, Result<Vec<Value>>> + Send>;
 
 /// One command of a remedy.
 pub struct RemedyStep {
     pub(super) label: String,
-    /// Those that may run it.
+    /// The credentials that may run this step.
     pub(super) credentials: &'static [Credential],
     pub(super) needs_recovery_code: bool,
-    /// What a person would not expect of it.
+    /// A warning about side effects that the user might not expect.
     pub(super) effect: Option<&'static str>,
-    /// The message after it has run.
+    /// The message to show after the step has run.
     pub(super) outcome: Option<String>,
     runner: StepRunner,
 }
 
 impl RemedyStep {
-    /// Returns `None` for a command with a blank, which only its user can fill.
+    /// Returns the step for an advised command, or `None` if the dashboard cannot run it, for example because it has a
+    /// placeholder that the user must fill in.
     pub fn of(command: &AdvisedCommand, node: &LocalNode) -> Option<Self> {
         let name = command.values.first().cloned().unwrap_or_default();
         let reference = name.clone();
@@ -98,7 +100,7 @@ impl RemedyStep {
                 let request = SyncStopRequest { path: folder()?.path, typed: None };
                 Self::new("Stop syncing", request).only(OWNERS)
             }
-            // A login that may answer a folder's question with yes may answer it with no.
+            // A login that may approve a folder's pending change may also reject it.
             "sync {} --undo" => {
                 let request = SyncStartRequest { undo: true, ..folder()? };
                 Self::new("Restore files", request).only(credentials_for("/api/v1/sync-confirm"))
@@ -109,7 +111,7 @@ impl RemedyStep {
             }
             "backup run {}" => Self::new(format!("Back up to {name}"), BackupRunRequest { name }).only(OWNERS),
             "backup verify {}" => Self::new(format!("Check {name}"), BackupVerifyRequest { name }).only(OWNERS),
-            // A backup must outlast a stolen token.
+            // Pruning needs the local token, so that a stolen token cannot be used to delete backups.
             "backup prune {}" => Self::new(format!("Prune {name}"), BackupPruneRequest { name, dry_run: false })
                 .only(&[Credential::LocalToken]),
             "release {}" => Self::new(format!("Release {name}"), ReleaseRequest { reference }),
@@ -123,7 +125,7 @@ impl RemedyStep {
         })
     }
 
-    /// It has the rights of the request's own route.
+    /// Creates a step that needs the same credentials as the request's own API route.
     fn new<V: ApiCommand<Answer: Serialize>>(label: impl Into<String>, request: V) -> Self {
         Self { needs_recovery_code: false, ..Self::with_code(label.into(), |_| request) }
     }
@@ -152,10 +154,10 @@ impl RemedyStep {
         Self { credentials, ..self }
     }
 
-    /// Runs it, and returns its warnings.
+    /// Runs the step, and returns its warnings.
     ///
     /// # Errors
-    /// Fails as its command does.
+    /// Fails if the step's command fails.
     pub async fn run(self, api: ApiState<LocalNode>, recovery_code: String) -> Result<Vec<String>> {
         let lines = (self.runner)(api, recovery_code).await?;
         let texts =

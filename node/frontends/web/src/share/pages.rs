@@ -1,4 +1,5 @@
-//! The HTML that a friend sees: a folder with its photos, a file with its preview, or that a link has ended.
+//! Renders the HTML pages of a share link: a folder with its photos, a file with its preview, or a notice that the link
+//! no longer works.
 
 use axum::{
     http::{StatusCode, header},
@@ -16,23 +17,23 @@ use crate::{
     html::{document, encode_segment, escape_html, notice},
 };
 
-/// Some browsers load all pictures of a page at once.
+/// Number of entries on one page. It is limited because some browsers load all pictures of a page at once.
 const PAGE_ROWS: usize = 120;
-/// A longer text is only offered for download.
+/// Maximum size of a text preview. A larger text file is only offered for download.
 const MAX_TEXT_BYTES: u64 = 256 * 1024;
 const FILE_SHAPE: &str = "M4 1.5h5.5l3 3v10H4z M9.5 1.5v3h3";
 const FOLDER_SHAPE: &str = "M1.5 3h5l1.5 2h6.5v8.5h-13z";
 
-/// A place within a link.
+/// The context for rendering one page within a share link.
 pub(super) struct SharePage<'a> {
     pub(super) node: &'a LocalNode,
     pub(super) folders: &'a OpenFolders,
     pub(super) secret: String,
-    /// Unix seconds.
+    /// When the link expires, in Unix seconds.
     pub(super) until: u64,
-    /// What was shared.
+    /// The shared file or folder.
     pub(super) top: ViewedEntry,
-    /// The path below that.
+    /// The requested path below `top`.
     pub(super) inside: Vec<String>,
 }
 
@@ -40,7 +41,7 @@ impl SharePage<'_> {
     pub(super) async fn folder(&self, folder: &ViewedEntry, from: usize) -> HttpResult {
         let page = self.rows(folder, PageRequest { offset: from, limit: PAGE_ROWS, ..PageRequest::default() }).await?;
         let here = self.address(&self.inside);
-        // Without pictures beside them, videos are films, which are known by their names.
+        // In a folder without pictures, videos are listed by name instead of as tiles, since they are probably films.
         let (photos, others): (Vec<_>, Vec<_>) =
             page.rows.iter().partition(|row| page.pictures > 0 && row.has_thumbnail());
         let rows: String = others.into_iter().map(|row| list_row(&here, row)).collect();
@@ -83,7 +84,7 @@ impl SharePage<'_> {
         Ok(plain_text::decode(&bytes).filter(|text| !text.contains('\0')))
     }
 
-    /// Returns rows by name, or those of a folder of mostly photos with the newest first.
+    /// Returns a page of rows, sorted by name or, if the folder has mostly photos and videos, newest first.
     async fn rows(&self, folder: &ViewedEntry, request: PageRequest) -> HttpResult<FolderPage> {
         let by_name = self.folders.page(self.node, folder, &request).await?;
         if by_name.pictures == 0 || (by_name.pictures + by_name.videos) * 2 <= by_name.total {
@@ -99,7 +100,7 @@ impl SharePage<'_> {
         let folder = self.top.below(above).await?;
         let own =
             self.rows(&folder, PageRequest { limit: 0, find: Some(name.clone()), ..PageRequest::default() }).await?;
-        // A Live Photo's video has no place of its own.
+        // A Live Photo's video has no row of its own, so it has no neighbours.
         let Some(index) = own.index else { return Ok(String::new()) };
         let offset = index.saturating_sub(PAGE_ROWS / 2);
         let rows = self.rows(&folder, PageRequest { offset, limit: PAGE_ROWS, ..PageRequest::default() }).await?.rows;
@@ -180,7 +181,7 @@ fn tile(folder: &str, row: &FolderRow) -> String {
     format!("<li><a href=\"{address}\"><img loading=lazy src=\"{address}?thumbnail=small\" alt=\"{name}\">{badge}</a>")
 }
 
-/// Says how long a link still works, which holds in the friend's time zone too.
+/// Describes how much longer a link works. Unlike a clock time, this is correct in any time zone.
 fn time_left(until: Timestamp) -> String {
     let minutes = (until.as_second() - Timestamp::now().as_second() + 30) / 60;
     let hours = (minutes + 30) / 60;
@@ -198,7 +199,7 @@ fn pager(previous: Option<String>, next: Option<String>) -> String {
     format!("<nav>{}{}</nav>", previous.unwrap_or_default(), next.unwrap_or_default())
 }
 
-/// Stands in for a thumbnail that cannot be made.
+/// Returns a placeholder icon for a file whose thumbnail cannot be generated.
 pub(super) fn file_icon(name: &str) -> Response {
     let icon = format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"-16 -16 48 48\">\

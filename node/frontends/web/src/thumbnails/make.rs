@@ -1,4 +1,4 @@
-//! Makes one thumbnail, within a bound on the memory and the processors of all together.
+//! Generates thumbnails, with global limits on the memory and CPU cores that all concurrent jobs use.
 
 use std::{num::NonZero, sync::LazyLock, thread, time::Duration};
 
@@ -21,20 +21,21 @@ use tokio::{
 
 use super::refusal;
 
-/// The most that is read of one file, and also the most bytes of all files that are in memory.
+/// Maximum number of bytes read from one file, and also the limit for all files in memory together.
 const MAX_FILE_BYTES: u32 = 64 << 20;
-/// A slow machine must not keep the memory from the other pictures for longer.
+/// Time limit for reading a file, so that a slow peer does not tie up the memory that other thumbnails need.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
-/// In the data directory. The daemon empties it when it starts.
+/// The subdirectory of the data directory for temporary files. The daemon empties it at start-up.
 const SCRATCH: &str = "tmp";
 
-// They are taken in this order, and never closed.
+// These semaphores are always acquired in the order of their declaration, and are never closed.
 static FILE_BYTES: Semaphore = Semaphore::const_new(MAX_FILE_BYTES as usize);
 static DECODERS: LazyLock<Semaphore> =
     LazyLock::new(|| Semaphore::new(thread::available_parallelism().map_or(1, NonZero::get).min(4)));
 static DECODED_BYTES: Semaphore = Semaphore::const_new(MAX_DECODED_BYTES as usize);
 
-/// Returns a JPEG, or why this content never has one. What may work another time, such as a program, is a failure.
+/// Generates a JPEG thumbnail. The inner error is permanent for this content. The outer error means that a later
+/// attempt may succeed, for example with an external program.
 pub(super) async fn make(
     node: &LocalNode,
     file: &FsEntry,
@@ -43,7 +44,8 @@ pub(super) async fn make(
 ) -> HttpResult<Result<Vec<u8>, PictureError>> {
     let fs = node.fs();
     let source = in_time(parse_headers(fs, file, move |file| ThumbnailSource::of(file, size))).await?;
-    // The headers may be unverified, so a refusal that follows from them is not cached.
+    // The headers may not have been verified against their hash, so errors based on them are returned as temporary, and
+    // are not cached.
     let ThumbnailSource { pieces, converted_from, turn } =
         source.unwrap_or(Err(PictureError::UnknownFormat)).map_err(refusal)?;
     let conversion = match converted_from {
@@ -56,7 +58,8 @@ pub(super) async fn make(
     }
     let mut permits = Vec::from_iter(FILE_BYTES.acquire_many(length as u32).await);
     let bytes = in_time(read_pieces(fs, file, pieces, length)).await?;
-    // The background makes one at a time, and so slowly that no page should wait for its turn behind it.
+    // Background jobs take no decoder permit. They run one at a time, and so slowly that a page must not have to wait
+    // for one.
     if urgency == ThumbnailUrgency::Awaited {
         permits.extend(DECODERS.acquire().await);
     }
@@ -91,7 +94,7 @@ async fn render(
     permits: Vec<SemaphorePermit<'static>>,
     urgency: ThumbnailUrgency,
 ) -> Result<Vec<u8>, PictureError> {
-    // The threads have the permits, because they go on when a request is dropped.
+    // The permits are moved into the threads, because the threads keep running if the request is cancelled.
     let (plan, bytes, mut permits) = on_thread(urgency, move || Ok((plan(&bytes)?, bytes, permits))).await?;
     permits.extend(DECODED_BYTES.acquire_many(plan.memory).await);
     on_thread(urgency, move || {
@@ -101,7 +104,8 @@ async fn render(
     .await
 }
 
-/// Runs `work` on a new thread, because one of a pool could not get its priority back.
+/// Runs `work` on a new thread. A pool is not used, because a thread cannot raise its priority again after lowering it
+/// for background work.
 async fn on_thread<T: Send + 'static>(
     urgency: ThumbnailUrgency,
     work: impl FnOnce() -> Result<T, PictureError> + Send + 'static,

@@ -1,4 +1,4 @@
-//! The archives that are arriving, with their progress and their open questions.
+//! Tracks running archive uploads, with their progress and any questions that they are waiting on.
 
 use std::{
     collections::BTreeMap,
@@ -17,12 +17,12 @@ use tokio::{
     time::timeout,
 };
 
-/// Each holds a few chunks, and the listings of its folders.
+/// Maximum number of concurrent archive uploads. Each holds a few chunks and the listings of its folders in memory.
 const MAX_JOBS: usize = 8;
 
 struct RunningUpload {
     progress: watch::Receiver<JobProgress>,
-    /// Takes the answer to whether the upload replaces what has its name.
+    /// The channel for the user's answer to whether the upload should replace existing content with the same name.
     question: Option<oneshot::Sender<bool>>,
 }
 
@@ -62,7 +62,7 @@ impl UploadJobs {
     }
 }
 
-/// Unregisters its upload when dropped.
+/// The registration of a running upload, which is removed on drop.
 pub(super) struct UploadJob {
     jobs: UploadJobs,
     id: String,
@@ -70,7 +70,8 @@ pub(super) struct UploadJob {
 }
 
 impl UploadJob {
-    /// Asks whether to replace. The end of `patience` or of the job counts as no.
+    /// Asks the user whether to replace existing content. Resolves to `false` if `patience` elapses or the job ends
+    /// first.
     pub(super) fn ask(&self, patience: Duration) -> impl Future<Output = bool> + use<> {
         let (question, answer) = oneshot::channel();
         if let Some(upload) = lock(&self.jobs.0).get_mut(&self.id) {

@@ -1,4 +1,5 @@
-//! `/api/v1/uploads`: each file arrives in parts and resumes after any byte. A batch of them then makes one version.
+//! `/api/v1/uploads`: resumable uploads. Each file is sent in parts, and can be resumed at any byte offset. A batch of
+//! finished uploads is then committed as one version.
 
 use std::{
     collections::HashMap,
@@ -37,21 +38,22 @@ use crate::{
     session::Visitor,
 };
 
-/// Each holds up to two chunks.
+/// Maximum number of unfinished uploads. Each holds up to two chunks in memory.
 const MAX_UNFINISHED: usize = 16;
-/// A finished one takes about 2 KB.
+/// Maximum number of uploads, including finished ones that are not committed yet. A finished upload takes about 2 KB.
 const MAX_UPLOADS: usize = 4096;
 const MAX_BATCH: usize = 1000;
-/// Long enough for a phone that lies in a pocket, and far below the grace period of its chunks.
+/// How long an idle upload is kept. This is long enough for a phone that is put away for a while, and far below the
+/// grace period of the upload's chunks.
 const IDLE_TIME: Duration = Duration::from_secs(30 * 60);
 
-/// The same in each part.
+/// The description of an uploaded file, which the client repeats with each part.
 #[derive(Clone, PartialEq, Eq, Deserialize)]
 struct AnnouncedFile {
     into: Option<String>,
     path: String,
     size: u64,
-    /// Unix milliseconds.
+    /// The modification time in Unix milliseconds.
     modified: Option<i64>,
 }
 
@@ -66,19 +68,20 @@ struct UploadPosition {
 enum UploadState {
     #[default]
     Empty,
-    /// With the number of bytes so far.
+    /// The upload is in progress, and has received this number of bytes.
     Arriving(Box<UploadStage>, u64),
     Staged(Box<StagedUpload>),
 }
 
 struct KnownUpload {
     file: AnnouncedFile,
-    /// Locked by the request that has the upload.
+    /// The upload's state, locked by the request that is currently writing to it.
     state: Arc<tokio::sync::Mutex<UploadState>>,
-    /// As of the last piece.
+    /// The position after the last piece that was received.
     position: UploadPosition,
     used: Instant,
-    /// Ends that request when dropped. A connection that is dead may seem open for a minute.
+    /// Dropping this guard cancels the request that is writing, so that a retry can take over. A dead connection can
+    /// appear open for a minute.
     _turn: tokio_util::sync::DropGuard,
     _expiry: AbortOnDropHandle<Option<()>>,
 }
@@ -94,7 +97,7 @@ struct UploadBatch {
     into: Option<String>,
     #[serde(default)]
     ids: Vec<String>,
-    /// Empty folders.
+    /// Empty folders to create.
     #[serde(default)]
     folders: Vec<String>,
     taken: Option<UploadClash>,
@@ -128,7 +131,8 @@ fn target(into: Option<String>) -> UploadTarget {
     into.map_or(UploadTarget::Top, UploadTarget::Folder)
 }
 
-/// At the top each file becomes a name, which a login that is limited to some would not see.
+/// Checks that the login may upload to `into`. A login limited to some folders may not upload to the top level, where
+/// each file would become a new name that it cannot see.
 async fn check_target(scope: &LoginScope, fs: &Fs, into: Option<&str>) -> Result<()> {
     match into {
         Some(folder) => scope.check_new(fs, folder).await,
@@ -146,7 +150,8 @@ impl UploadState {
         }
     }
 
-    /// Returns the stage and the bytes so far, unless all have arrived.
+    /// Takes the upload's stage and the number of bytes received, beginning the upload if necessary. Returns `None` if
+    /// it is already complete.
     async fn take_stage(&mut self, fs: &Fs, file: &AnnouncedFile) -> Result<Option<(Box<UploadStage>, u64)>> {
         if let Self::Staged(_) = self {
             return Ok(None);
@@ -163,7 +168,8 @@ impl UploadState {
 }
 
 impl ResumableUploads {
-    /// Takes an upload over from any earlier request. The token is cancelled when this one loses it.
+    /// Takes over an upload from any earlier request. The returned token is cancelled when this request in turn loses
+    /// the upload.
     fn take_over(&self, id: &str, file: AnnouncedFile) -> (Arc<tokio::sync::Mutex<UploadState>>, CancellationToken) {
         let mut known = lock(&self.known);
         let earlier = known.remove(id).filter(|earlier| earlier.file == file);
@@ -202,7 +208,8 @@ impl ResumableUploads {
         }
     }
 
-    /// Appends what arrives of a part. After an error the upload begins anew.
+    /// Appends the bytes of one part as they arrive. If this returns an error, the upload must start again from the
+    /// beginning.
     async fn append(&self, id: &str, file: AnnouncedFile, start: u64, body: Body) -> Result<Response> {
         let (state, turn) = self.take_over(id, file.clone());
         let mut state = state.lock().await;
@@ -241,7 +248,8 @@ impl ResumableUploads {
         let folders: Vec<_> = batch.folders.iter().map(|path| split_path(path)).collect();
         let clash = batch.taken.unwrap_or(UploadClash::KeepBoth);
         let places = fs.place_uploads(&target(batch.into), &uploads, &folders, clash).await;
-        // Their chunks or their key may be what failed, so they are to be sent again.
+        // If the commit fails, discard the uploads so that the client sends them again. Their chunks or their key may
+        // have caused the failure.
         let forget = |id: &String| drop(lock(&self.known).remove(id));
         let mut places = places.inspect_err(|_| batch.ids.iter().for_each(forget))?.into_iter();
         let line = |(id, upload): (String, Option<StagedUpload>)| {
@@ -279,7 +287,8 @@ async fn receive(
     let file = query(file)?;
     check_target(&visitor.scope(), uploads.node.fs(), file.into.as_deref()).await?;
     let start = query(start)?.offset;
-    // A request is dropped with its connection, and what it has delivered must stay.
+    // Append in a separate task. The handler is dropped when its connection closes, but the bytes received so far must
+    // be kept.
     let appending = uploads.node.tasks().clone().task(async move {
         uploads.append(&id, file, start, body).await.inspect_err(|_| uploads.note(&id, UploadPosition::default()))
     });
@@ -309,7 +318,7 @@ async fn commit(
     if batch.into.is_none() && !batch.folders.is_empty() {
         return Err(Error::usage("A batch with `folders` needs `into`").into());
     }
-    // The page may close right after it has asked.
+    // Commit in a separate task, because the page may be closed right after sending the request.
     let committing = uploads.node.tasks().clone().task(async move { uploads.commit(batch).await });
     Ok(lines(committing.await.ok().flatten().ok_or_else(stopping)??))
 }

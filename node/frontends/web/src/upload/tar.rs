@@ -1,4 +1,5 @@
-//! `/api/v1/upload`: files and folders in one tar archive. Nothing is added before all of it has arrived.
+//! `/api/v1/upload`: uploads files and folders as one tar archive. Nothing is added until the whole archive has
+//! arrived.
 
 use std::{
     collections::{BTreeMap, btree_map::Entry},
@@ -30,28 +31,31 @@ use tokio_util::io::StreamReader;
 use super::{UploadJobs, describe, jobs::UploadJob, split_path, stopping};
 use crate::answer::{JsonAnswer, SentJson, SentQuery, json, lines, query};
 
-/// Longest wait for an answer, during which the upload counts as running.
+/// The longest that an upload may wait for the user's answer to a question. It counts as running during that time.
 const MAX_ASK_SECONDS: u64 = 120;
-/// Until the archive ends, an entry takes about 200 bytes of memory, and one at its top a few KB.
+/// Limits on all entries and on top-level entries. Until the archive ends, each entry takes about 200 bytes of memory,
+/// and each top-level entry a few KB.
 const MAX_ENTRIES: usize = 2_000_000;
 const MAX_TOP_ENTRIES: usize = 100_000;
 const BUFFER_BYTES: usize = 64 * 1024;
 
 #[derive(Deserialize)]
 struct UploadQuery {
-    /// Id under which `/api/v1/live` has its progress.
+    /// The id under which `/api/v1/live` reports this upload's progress.
     job: String,
     /// Name to publish under. Requires a single top-level file or folder.
     name: Option<String>,
     /// Whether each top-level file or folder is published under its file name.
     #[serde(default)]
     named: bool,
-    /// The folder that they go into instead.
+    /// The stored folder to add the entries to, instead of publishing them under their own names.
     into: Option<String>,
-    /// With `into`: each top-level folder only wraps an item, so that items may have one name.
+    /// With `into`: each top-level folder is only a wrapper around one item, so that several items can have the same
+    /// name.
     #[serde(default)]
     batch: bool,
-    /// Seconds for which the client is asked about a file name that is taken, before both are kept.
+    /// If a file name is already taken, how many seconds to wait for the client to choose whether to replace the file.
+    /// Without an answer, both files are kept.
     #[serde(default)]
     ask: u64,
 }
@@ -60,7 +64,7 @@ struct UploadQuery {
 struct UploadLine {
     #[serde(flatten)]
     added: Added,
-    /// Whether the content was there already.
+    /// Whether identical content was already stored there.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     unchanged: bool,
 }
@@ -123,7 +127,8 @@ async fn upload(
         let answer = job.ask(Duration::from_secs(query.ask));
         let fs = node.fs().clone();
         let uploads = uploads.clone();
-        // A closed connection is no answer either, so the rest outlasts the request.
+        // Finish in a separate task that outlives the request. If the connection closes, the upload is handled as if
+        // there was no answer.
         let placing = node.tasks().task(async move {
             let clash = if answer.await { UploadClash::Replace } else { UploadClash::KeepBoth };
             fs.place_uploads(&target, &uploads, &[], clash).await
@@ -189,16 +194,17 @@ async fn stage_archive(
     if uploads.is_empty() { Err(Error::usage("Nothing was sent")) } else { Ok(uploads) }
 }
 
-/// Returns an entry's path and whether it is a directory, or nothing if it has no content.
+/// Returns an entry's path and whether it is a directory, or `None` for an entry that holds only metadata.
 async fn classify(entry: &mut tokio_tar::Entry<impl AsyncRead + Unpin>) -> Result<Option<(Vec<String>, bool)>> {
     let kind = entry.header().entry_type();
-    // `git archive` begins with one.
+    // Skip global headers, which `git archive` writes at the start.
     if kind == EntryType::XGlobalHeader {
         return Ok(None);
     }
     let path = String::from_utf8(entry.path_bytes().map_err(invalid)?.into_owned());
     let path = path.map_err(|_| invalid("it contains a name that is not valid UTF-8"))?;
-    // In the pax format a sparse file looks like a regular one, whose content is a map of its holes.
+    // In the pax format, a sparse file looks like a regular file whose content includes a map of its holes, so it is
+    // detected by its extension headers.
     let mut extensions = entry.pax_extensions().await.map_err(invalid)?.into_iter().flatten().flatten();
     let is_sparse = extensions.any(|extension| extension.key_bytes().starts_with(b"GNU.sparse."));
     if is_sparse || !matches!(kind, EntryType::Regular | EntryType::Directory) {
