@@ -1,25 +1,25 @@
 # shellcheck shell=bash
-# The parts of the gate, for `.ci/run`. Each can run alone: it installs and builds what it needs.
+# Defines the parts of CI that `.ci/run` runs. Each part installs and builds what it needs, so it can run on its own.
 
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
-# The scripts check the test build, which saves a release build.
+# The scripts run the test build of the program, which avoids a release build.
 tested=$target/debug/p2p-node-tested
-# With p2p-tests among them, packages get the features of the whole workspace, and are not built again.
+# Selecting p2p-tests gives every package the same features as in a workspace build, so nothing is recompiled.
 slow_targets=(
   -p p2p-protocol -p p2p-simulator -p p2p-tests --lib
   --test daemons --test machines --test model --test services --test simulation
 )
-# Each takes minutes, so `scripts/soak.sh` runs them, and the gate does not.
+# These tests take minutes each, so `scripts/soak.sh` runs them instead of CI.
 longest_tests='(binary(simulation) & test(/^offices::year_|^small::the_(second|third|fourth)_fifty/))
   | (binary(services) & test(/^office::year_|::each_promised_snapshot_of_three_years|::twenty_days_after_ransomware/))
   | (binary(machines) & test(/^backup::(each_fault_of_each_file|kill_at_each_request_of_a_prune)/))'
 
-fail() { echo "gate: $*" >&2 && exit 1; }
+fail() { echo "CI: $*" >&2 && exit 1; }
 need_root() { ((EUID == 0)) || fail "this needs root. \`cargo test --workspace\` needs none."; }
 build_tested() { cargo build --quiet --locked --workspace --bin p2p-node-tested; }
 
-# A fresh clone starts from the libraries that the last run has compiled. Cargo checks that each still fits. Our own
-# crates are left out, so they are always built anew.
+# A cache of compiled dependencies, so that a fresh clone can reuse those of the last run. Cargo checks that each is
+# still up to date. The workspace's own crates are excluded, so they are always rebuilt.
 libraries=${XDG_CACHE_HOME:-$HOME/.cache}/p2p-node/libraries
 save_libraries() {
   mkdir -p "$libraries"
@@ -34,7 +34,7 @@ restore_libraries() {
 }
 
 part_format() {
-  # A minimal toolchain lacks this component, and clippy.
+  # A minimal toolchain includes neither rustfmt nor clippy.
   cargo fmt --version >/dev/null 2>&1 || rustup component add rustfmt
   cargo fmt --all --check -- --files-with-diff || fail "run \`cargo fmt --all\`"
 }
@@ -54,7 +54,7 @@ part_page() {
 part_clippy() {
   cargo clippy --version >/dev/null 2>&1 || rustup component add clippy
   cargo clippy --locked --workspace --all-targets -- -D warnings
-  # That leaves out the targets with `test = false` and `bench = false`.
+  # `--all-targets` skips targets with `test = false` and `bench = false`, so they need a second run.
   cargo clippy --locked --workspace --test '*' --bench '*' -- -D warnings
 }
 
@@ -65,13 +65,13 @@ part_network() {
   output=$(scripts/local-network.sh 2>&1) || fail "$output"
   echo "$output"
   if grep -q ' skipped, ' <<<"$output"; then fail "the script has skipped a step"; fi
-  # The tests have built everything but the program's `main`.
+  # The test build has already compiled everything but the program's `main`, so the script must compile nothing else.
   if grep '^ *Compiling ' <<<"$output" | grep -v ' p2p-node v'; then
     fail "the script and the tests use different features; see [dependencies] in tests/Cargo.toml"
   fi
 }
 
-# without_skips COMMAND...: also fails if the command reports a check that it has left out, and that nothing else runs
+# without_skips COMMAND...: runs COMMAND, and fails if it reports a skipped or ignored check that is not run elsewhere
 without_skips() {
   local log
   log=$(mktemp -p "${logs:?}")
@@ -84,7 +84,7 @@ without_skips() {
 part_tests() {
   need fusermount3
   cargo test --quiet --locked --workspace --no-run
-  # `cargo test` has no time limit of its own. This is four times what two slow and busy cores take.
+  # `cargo test` has no time limit of its own. 30 minutes is four times what it takes on two slow, busy cores.
   RUST_TEST_THREADS=6 without_skips timeout --verbose 30m cargo test --locked --workspace --no-fail-fast </dev/null
 }
 
@@ -94,7 +94,7 @@ part_suites() {
   scripts/check-page.sh --install
   local before
   before=$(scripts/earlier-program.sh)
-  # `cargo test` runs the model's short scenarios.
+  # The model test's short scenarios are excluded here, because `cargo test` already runs them.
   local scenarios='binary(model) & test(/^scenarios::/) - test(/^scenarios::long::/)'
   P2P_NODE_BEFORE=$before cargo nextest run --locked --profile gate --run-ignored all "${slow_targets[@]}" \
     --filterset "not ($scenarios) & not ($longest_tests)"
@@ -127,7 +127,7 @@ part_package() {
   P2P_NODE=$tested without_skips scripts/service.sh
 }
 
-# Debian's clients are years older than those that many people use.
+# Repeats the client tests with current releases, because Debian's packages are years older than what many people use.
 part_clients() {
   need_root
   need_all
@@ -157,16 +157,17 @@ part_benchmark() {
 
 # Private items are documented too, for contributors.
 part_rustdoc() {
-  # With the examples, dependencies have the same features as for clippy, and are not checked again.
-  # The pattern leaves out the p2p-node program, whose pages would overwrite the library's.
+  # `--examples` gives dependencies the same features as in the clippy run, so they are not checked again.
+  # The `--bin` pattern excludes the p2p-node program, whose pages would overwrite the library's.
   RUSTDOCFLAGS="-D warnings" nice -n 5 \
     cargo doc --locked --workspace --lib --bin '[!p]*' --examples --no-deps --document-private-items
 }
 
-# check_ignored_tests_ran CARGO_LOG NEXTEST_LOG: fails unless nextest has run each test that cargo has left to the gate
+# check_ignored_tests_ran CARGO_LOG NEXTEST_LOG: fails unless nextest ran every test that `cargo test` ignored as "run
+# by .ci/run"
 check_ignored_tests_ran() {
   local missed
   missed=$(comm -23 <(sed -n 's|^test \(.*\) \.\.\. ignored, run by \.ci/run$|\1|p' "$1" | sort -u) \
     <(awk '/^ *(TRY 2 )?[A-Z]+ \[/ { print $NF }' "$2" | sort -u))
-  [[ -z $missed ]] || { printf 'These tests are left to the gate, which did not run them:\n%s\n' "$missed" && false; }
+  [[ -z $missed ]] || { printf 'These tests are meant to run in CI, but did not run:\n%s\n' "$missed" && false; }
 }

@@ -1,12 +1,12 @@
 # shellcheck shell=bash
-# Finds in the logs of the gate's parts what needs attention, for the end of the output of `.ci/run`.
+# Extracts failures and flaky tests from the logs of CI's parts, for the summary that `.ci/run` prints at the end.
 
 # summary LOG: prints the status lines of nextest's summary, which lists only the tests that have failed at least once
 summary() { sed -n '/^ *Summary \[/,$p' "$1" | sed -nE '1d; /s\] /p'; }
 flaky_tests() { summary "$1" | awk '$1 == "FLAKY" { print $(NF - 1), $NF }'; }
 failed_tests() { summary "$1" | awk '$1 != "FLAKY" { print $(NF - 1), $NF }'; }
 
-# first_try SUITE NAME LOG: prints what the test printed at its first try
+# first_try SUITE NAME LOG: prints the output of the test's first attempt
 first_try() {
   # A status line has a word in capitals and a time in brackets. The test's output follows it.
   awk -v suite="$1" -v name="$2" '
@@ -15,19 +15,20 @@ first_try() {
   ' "$3"
 }
 
-# print_second_tries LOG...: names each test that passed only when tried again, and prints its first failure
+# print_second_tries LOG...: lists each test that passed only on a retry, and prints its first failure
 print_second_tries() {
   local log suite name
   for log; do
     [[ -f $log ]] || continue
     while read -r suite name; do
-      printf '\n== %s %s passed only at its second try, and is owed a mend. Its first failure:\n' "$suite" "$name"
+      printf '\n== %s %s passed only at its second try, and must be fixed. Its first failure:\n' "$suite" "$name"
       first_try "$suite" "$name" "$log"
     done < <(flaky_tests "$log")
   done
 }
 
-# print_tests HEADING LOG: reads suites and names, and prints each with the start of its first panic
+# print_tests HEADING LOG: reads "SUITE NAME" lines from standard input, and prints each test with the start of its
+# first panic
 print_tests() {
   local suite name
   while read -r suite name; do
@@ -43,7 +44,7 @@ print_end() {
   tail -n "$lines" "$1"
 }
 
-# print_causes FOLDER: says in a few lines what has failed, since a build service may show only the end of the output
+# print_causes FOLDER: summarises the failures in a few lines, because a CI service may show only the end of the output
 print_causes() {
   local outcome part log
   while read -r outcome part; do

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Installs the programs that the checks run. Source it in the top folder, and call `need`.
+# Installs the programs that the checks need. Source this file from the repository root, and call `need`.
 
 declare -A debian_packages=(
   [chromedriver]=chromium-driver [chromium]=chromium [faketime]=faketime [fusermount3]=fuse3 [ip]=iproute2
@@ -12,10 +12,10 @@ declare -A debian_packages=(
   [chromium-headless-shell]=chromium-headless-shell [mergerfs]=mergerfs [setfacl]=acl
   [curl]=curl [nextcloudcmd]=nextcloud-desktop-cmd [certutil]=libnss3-tools
 )
-# Debian lacks these. It has Firefox, but not its driver.
+# Debian does not package these programs. It has Firefox, but not geckodriver.
 declare -A conda_packages=([cargo-nextest]=cargo-nextest [geckodriver]=geckodriver [weed]=seaweedfs)
 
-# Each package of conda-forge gets a folder of its own here.
+# Each conda-forge package is installed in its own subdirectory of this directory.
 conda_root=$(realpath -m "${CARGO_TARGET_DIR:-target}")/tools
 for program in "${!conda_packages[@]}"; do PATH=$PATH:$conda_root/$program/bin; done
 
@@ -36,7 +36,7 @@ from_debian() {
   DEBIAN_FRONTEND=noninteractive apt-get install -qq -y "$@" >/dev/null
 }
 
-# need PROGRAM...: installs those that are missing, or else names their packages and fails
+# need PROGRAM...: installs the missing programs. If that is not possible, it prints their package names and fails.
 need() {
   local program debian=() missing=()
   for program; do
@@ -58,8 +58,8 @@ need() {
   fi
 }
 
-# current_nextcloudcmd: prints a directory with the `nextcloudcmd` of Debian 13, which is unpacked at the first call.
-# It runs with its own loader and libraries, so the host may be an older Debian.
+# current_nextcloudcmd: prints a directory that contains Debian 13's `nextcloudcmd`, which the first call unpacks.
+# The program runs with its own loader and libraries, so the host may be an older Debian.
 current_nextcloudcmd() {
   local top=$conda_root/nextcloud libraries mirror
   if [[ ! -x $top/bin/nextcloudcmd ]]; then

@@ -1,14 +1,14 @@
 #!/usr/bin/env bash
-# Lists the tests of the repository in the working directory that are new or changed since a revision, committed or not.
+# Lists the tests in the current repository that are new or changed since a revision, including uncommitted changes.
 #
 #   scripts/changed-tests.sh REVISION
 #
-# Each line has a package, cargo's option for the target, and a regular expression for the names of tests:
+# Each output line has a package, the cargo option that selects the target, and a regular expression for test names:
 #
 #   p2p-tests --test=daemons ^wan::(\w+::)*a_slow_holder_is_asked_for_little$
 #
-# A change inside a test selects that test. Any other change of a module of tests, such as of a helper, selects the
-# module and those below it, unless it is a comment or an import. The product and the harness select nothing.
+# A change inside a test selects that test. Any other change in a test module, such as to a helper, selects the module
+# and its submodules, unless only a comment or an import changed. Changes to product code or the harness select nothing.
 
 set -euo pipefail
 
@@ -16,7 +16,7 @@ set -euo pipefail
 base=$(git merge-base "$1" HEAD)
 cd -- "$(git rev-parse --show-toplevel)"
 
-# changed_lines FILE: prints the numbers of its new lines, and for a deletion the line before it
+# changed_lines FILE: prints the line numbers of added and changed lines, and of the line before each deletion
 changed_lines() {
     if [[ -z $(git ls-files -- "$1") ]]; then
         awk '{ print NR }' "$1"
@@ -28,8 +28,9 @@ changed_lines() {
     }'
 }
 
-# changed_names FILE ONLY_TESTS: prints the name of each changed test, and `-` if other code of tests has changed.
-# ONLY_TESTS is 1 if the file has no product code. It relies on rustfmt: an item ends at the indentation of its start.
+# changed_names FILE ONLY_TESTS: prints the name of each changed test, and `-` if other test code has changed.
+# ONLY_TESTS is 1 if the file has no product code. The parsing relies on rustfmt's layout, in which an item's closing
+# brace has the same indentation as its first line.
 changed_names() {
     awk -v lines="$(changed_lines "$1" | xargs)" -v is_test_code="$2" '
         BEGIN { split(lines, numbers); for (at in numbers) changed[numbers[at]] }
@@ -43,17 +44,18 @@ changed_names() {
         /;$/ { in_import = 0 }
         !in_test { if (NR in changed && is_code && is_test_code) print "-"; next }
         name == "" && match($0, /fn [a-z0-9_$]+/) { name = substr($0, RSTART + 3, RLENGTH - 3); is_empty = /\{\}$/ }
-        # A deletion after the last line was that of another item.
+        # A change attributed to the closing brace is the deletion of the next item, and does not affect this test.
         NR in changed && $0 != end { is_changed = 1 }
         $0 == end || name != "" && is_empty {
             in_test = 0
-            # A macro makes tests whose names it is given.
+            # A name that starts with `$` is a macro parameter. The real test names are unknown, so the module is
+            # selected.
             if (is_changed) print name ~ /^\$/ ? "-" : name
         }
     ' "$1" | sort -u
 }
 
-# select_tests FILE: prints the lines for one changed file
+# select_tests FILE: prints the output lines for one changed file
 select_tests() {
     local file=$1 root=${1%/*} package folder path target module='' only_tests=0 name
     while [[ ! -f $root/Cargo.toml && $root == */* ]]; do root=${root%/*}; done
@@ -75,7 +77,7 @@ select_tests() {
         ;;
     *) return ;;
     esac
-    # This suite names its tests in strings, after the top module.
+    # The `machines` suite registers its tests by strings, whose only prefix is the top-level module.
     [[ $target != --test=machines ]] || module=${module%%/*}
 
     local prefix=^${module//\//::}${module:+::}
@@ -92,7 +94,7 @@ select_tests() {
     done
 }
 
-# has_tests FILE: succeeds if its module or one below it has a test
+# has_tests FILE: succeeds if the file's module or one of its submodules contains a test
 has_tests() { grep -rqsE '#\[(tokio::)?test[](]' -- "$1" "${1%.rs}"; }
 
 { git diff --name-only --no-renames --diff-filter=d "$base" && git ls-files --others --exclude-standard; } |

@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
 # Chaos test: kills, wipes, disconnects, fills and corrupts real daemons at random during adds, reads and removals.
 #
-# At most k - 1 copies are destroyed per repair. At the end, every acknowledged root that was not removed must be
-# readable from every machine, removed content must be on no disk, all catalogues must be equal, and replicas must be on
-# exactly the k nearest peers.
+# At most k - 1 copies are destroyed between repairs. At the end, every acknowledged root that was not removed must be
+# readable from every machine, removed content must be gone from all disks, all catalogues must be equal, and replicas
+# must be on exactly the k nearest peers.
 #
 # Prints name=value lines and cleans up. With root and iproute2 it cuts real links and fills a real small disk;
 # otherwise it reports the substitutes that it uses.

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Lints the dashboard's JavaScript and that of its tests, and checks the dashboard's JSDoc types. Needs Node.js 18.18 or
-# later, and npm. With --install it only fetches the tools, among them axe-core for the browser tests.
+# Lints the JavaScript of the dashboard and its tests, and checks the dashboard's JSDoc types. Needs Node.js 18.18 or
+# later, and npm. With --install it only installs the tools, including axe-core for the browser tests.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 tools=.ci/page

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs cargo on x86-64 Linux for one of the systems that a release is made for. Programs run under Wine or qemu.
+# Runs cargo on x86-64 Linux to cross-compile for one of the release targets. Programs run under Wine or qemu.
 #
 #   scripts/cross.sh TARGET COMMAND [ARGUMENT...]    e.g. scripts/cross.sh x86_64-pc-windows-gnu check
 #
@@ -26,7 +26,8 @@ run | test | bench)
     ;;
 esac
 
-# mimalloc embeds the date of its build. With the date of the commit, each commit would recompile all C code.
+# mimalloc embeds its build date. The date is fixed, because using the commit date would recompile all C code after
+# every commit.
 export SOURCE_DATE_EPOCH=0
 # All targets share the directory, so that macros and build scripts are compiled once.
 export CARGO_TARGET_DIR=$cross/build

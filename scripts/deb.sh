@@ -33,7 +33,7 @@ done
 put 644 packaging/debian/copyright usr/share/doc/p2p-node/copyright
 
 mkdir "$root/DEBIAN"
-# A released program is static, and has no such symbols.
+# Finds the newest glibc version that the program needs. A release program is static, so it has no glibc symbols.
 libc=$(objdump -T "$from/p2p-node" 2>/dev/null | grep -o 'GLIBC_[0-9.]*' | sed 's/GLIBC_//' |
     sort -uV | tail -n 1 || true)
 sed -e "s/@VERSION@/$version/" -e "s/@ARCHITECTURE@/$architecture/" \

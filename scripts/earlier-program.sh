@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Prints the path of an earlier version's program. It is built once, and kept in ~/.cache/p2p-node/earlier.
+# Prints the path of p2p-node as of an earlier revision. It is built once, and cached in ~/.cache/p2p-node/earlier.
 #
 #   scripts/earlier-program.sh [REVISION]    (default: the last release)
 
@@ -25,10 +25,10 @@ if [[ ! -x $program ]]; then
     trap 'rm -rf "$work" "$program.$$"' EXIT
     mkdir -p "$(dirname "$program")"
     git archive "$commit" | tar -x -m -C "$work"
-    # The tests move little data, so an unoptimised program is quick enough, and builds a third sooner.
+    # The tests transfer little data, so an unoptimised program is fast enough, and it builds in a third less time.
     (cd "$work" && CARGO_PROFILE_DEV_OPT_LEVEL=0 CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=0 \
         RUSTC_WORKSPACE_WRAPPER='' cargo build --quiet --locked --target-dir target -p p2p-node)
-    # An interrupted copy must not pass for a program.
+    # Copies and then renames, so that an interrupted copy is never mistaken for a complete program.
     cp "$work/target/debug/p2p-node" "$program.$$"
     mv "$program.$$" "$program"
 fi

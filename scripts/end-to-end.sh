@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
-# Runs the main jobs on three machines on the loopback. The "guest" is the program under test, and joins two others.
+# Runs the end-to-end test with three daemons on loopback. The "guest" is the program under test, and joins two others.
 #
-#   scripts/end-to-end.sh [OPTION...] [RUNNER...] PROGRAM    e.g. scripts/end-to-end.sh --host ./p2p-node wine64 p2p-node.exe
+#   scripts/end-to-end.sh [OPTION...] [RUNNER...] PROGRAM    e.g. --host ./p2p-node wine64 p2p-node.exe
 #
-#   --host PROGRAM    the program of the two other machines, "desk" and "nas" (default: PROGRAM)
+#   --host PROGRAM    the program that the two other machines, "desk" and "nas", run (default: PROGRAM)
 #   --short           only join, add and get
 #   --cipher NAME     the cipher that the guest must prefer
-#   --service         on Windows, also install and remove the user's service: only for a throw-away account or prefix
+#   --service         on Windows, also install and remove the user's service; use a disposable account or Wine prefix
 #   --keep            keep the files and logs
 #
 # Needs curl, git and restic. Also runs in Git Bash, and in the bash 3.2 of macOS. Exit codes: 0 ok, 1 failed, 2 usage.

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Lays out the files of a release: the program, its documentation, completions, manual pages and units.
-#   scripts/lay-out.sh PROGRAM DIRECTORY [NATIVE_PROGRAM]    the last is needed if PROGRAM does not run here
+# Lays out the files of a release: the program, its documentation, completions, manual pages and systemd units.
+#   scripts/lay-out.sh PROGRAM DIRECTORY [NATIVE_PROGRAM]    NATIVE_PROGRAM is needed if PROGRAM cannot run here
 
 set -euo pipefail
 (($# == 2 || $# == 3)) || {

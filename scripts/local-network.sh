@@ -74,7 +74,7 @@ fi
 root=$(cd -- "$(dirname -- "${BASH_SOURCE[0]}")/.." && pwd)
 base=
 pids=()
-# Seconds after which a wait fails.
+# The timeout of each wait, in seconds.
 patience=60
 
 # shellcheck source=scripts/local-network/placement.sh
@@ -169,7 +169,8 @@ has_entry() {
     lines=$(node "$1" ls --json) && [[ $lines == *"\"$cid\""* ]]
 }
 
-# Returns whether a daemon's metrics count a publication that came by gossip. "ignored" means that it was known already.
+# Succeeds if a daemon's metrics show that it received a publication by gossip. The verdict "ignored" counts too: it
+# means that the publication was already known.
 has_heard_gossip() {
     [[ $(<"$base/node$1.out") =~ \"metrics\":\"http://127.0.0.1:([0-9]+) ]] || fail "node $1 serves no metrics"
     local metrics heard='p2p_node_gossip_total\{verdict="(accepted|ignored)"\} [1-9]'
@@ -194,11 +195,11 @@ toolchain_part() {
 
 # Builds the program, and sets $program.
 build() {
-    # Only with --workspace do the libraries get the features that they have in the tests.
+    # --workspace gives the libraries the same features as in the test build, so that the two builds share them.
     local arguments=(--workspace --bin p2p-node) profile=debug processor_minutes=14 cores
     if $release; then arguments=(--release -p p2p-node) profile=release processor_minutes=26; fi
     cores=$(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)
-    # The program's own crates wait for each other, so more than four cores gain little.
+    # The workspace's crates depend on each other, so more than four cores barely speed up the build.
     local minutes=$((processor_minutes / (cores < 4 ? cores : 4)))
     # A busy machine takes twice as long.
     say "Building p2p-node ($profile). The first time, that takes $minutes to $((2 * minutes)) minutes on slow cores."
@@ -206,11 +207,13 @@ build() {
     program=$(cd -- "$root" && cd -- "${CARGO_TARGET_DIR:-target}/$profile" && pwd)/p2p-node
 }
 
-# Starts the daemons in a chain. A join code has only the address of the daemon that printed it.
+# Starts the daemons in a chain. A join code contains only the address of the daemon that printed it, so each daemon
+# must find the others through Kademlia.
 show_kademlia() {
     local index code='' start=$EPOCHREALTIME
     for ((index = 0; index < count; index++)); do
-        # An argument would expose the code in the process list. The default repair delay is 15 minutes.
+        # The join code is passed in the environment, because an argument would expose it in the process list. The
+        # repair delay is shortened from its default of 15 minutes.
         P2P_NODE_JOIN=$code nohup "$program" --data-dir "$base/node$index" daemon --listen /ip4/127.0.0.1/tcp/0 \
             --no-mdns --repair-delay 2s --metrics 127.0.0.1:0 --json \
             >"$base/node$index.out" 2>"$base/node$index.log" </dev/null &
@@ -266,7 +269,7 @@ show_gossip() {
         wait_for "node $index to list the entry" has_entry "$index"
     done
     seconds=$(since "$start")
-    # Peers also reconcile their catalogues, which would hide a failure of gossip.
+    # Catalogue sync also delivers the entry and would hide a failure of gossip, so the gossip metrics are checked too.
     for ((index = 1; index < count; index++)); do
         wait_for "node $index to hear of the entry by gossip" has_heard_gossip "$index"
     done
@@ -280,7 +283,7 @@ show_placement() {
         [[ $status =~ \"peer_id\":\"([A-Za-z0-9]+)\" ]] || fail "status of node $index has no peer_id: $status"
         peer_keys[index]=$(peer_key "${BASH_REMATCH[1]}")
     done
-    # The node that adds a folder keeps all of its chunks for a while, and those of its manifest.
+    # The node that adds a folder temporarily keeps all chunks of the folder and its manifest, so it can list them.
     while read -r line; do chunks+=("${line%% *}"); done < <(node 0 stat --local)
     ((${#chunks[@]} >= content_chunks)) || fail "node 0 lists ${#chunks[@]} of its $content_chunks chunks"
     compute_chunk_keys "${chunks[@]}"

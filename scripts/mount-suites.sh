@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs other people's test suites and programs in a mount of a new daemon. Prints a line for each.
+# Runs third-party test suites and programs in the FUSE mount of a new daemon. Prints a line for each.
 
 set -euo pipefail
 
@@ -8,8 +8,8 @@ usage() {
 Usage: scripts/mount-suites.sh [pjdfstest] [fsx] [cargo] [ffmpeg]   (default: all)
 
 P2P_NODE   the program to test (default: a new release build)
-FSX_STEPS  the number of fsx's operations (default: 100000)
-FSX_SEED   their seed (default: 1)
+FSX_STEPS  the number of operations that fsx runs (default: 100000)
+FSX_SEED   the random seed for fsx (default: 1)
 
 pjdfstest and fsx are taken from PATH, or else installed in the target directory. pjdfstest needs root, and its build
 needs libacl1-dev.
@@ -92,8 +92,8 @@ TOML
 suite_fsx() {
     local steps=${FSX_STEPS:-100000} sum
     need_crate fsx 0.3.2
-    # The file spans three chunks. Each save stores whole chunks again, so saves are rarer than reads and writes, whose
-    # weight is 10.
+    # The file spans three chunks. Each save stores whole chunks again, so operations that save get lower weights than
+    # reads and writes, whose weight is 10.
     cat >"$work/fsx.toml" <<'TOML'
 flen = 2500000
 [weights]
@@ -172,7 +172,7 @@ PATH=$PATH:$tools/bin
 work=$(mktemp -d)
 store=$work/Store
 trap clean_up EXIT
-# fsx stores many GiB, which a short grace period frees as it goes.
+# fsx stores many GiB, so the grace period is short enough to free the space during the run.
 start daemon --listen /ip4/127.0.0.1/tcp/0 --no-mdns --http off --desktop-alerts=false --replicas 1 --gc-grace 1m
 mount_store
 for suite; do

@@ -1,6 +1,5 @@
 #!/usr/bin/env bash
-# Makes the pictures of the dashboard that the manual shows: real daemons, looked at in Chromium. Needs chromium and
-# chromedriver.
+# Takes the dashboard screenshots for the manual, using real daemons and Chromium. Needs chromium and chromedriver.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 for program in chromium chromedriver; do

@@ -1,15 +1,15 @@
 #!/usr/bin/env bash
-# Builds the release files, and runs end-to-end.sh with the programs in them: natively, under Wine and under qemu.
+# Builds the release files, and runs end-to-end.sh on the programs that they contain: natively, under Wine and qemu.
 #
 #   scripts/platforms.sh [--quick | --no-build] [PART...]    --no-build checks the files of the last release.sh
 #
 # Parts (default: all):
-#   a target of cross.sh    checks how its program is linked, and runs it; that for macOS is only inspected
-#   wine-tests              the unit tests of the platform layer, the store, the content and the folders, under Wine
+#   a target of cross.sh    checks how its program is linked, and runs it; the macOS program is only inspected
+#   wine-tests              the unit tests of the platform, store, content and folder crates, under Wine
 #   deb                     the Debian package, unpacked outside the checkout
 #   cargo-install           `cargo install` of the last commit from a git URL
 #
-# Needs what release.sh and end-to-end.sh need, and Wine, qemu-user, unzip, binutils and llvm-objdump.
+# Needs the tools of release.sh and end-to-end.sh, plus Wine, qemu-user, unzip, binutils and llvm-objdump.
 
 set -euo pipefail
 
@@ -62,7 +62,7 @@ check_x86_64() {
 check_arm() {
     inspect_elf "$1" 65536
     check_memory_functions "$part"
-    # The Cortex-A53 has ARMv8.0 only. qemu gives AES to every ARM64 processor.
+    # The Cortex-A53 supports only ARMv8.0. AES is expected, because qemu emulates it on every ARM64 processor.
     local qemu=(qemu-aarch64 -cpu cortex-a53) page
     end_to_end --cipher AES "${qemu[@]}" "$1"
     build_c "$part" page-size
@@ -91,7 +91,7 @@ check_memory_functions() {
 
 check_windows() {
     inspect_pe "$1"
-    # A prefix of its own, because the story installs the service.
+    # Uses a temporary Wine prefix, because the end-to-end test installs the service.
     set_up_wine "$scratch/wine"
     end_to_end --service "$wine" "$1"
 }
@@ -117,7 +117,7 @@ check_deb() {
 }
 
 check_cargo_install() {
-    # From another directory, as for a user, who does not have .cargo/config.toml.
+    # Runs outside the checkout, because a user's `cargo install` does not read .cargo/config.toml.
     env -C "$scratch" cargo install --locked --git "file://$PWD" --root installed \
         --target-dir "$target_directory" p2p-node
     scripts/end-to-end.sh "$scratch/installed/bin/p2p-node"

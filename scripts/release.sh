@@ -3,7 +3,7 @@
 #
 #   scripts/release.sh [--quick] [TARGET...]    replaces target/release-files; --quick skips link-time optimisation
 #
-# Without a TARGET, it builds all those of cross.sh. Needs what that script needs, and zip and dpkg-deb.
+# Without a TARGET, it builds every target of cross.sh. Needs the tools of that script, plus zip and dpkg-deb.
 
 set -euo pipefail
 
@@ -28,16 +28,17 @@ build() {
 
 built_program() { echo "$cross/build/$1/$profile/$(program_name "$1")"; }
 
-# split_symbols TARGET PROGRAM SYMBOLS: writes the last two.
+# split_symbols TARGET PROGRAM SYMBOLS: writes the stripped program to PROGRAM, and its debug symbols to SYMBOLS.
 split_symbols() {
     local built
     built=$(built_program "$1")
     if [[ $1 == *-linux-* ]]; then
-        # A backtrace has function names if the symbols lie beside the program. The link holds their name and checksum.
+        # Backtraces show function names if the symbol file is next to the program. The debug link records that file's
+        # name and checksum.
         rust_objcopy --only-keep-debug "$built" "$3"
         rust_objcopy --strip-all --add-gnu-debuglink="$3" "$built" "$2"
     else
-        # No such link is followed there, so the file of symbols is the whole program.
+        # Windows and macOS do not follow debug links, so the symbol file is the whole unstripped program.
         cp "$built" "$3"
         rust_objcopy --strip-all "$built" "$2"
     fi
@@ -61,7 +62,7 @@ package() {
 }
 
 list_components() {
-    # It runs for seconds, and optimising it would take minutes.
+    # cargo-cyclonedx is built with --debug, because it runs for seconds and optimising it would take minutes.
     command -v cargo-cyclonedx >/dev/null ||
         cargo install --quiet --debug --locked --root "$target_directory/tools" cargo-cyclonedx
     cargo cyclonedx --quiet --manifest-path node/Cargo.toml --target "$1" --format json --override-filename p2p-node.cdx
@@ -78,10 +79,10 @@ set_up_rust "$native_target"
 PATH=$PATH:$target_directory/tools/bin
 
 version=$(sed -n 's/^version = "\(.*\)"$/\1/p' Cargo.toml)
-# The same commit gives the same archive.
+# File times are set to the commit time, so that the same commit always gives the same archive.
 export SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git log -1 --format=%ct)}
 
-# This program writes the manual pages and completions for all.
+# The native program is always built, because it generates the manual pages and completions for every target.
 build "$native_target"
 for target; do [[ $target == "$native_target" ]] || build "$target"; done
 

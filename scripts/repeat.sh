@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Repeats tests under load, to find those that fail only now and then. Needs cargo-nextest.
+# Repeats tests under load to find flaky ones. Needs cargo-nextest.
 
 set -euo pipefail
 
@@ -8,10 +8,10 @@ usage() {
 Usage: scripts/repeat.sh [-n COUNT] [--since REVISION]
        scripts/repeat.sh [-n COUNT] SUITE PATTERN
 
-Runs each new or changed test COUNT times, beside copies of itself and a busy loop for each core.
+Runs each new or changed test COUNT times, in parallel with copies of itself and one busy loop per core.
 
   -n COUNT          runs of each test (default 20)
-  --since REVISION  what the changes are compared with (default: the upstream of main, or else main)
+  --since REVISION  the revision to compare with (default: the upstream of main, or else main)
   SUITE PATTERN     run the tests whose names match this regular expression instead, as in `daemons repair::`.
                     For the unit tests of a crate, give its name as the suite, as in `p2p-node-store log::`.
 
@@ -24,7 +24,7 @@ refuse() {
     exit 2
 }
 
-# target_of SUITE: prints its package, and cargo's option for it
+# target_of SUITE: prints the suite's package, and the cargo option that selects the suite
 target_of() {
     case $1 in
     p2p-*) echo "$1 --lib" ;;
@@ -37,7 +37,7 @@ target_of() {
     esac
 }
 
-# Runs of nextest side by side, and tests at a time in each. Together they load a machine more than the gate does.
+# The number of parallel nextest runs, and of concurrent tests in each. Together they load a machine more than CI does.
 readonly lanes=4 tests_per_lane=2
 
 count=20
@@ -76,7 +76,7 @@ if [[ -z $selection ]]; then
     exit 0
 fi
 
-# With p2p-tests among them, packages get the features of the whole workspace, and are not built again.
+# Selecting p2p-tests gives every package the same features as in a workspace build, so nothing is recompiled.
 arguments=(--locked --run-ignored all --package p2p-tests)
 while read -r package target pattern; do
     for argument in "--package=$package" "$target"; do
@@ -103,13 +103,13 @@ fi
 logs=$(mktemp -d)
 trap 'kill $(jobs -p) 2>/dev/null || true; rm -rf "$logs"' EXIT
 for ((core = 0; core < $(nproc); core++)); do
-    # It ends with this script, even if that is killed.
+    # The busy loop exits when this script does, even if the script is killed.
     (while kill -0 $$ 2>/dev/null; do :; done) &
 done
 runs=()
 for ((lane = 0; lane < lanes && lane < count; lane++)); do
     share=$(((count - lane + lanes - 1) / lanes))
-    # Without --fail-fast, the exit code would be that of the last round alone.
+    # Without --fail-fast, the exit code would reflect only the last iteration.
     cargo nextest run "${arguments[@]}" --stress-count "$share" --test-threads "$tests_per_lane" --retries 0 \
         --fail-fast --status-level fail --final-status-level none >"$logs/$lane" 2>&1 &
     runs+=("$!")

@@ -39,7 +39,7 @@ prepare() {
     fi
     mkdir -p "$target/service"
     [[ -d $target/debian-$suite ]] || unshare --mount scripts/service.sh fetch "$target"
-    # The container creates its control groups below these.
+    # The container creates its control groups below the ones that are made here.
     for hierarchy in /sys/fs/cgroup{,/systemd,/unified}; do
         if [[ -e $hierarchy/cgroup.procs ]] && mkdir "$hierarchy/p2p-service-$$"; then
             groups+=("$hierarchy/p2p-service-$$")
@@ -160,7 +160,8 @@ inside() {
     mount -t overlay -o "lowerdir=$debian,upperdir=$work/changes,workdir=$work/scratch" none "$root"
     mount -t tmpfs -o size=300m none "$work/disk"
     mkdir "$work/disk/data"
-    # On Debian, udev opens the device to all users. The container has no udev, and the host may have none either.
+    # Creates /dev/fuse with the mode that udev gives it on Debian. The container has no udev, and the host may lack it
+    # too.
     mknod -m 666 "$work/fuse" c 10 229
 
     echo nas >"$root/etc/hostname"
@@ -225,7 +226,7 @@ start_user_service() {
     bob_systemctl enable --now p2p-node
 }
 
-# own COMMAND...: runs a p2p-node command of cy, whose data directory has an awkward name
+# own COMMAND...: runs a p2p-node command as the user cy, whose data directory has a name that needs escaping
 own_data='/home/cy/my "node" 5%h $HOME'
 own() { as cy env XDG_RUNTIME_DIR="/run/user/$cy" P2P_NODE_DATA_DIR="$own_data" p2p-node "$@"; }
 log_in_again() { nas systemctl restart "user@$cy"; }
@@ -350,7 +351,7 @@ has_thumbnail() {
 }
 
 mounting() {
-    # The mount needs nothing else of fuse3.
+    # The mount needs only this program from the fuse3 package.
     install -m 4755 "$(command -v fusermount3)" "$root/usr/bin"
     as ann p2p-node mount Store >"$work/mounted" &
     eventually "a member of the group mounts the store" test -s "$work/mounted"

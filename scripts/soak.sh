@@ -1,25 +1,25 @@
 #!/usr/bin/env bash
-# Runs the trials that take hours, with seeds that no earlier run has had. A failure prints how to repeat it.
-# Exit codes: 0 all passed, 1 some failed or lack a tool, 2 usage.
+# Runs the soak tests, which take hours, with new random seeds. A failure prints the command that reproduces it.
+# Exit codes: 0 all passed, 1 a test failed or a tool is missing, 2 usage.
 
 set -euo pipefail
 
 usage() {
     cat <<'TEXT'
-Usage: scripts/soak.sh [--seed S] [--minutes M] [TRIAL...]
+Usage: scripts/soak.sh [--seed S] [--minutes M] [TEST...]
 
   --seed S      the first seed (default: a random one, which is printed)
-  --minutes M   the size of each trial, in minutes of a slow core (default 30)
+  --minutes M   the length of each test, in minutes on a slow core (default 30)
 
-Trials (default: all):
-  model         whole nodes against the laws of the file system
-  simulator     networks of repair loops through days of faults
+Soak tests (default: all):
+  model         checks whole nodes against the invariants of the file system
+  simulator     simulates the repair loops of networks through days of faults
   properties    the protocol's property tests
   chaos         random faults among real daemons; with root, on real links and disks
-  longest       simulated years, and a backup's faults and kills in turn; needs root, and has no seed or size
-  upgrade       four earlier releases beside this one; has no seed or size
-  fuzz          every decoder; needs a nightly toolchain and cargo-fuzz
-  systems       the release files under Wine and qemu; needs what scripts/platforms.sh does, and has no seed or size
+  longest       simulated years, and each fault and kill of a backup in turn; needs root; ignores --seed and --minutes
+  upgrade       runs four earlier releases together with this one; ignores --seed and --minutes
+  fuzz          fuzzes every decoder; needs a nightly toolchain and cargo-fuzz
+  systems       the release files under Wine and qemu, as scripts/platforms.sh runs them; ignores --seed and --minutes
 TEXT
 }
 
@@ -35,7 +35,7 @@ while (($# > 0)); do
     case $1 in
     -h | --help) usage && exit 0 ;;
     --seed | --minutes)
-        # libFuzzer takes 32 bits, and chooses a seed of its own for 0.
+        # libFuzzer's seed has 32 bits, and 0 would make it choose its own seed.
         if ! [[ ${2-} =~ ^[1-9][0-9]{0,9}$ ]] || (($2 > 2000000000)); then
             refuse "$1 takes a number from 1 to 2000000000"
         fi
@@ -43,7 +43,7 @@ while (($# > 0)); do
         shift
         ;;
     model | simulator | properties | chaos | longest | upgrade | fuzz | systems) trials+=("$1") ;;
-    *) refuse "there is no trial or option $1; see --help" ;;
+    *) refuse "there is no soak test or option $1; see --help" ;;
     esac
     shift
 done
@@ -103,7 +103,7 @@ trial_systems() {
 failed=()
 for trial in "${trials[@]}"; do
     printf '\n== %s, seed %s\n' "$trial" "$seed"
-    # As a condition, a function would go on after its first failure.
+    # Bash ignores `set -e` inside a condition, so calling the test in an `if` would let it continue after a failure.
     set +e
     (
         set -e

@@ -8,7 +8,7 @@
 #
 # With --all, the tests with four older releases run too.
 #
-# Exit codes: 0 passed, 2 usage, any other failed.
+# Exit codes: 0 passed, 2 usage; any other code means that a test failed.
 
 set -euo pipefail
 

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Cargo's runner for tests: runs a command with the limit of open files that the daemon sets for itself.
+# Cargo's test runner: runs a command with the same open-file limit that the daemon sets for itself.
 #
 # Ten tests share one process, and together they can exceed a user's usual limit of 1,024, or 256 on macOS.
 

@@ -1,4 +1,5 @@
-// Runs `tsc --checkJs --strict`. The command itself would also report on the unchecked files that the others import.
+// Type-checks the dashboard's JavaScript as `tsc --checkJs --strict` does. It uses the compiler API, because the `tsc`
+// command would also report errors in the `UNCHECKED` files that checked files import.
 import ts from 'typescript';
 import { UNCHECKED } from './unchecked.js';
 

@@ -1,4 +1,4 @@
-# Builds and tests on real Windows, macOS and ARM machines. The gate for x86-64 Linux is .ci/run.
+# Builds and tests on real Windows, macOS and ARM machines. CI for x86-64 Linux is .ci/run.
 # This file passes actionlint, but it has never been run.
 name: platforms
 
@@ -51,7 +51,8 @@ jobs:
           name: release-files
           path: target/release-files
 
-  # The released programs are linked on Linux, with other tools than those above.
+  # The release programs are tested separately, because they are linked on Linux with other tools than the native
+  # builds.
   released:
     name: run the archive on ${{ matrix.os }}
     needs: release

@@ -15,7 +15,7 @@ RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates
     && groupadd --gid 65532 nonroot && useradd --uid 65532 --gid 65532 --create-home nonroot
 USER 65532:65532
 WORKDIR /home/nonroot
-# rclone reaches backup targets. Cloud providers change their APIs, and Debian's version is years old.
+# rclone connects to backup targets. Debian's version is years old, and cloud providers change their APIs.
 COPY --from=rclone/rclone:1 /usr/local/bin/rclone /usr/bin/rclone
 COPY --from=build /out/p2p-node /usr/bin/p2p-node
 COPY --from=build --chown=65532:65532 /out/data /data

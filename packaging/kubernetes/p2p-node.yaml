@@ -8,7 +8,7 @@ metadata:
   name: p2p-node
   labels: {app: p2p-node}
 spec:
-  # Each pod has its own DNS name, which resolves before it is ready, because the pods wait for each other.
+  # Each pod has its own DNS name. The name must resolve before the pod is ready, because the pods wait for each other.
   clusterIP: None
   publishNotReadyAddresses: true
   selector: {app: p2p-node}
@@ -50,7 +50,7 @@ spec:
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
       affinity:
-        # Copies on the same host fail together.
+        # Spreads the pods across hosts, because copies on the same host fail together.
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:
             - weight: 100
@@ -94,7 +94,7 @@ spec:
             capabilities: {drop: [ALL]}
           resources:
             requests: {cpu: 100m, memory: 128Mi}
-            # libheif and ffmpeg, up to four at once, count towards this too.
+            # The limit also covers the libheif and ffmpeg processes, of which up to four run at once.
             limits: {memory: 2Gi}
           volumeMounts:
             - {name: data, mountPath: /data}

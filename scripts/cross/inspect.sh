@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Checks that a linked program needs nothing that its system may lack. Part of platforms.sh.
+# Checks that a linked program depends on nothing that the target system may lack. Part of platforms.sh.
 
 fail() {
     echo "${0##*/}: failed: $*" >&2

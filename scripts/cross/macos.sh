@@ -1,8 +1,9 @@
 # shellcheck shell=bash disable=SC2154
-# Writes as much of a macOS SDK as compiling and linking need, since Apple's is for Macs only. Part of targets.sh.
+# Generates a minimal macOS SDK for compiling and linking, because Apple's SDK is for Macs only. Part of targets.sh.
 #
-# A Mach-O program names the library of each symbol that it imports, and does not start if that is the wrong one. So
-# the symbols of a framework's stub come from the crates that bind this framework. Any other symbol fails the link.
+# A Mach-O program records which library each imported symbol comes from, and does not start if that library is wrong.
+# Each framework's stub therefore lists only the symbols that the crates binding that framework declare. Any other
+# symbol causes a link error.
 
 oldest_macos=11.0
 
@@ -27,7 +28,8 @@ write_framework() {
     write_stub "$SDKROOT$directory/$1.tbd" "$directory/Versions/${2:-A}/$1"
 }
 
-# symbols PREFIXES CRATES: prints what the crates declare. Both are regular expressions. Reads `crate_directories`.
+# symbols PREFIXES CRATES: prints the functions and statics with these prefixes that the crates declare. Both arguments
+# are regular expressions. Reads `crate_directories`.
 symbols() {
     grep -E "/($2)-[0-9][^/]*$" <<<"$crate_directories" |
         xargs -r -d '\n' grep -rhoE --include='*.rs' "\b(fn|static|static mut) k?($1)\w+" | sed 's/.* //'
@@ -36,7 +38,7 @@ symbols() {
 write_macos_sdk() {
     local headers=$SDKROOT/usr/include/CommonCrypto
     mkdir -p "$headers" "$SDKROOT/usr/lib"
-    # Zig lacks these two headers. The function is in libSystem.
+    # Zig lacks these two headers. `CCRandomGenerateBytes` itself is in libSystem.
     echo 'enum { kCCSuccess = 0 };' >"$headers/CommonCryptoError.h"
     echo 'int CCRandomGenerateBytes(void *bytes, unsigned long count);' >"$headers/CommonRandom.h"
 
@@ -44,7 +46,7 @@ write_macos_sdk() {
     for library in System c m; do
         cp "${ZIG%/*}/lib/libc/darwin/libSystem.tbd" "$SDKROOT/usr/lib/lib$library.tbd"
     done
-    # Crates ask for these, but the program calls nothing in them.
+    # Some crates link these libraries, but the program calls nothing in them, so their stubs are empty.
     write_stub "$SDKROOT/usr/lib/libiconv.tbd" /usr/lib/libiconv.2.dylib </dev/null
     write_framework Foundation C </dev/null
 
@@ -66,6 +68,6 @@ set_up_macos_sdk() {
     if [[ Cargo.lock -nt $SDKROOT/complete || ${BASH_SOURCE[0]} -nt $SDKROOT/complete ]]; then
         write_macos_sdk "$1"
     fi
-    # It also adds the ad-hoc signature without which an ARM Mac runs nothing.
+    # rust-lld also adds the ad-hoc code signature that ARM Macs require of every program.
     set_for_cargo "$1" LINKER rust-lld
 }

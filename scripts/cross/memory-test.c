@@ -25,7 +25,7 @@ static void check_set(int to, int count) {
     for (int at = 0; at < SIZE; at++) assert(buffer[at] == (at >= to && at < to + count ? 254 : original[at]));
 }
 
-// The differences pile up from the end, and the first must decide.
+// Checks `memcmp`. Differences are added from the end backwards, and the first differing byte must decide the result.
 static void check_compare(int start, int count) {
     reset();
     buffer[start - 1]++;

@@ -1,8 +1,9 @@
-// Memory functions for the static Linux programs, which take the place of those in Zig's musl.
+// Replaces the `memcmp`, `memmove` and `memset` families of Zig's musl in the static Linux programs.
 //
-// Zig 0.15 compares one byte at a time, and the index compares keys all the time. On x86-64 it also copies without the
-// processor's string instructions, and its memset is slow to start. This file can go once those are as fast as glibc's.
-// No function touches a byte outside its arguments: a tail is handled by a block that overlaps the one before it.
+// Zig 0.15's `memcmp` compares one byte at a time, and the chunk index compares keys constantly. On x86-64, Zig also
+// copies without the processor's string instructions, and its `memset` has a high startup cost. This file can be
+// deleted once Zig's functions are as fast as glibc's.
+// No function accesses a byte outside the given ranges: a tail is handled as a block that overlaps the previous block.
 
 #include <stddef.h>
 #include <stdint.h>
@@ -47,10 +48,11 @@ int bcmp(const void *, const void *, size_t) __attribute__((alias("memcmp")));
 
 #ifdef __x86_64__
 
-// Below this many bytes, a loop ends before `rep movsb` or `rep stosb` has made up for its start.
+// Below this many bytes, a plain loop is faster than `rep movsb` or `rep stosb`, which have a startup cost.
 enum { STRING_INSTRUCTION_BYTES = 1024 };
 
-// Moves between one and two blocks. Both are read before either is written, so the ranges may overlap.
+// Moves `count` bytes, where `count` is one to two times the size of `type`. The first and last blocks are both read
+// before either is written, so the ranges may overlap.
 #define MOVE_ENDS(type)                                    \
     do {                                                   \
         type head = AT(type, from);                        \
@@ -62,12 +64,12 @@ enum { STRING_INSTRUCTION_BYTES = 1024 };
 // Moves more than 128 bytes.
 static inline void move_long(byte *to, const byte *from, size_t count) {
     if ((uintptr_t)to - (uintptr_t)from < count) {
-        // The destination begins inside the source, so the end goes first.
+        // The destination begins inside the source, so the copy runs backwards.
         bytes64 head = AT(bytes64, from);
         for (; count > 64; count -= 64) AT(bytes64, to + count - 64) = AT(bytes64, from + count - 64);
         AT(bytes64, to) = head;
     } else if (count >= STRING_INSTRUCTION_BYTES && (uintptr_t)from - (uintptr_t)to >= count) {
-        // The instruction is fastest if it writes whole cache lines.
+        // `rep movsb` is fastest when it writes whole cache lines, so the destination is aligned first.
         size_t skipped = -(uintptr_t)to % 64;
         AT(bytes64, to) = AT(bytes64, from);
         to += skipped;

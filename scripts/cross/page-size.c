@@ -1,4 +1,4 @@
-// Prints the size of a page, which shows whether qemu has obeyed its option -p.
+// Prints the memory page size, which shows whether qemu honours its -p option.
 
 #include <stdio.h>
 #include <unistd.h>

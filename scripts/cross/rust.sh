@@ -1,7 +1,7 @@
 # shellcheck shell=bash disable=SC2154
 # Finds or installs a Rust compiler with a target's standard library. Part of targets.sh.
 
-# Building the standard library is an unstable feature, so the version is fixed.
+# The version is pinned, because building the standard library is an unstable feature.
 conda_rust=1.94.0
 
 has_standard_library() {
@@ -20,13 +20,13 @@ install_conda_rust() {
     touch "$cross/rust/complete"
 }
 
-# conda-forge has none for musl or MinGW. With -Zbuild-std in each build, it would be compiled again for every profile,
-# and at that profile's level of optimisation.
+# Builds and installs the standard library once, because conda-forge has none for musl or MinGW. Passing -Zbuild-std to
+# each build would recompile it for every profile, at that profile's optimisation level.
 build_standard_library() (
     echo "Building the standard library for $1" >&2
     export RUSTC_BOOTSTRAP=1
     rustlib=$cross/rust/lib/rustlib
-    # Outside the checkout, or cargo would take the package for a member of the workspace.
+    # The package is created outside the checkout, or cargo would treat it as a workspace member.
     scratch=$(mktemp -d)
     trap 'rm -rf "$scratch"' EXIT
     cd "$scratch" || exit
@@ -47,7 +47,7 @@ build_standard_library() (
     mv lib "$rustlib/$1"
 )
 
-# Puts the compiler into PATH.
+# Makes sure that PATH has a compiler with the standard library for the given target.
 set_up_rust() {
     if [[ ! -e $cross/rust/complete ]]; then
         has_standard_library "$1" && return
@@ -58,7 +58,7 @@ set_up_rust() {
     has_standard_library "$1" || build_standard_library "$1"
 }
 
-# LLVM's objcopy, which comes with Rust and reads the programs of every target.
+# Runs LLVM's objcopy, which ships with Rust and supports the executable format of every target.
 rust_objcopy() {
     LD_LIBRARY_PATH=$(rustc --print sysroot)/lib "$(rustc --print target-libdir)/../bin/rust-objcopy" "$@"
 }

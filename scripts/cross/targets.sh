@@ -1,5 +1,5 @@
 # shellcheck shell=bash disable=SC2034
-# The targets of a release, and the tools that build and run each. Sourced from the repository's root.
+# Defines the release targets, and sets up the tools that build and run each. Source it from the repository root.
 
 all_targets=(x86_64-unknown-linux-musl x86_64-pc-windows-gnu aarch64-unknown-linux-musl aarch64-apple-darwin)
 native_target=x86_64-unknown-linux-musl
@@ -57,7 +57,7 @@ set_up_compilers() {
     esac
 }
 
-# Sets `runner` to the program that runs the target's programs.
+# Sets `runner` to the command that runs the target's executables on this host.
 set_up_runner() {
     case $1 in
     x86_64-*-linux-musl) runner='env' ;;
@@ -69,7 +69,7 @@ set_up_runner() {
         set_up_wine "$cross/wine"
         runner=$wine
         ;;
-    # `cargo test --no-run` still works.
+    # macOS programs cannot run here, but `cargo test --no-run` still works.
     *-apple-darwin) runner=false ;;
     esac
 }

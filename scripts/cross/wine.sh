@@ -1,16 +1,16 @@
 # shellcheck shell=bash
 # Sets up a Wine prefix in which Rust programs run. Part of targets.sh.
 
-# set_up_wine PREFIX: sets `wine` to the program, and exports its settings.
+# set_up_wine PREFIX: sets `wine` to the Wine executable, and exports Wine's environment variables.
 set_up_wine() {
     # Debian's `wine` is a script that complains about missing 32-bit libraries.
     wine=$(PATH=/usr/lib/wine:$PATH type -P wine64 || type -P wine) ||
         missing "Wine is missing (on Debian: apt install wine wine64)"
     export WINEPREFIX=$1
     export WINEDEBUG=-all
-    # No offers to download .NET or a browser, and no entries in the desktop's menu.
+    # Stops Wine from offering to download .NET or a browser engine, and from adding entries to the desktop's menu.
     export WINEDLLOVERRIDES='mscoree,mshtml=;winemenubuilder.exe=d'
-    # Wine decodes file names by the locale.
+    # Wine decodes file names according to the locale.
     export LC_ALL=C.UTF-8
     [[ -e $WINEPREFIX/complete ]] && return
 

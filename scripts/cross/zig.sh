@@ -1,7 +1,7 @@
 # shellcheck shell=bash disable=SC2154
-# Sets up Zig as the C compiler for Linux and macOS, and as the linker that brings musl. Part of targets.sh.
+# Sets up Zig as the C compiler for Linux and macOS, and as the linker that provides musl. Part of targets.sh.
 
-# Zig's options and its C library change between versions, so the one in PATH is not used.
+# Zig's options and C library change between versions, so this version is installed even if PATH has a Zig.
 zig_version=0.15.2
 
 # set_up_zig TARGET ZIG_TARGET

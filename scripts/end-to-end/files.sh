@@ -12,7 +12,7 @@ make_tree() {
     for number in {1..30}; do echo "$number" >"$1/many/$number"; done
 }
 
-# A repository's config has each disk's own settings for modes, links and case.
+# Compares two trees. Git's `config` is excluded, because its settings for modes, links and case differ per machine.
 same_trees() { diff -r -q -x .p2p-sync -x config "$1" "$2"; }
 
 # check_cid ARGUMENT...: adds on the guest, and compares with the CID that the host computes.

@@ -1,16 +1,16 @@
 # shellcheck shell=bash disable=SC2154
-# Starts, calls, kills and waits for the three machines. Part of end-to-end.sh.
+# Helpers that start, run commands on, kill and wait for the three machines. Part of end-to-end.sh.
 #
-# Each machine has a folder of its name, with `data`, `log` and its user's files. All paths are relative, so that they
-# mean the same to a Windows program.
+# Each machine has a directory named after it, which contains `data`, `log` and its user's files. All paths are
+# relative, so that a Windows program can use them unchanged.
 
-# Seconds. An emulated machine on a busy computer is slow.
+# The timeout of `wait_for`, in seconds. It is long, because an emulated machine on a busy host is slow.
 patience=${STORY_PATIENCE:-180}
 
 ok() { echo "ok: $* ($SECONDS s)"; }
 
 fail() {
-    echo "story: failed: $*" >&2
+    echo "end-to-end: failed: $*" >&2
     exit 1
 }
 
@@ -25,7 +25,7 @@ enter_scratch_directory() {
     mkdir guest desk nas
     # shellcheck disable=SC2086
     unset ${!P2P_NODE_*} ${!GIT_*} ${!RESTIC_*}
-    # Git Bash would take /ip4/… and /c for paths, and rewrite them.
+    # Git Bash would otherwise treat arguments such as /ip4/… and /c as paths, and rewrite them.
     export MSYS2_ARG_CONV_EXCL='*'
     export no_proxy=127.0.0.1
 }
@@ -50,7 +50,8 @@ clean_up() {
     exit "$code"
 }
 
-# Replaces this shell with a program of the guest's system. Bash 3.2 takes an empty array for an unset one.
+# Replaces this shell with a program for the guest's platform, started through the runner if there is one. The `+`
+# expansion is for bash 3.2, which treats an empty array as unset.
 exec_as_guest() { exec ${runner[@]+"${runner[@]}"} "$@"; }
 
 exec_on() {
@@ -75,7 +76,7 @@ wait_for() {
     done
 }
 
-# prints TEXT COMMAND...: whether the command succeeds, with TEXT in its output.
+# prints TEXT COMMAND...: succeeds if COMMAND succeeds and its output contains TEXT.
 prints() {
     local output
     output=$("${@:2}") && [[ $output == *"$1"* ]] && return
@@ -107,7 +108,7 @@ kill_daemon() {
     local pid
     pid=$(cat "$1/pid")
     rm "$1/pid"
-    # In Git Bash, the id is that of a shell which waits for the program.
+    # In Git Bash, the process id belongs to a shell that waits for the program, so the Windows process id is used.
     if [[ -e /proc/$pid/winpid ]]; then
         taskkill /F /PID "$(cat "/proc/$pid/winpid")" >/dev/null
     else

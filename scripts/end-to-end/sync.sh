@@ -3,7 +3,8 @@
 
 converge() { wait_for "$1" same_trees guest/Shared desk/Shared; }
 
-# Scans a machine's folder now. Exit code 5 stands for a late copy, and 7 for a skipped file, such as a link on Windows.
+# Scans a machine's folder now. Two exit codes are tolerated: 5 means that a copy is late, and 7 that a file was
+# skipped, such as a link on Windows.
 scan() {
     on "$1" sync "$1/Shared" >output 2>&1 || [[ $? == [57] ]] || fail "sync on $1: $(cat output)"
 }
@@ -32,7 +33,8 @@ sync_two_way() {
     ok "two-way: edits arrive unprompted in both directions, also from an old subfolder"
 }
 
-# write_batch MACHINE NAME: a copy stays in `expected`, because two folders that lost the same file would be equal too.
+# write_batch MACHINE NAME: writes test files into the machine's folder. A copy is kept in `expected`, because the two
+# folders would still be equal if both lost the same file.
 write_batch() {
     local number
     mkdir -p "expected/$2"
@@ -46,7 +48,8 @@ data_kibibytes() { { du -sk "$1/data" 2>/dev/null || true; } | cut -f1; }
 # is_storing MACHINE KIBIBYTES_BEFORE
 is_storing() { (($(data_kibibytes "$1") > $2 + 1024)); }
 
-# kill_in_transfer VICTIM OTHER MOMENT: both write files. The victim dies while "storing" chunks or "writing" files.
+# kill_in_transfer VICTIM OTHER MOMENT: writes files on both machines, then kills and restarts VICTIM. MOMENT is
+# "storing" (while it stores chunks) or "writing" (while it writes files).
 kill_in_transfer() {
     local before
     before=$(data_kibibytes "$1")
@@ -141,7 +144,7 @@ scan_both_twice() {
     for machine in guest desk guest desk; do scan "$machine"; done
 }
 
-# Machines that correct each other would make a version at each scan.
+# Checks that sync settles. Machines that kept undoing each other's changes would create a version at every scan.
 come_to_rest() {
     local before after
     scan_both_twice

@@ -3,7 +3,8 @@
 
 windows() { (exec_as_guest "$@"); }
 
-# lists DIRECTORY NAMES: compares the exact spelling, which `test -e` would not on Windows.
+# lists DIRECTORY NAMES: succeeds if DIRECTORY contains exactly NAMES. Unlike `test -e` on Windows, it is
+# case-sensitive.
 lists() {
     local names
     # shellcheck disable=SC2012
@@ -66,7 +67,8 @@ sync_open_file() {
     ok "Windows: a file that is held open while the host edits it keeps both contents"
 }
 
-# write_on_desk PATH TEXT: a host that runs Windows too can make such names only in the store.
+# write_on_desk PATH TEXT: creates a file on desk. A Windows host cannot create reserved names on disk, so it uploads
+# the file over WebDAV instead.
 write_on_desk() {
     echo "$2" >upload
     if [[ $host == *.exe ]]; then quietly dav desk "Shared/$1" --upload-file upload; else cp upload "desk/Shared/$1"; fi
@@ -116,7 +118,7 @@ sync_junction() {
     windows cmd /c mklink /J 'guest\Shared\junction' outside >output 2>&1 || true
     if [[ ! -e guest/Shared/junction/file ]]; then
         ((${#runner[@]} > 0)) || fail "mklink: $(cat output)"
-        # Wine 8 makes none, but lists a link of its host as a reparse point.
+        # Wine 8 cannot create junctions, but it presents a host's symbolic link as a reparse point.
         rm -df guest/Shared/junction
         ln -s ../../outside guest/Shared/junction
     fi
@@ -136,7 +138,7 @@ has_no_daemon() {
 
 use_service() {
     if starts_at_login 2>/dev/null; then fail "this user has a service already"; fi
-    # Even a service that failed to take over the options must stay on the loopback.
+    # The config file keeps the service on loopback even if it fails to inherit the daemon's options.
     printf '%s\n' 'listen = ["/ip4/127.0.0.1/tcp/0"]' 'no-mdns = true' 'http = "off"' >guest/data/config.toml
     start_daemon guest
     touch service-installed

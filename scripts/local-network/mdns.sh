@@ -4,14 +4,14 @@
 #   mdns.sh PROGRAM DIRECTORY
 #
 # It runs in a private network namespace, so no multicast reaches a real network.
-# Exit codes: 0 they met, 1 they did not, 3 the system does not allow such a namespace.
+# Exit codes: 0 the daemons found each other, 1 they did not, 3 the system does not allow such a namespace.
 
 set -euo pipefail
 program=$1
 directory=$2
 PATH=$PATH:/usr/sbin:/sbin
 
-# mDNS ignores the loopback interface.
+# Creates a virtual Ethernet interface, because mDNS ignores loopback.
 create_interface='ip link set lo up && ip link add lan type veth peer name switch &&
     ip address add 10.94.0.1/24 dev lan && ip link set switch up && ip link set lan up'
 
@@ -25,7 +25,7 @@ fi
 sh -c "$create_interface"
 trap 'jobs -p | xargs kill -9 2>/dev/null; wait 2>/dev/null' EXIT
 for name in a b; do
-    # This is an open network, because the join code of a private one contains an address.
+    # The daemons use an open network, because a private network's join code would give them an address.
     "$program" --data-dir "$directory/$name" daemon --network demo --listen /ip4/0.0.0.0/tcp/0 --http off \
         >/dev/null 2>"$directory/$name.log" </dev/null &
 done

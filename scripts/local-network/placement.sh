@@ -76,7 +76,8 @@ count_placed() {
     ((placed == ${#chunk_keys[@]}))
 }
 
-# wait_for_placement K: waits until count_placed succeeds. A large folder may take long, so only a stall is a failure.
+# wait_for_placement K: waits until count_placed succeeds. A large folder may take a long time, so this fails only when
+# progress stalls.
 wait_for_placement() {
     local best=-1 deadline
     until count_placed "$1"; do

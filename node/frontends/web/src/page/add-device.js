@@ -1,4 +1,5 @@
-// Sets a phone or a guest's laptop up for Nextcloud's apps: its folders, then its code and the steps.
+// The dialogs that set up a phone or a guest's laptop for the Nextcloud apps: choosing its folders, then showing its
+// login code and the setup steps.
 import { openDialog } from './dialog.js';
 import { copyField } from './links.js';
 import { choice, offeredFolders, rightsChoices, rightsText } from './login-form.js';
@@ -90,7 +91,7 @@ export async function addDevice(onAdded) {
       await post('mkdir', { references: [folder], parents: true });
       only.unshift(folder);
     }
-    // To the daemon, no folder means all of them.
+    // The daemon treats an empty list as access to all folders.
     if (!only.length) throw new Error('Choose at least one folder.');
     const [made] = await post('login-password', {
       label: label.value,
@@ -99,7 +100,7 @@ export async function addDevice(onAdded) {
       quota: quota.value ? Math.round(quota.value * GIB) : undefined,
       warn_after: warns.checked ? WEEK_SECONDS : undefined,
     });
-    // Closed first, so that the next dialog returns the focus to the page.
+    // This dialog is closed first, so that the next dialog returns the focus to the page when it closes.
     label.closest('dialog').close();
     onAdded();
     showSteps(made, phone.checked);

@@ -1,4 +1,4 @@
-// The Add button, and where the files go that are chosen with it or dropped.
+// The Add button, and the choice of destination for files that are picked with it or dropped on the page.
 import { actionButton, notifyError } from './dialog.js';
 import { menuButton } from './controls.js';
 import { h } from './node.js';
@@ -16,7 +16,7 @@ import { startUpload } from './upload-panel.js';
  * @property {string} [refusal] Why nothing can be added on this page.
  */
 
-/** Where photos go if no folder is open. */
+/** The destination of uploaded photos when no folder is open. */
 const PHOTOS = { into: 'Photos', title: 'Photos', create: true };
 
 /** @type {UploadTarget} */
@@ -28,7 +28,7 @@ export function setUploadTarget(target) {
 }
 
 /**
- * Groups paths by their first folder, which is taken off them. Files in no folder have the key null.
+ * Groups paths by their top-level folder, and strips that folder from each path. Loose files have the key null.
  * @param {Chosen} chosen
  */
 function splitByTopFolder({ files, emptyFolders }) {
@@ -67,7 +67,7 @@ function addFiles(chosen, { into, title }) {
 }
 
 /**
- * Cameras reuse their numbers, so a photo is never the next version of its namesake.
+ * Uploads photos without replacing existing files, because cameras reuse file names for different photos.
  * @type {typeof addFiles}
  */
 function addPhotos(chosen, { into, title }) {
@@ -83,7 +83,7 @@ function makeChooser(attributes, add, targetOf = () => currentTarget) {
   const input = h('input', { type: 'file', multiple: true, hidden: true, ...attributes });
   input.addEventListener('change', () => {
     const files = [...input.files].map((file) => ({ path: file.webkitRelativePath || file.name, file }));
-    // Otherwise choosing the same files again would be no change.
+    // Without this reset, choosing the same files again would not fire a `change` event.
     input.value = '';
     const target = targetOf();
     if (target.refusal) notifyError(new Error(target.refusal));
@@ -112,7 +112,7 @@ export function addButton({ newFolder }) {
     actionButton('Upload photos', choosePhotos),
     actionButton('Upload a folder', chooseFolder),
     actionButton('New folder', newFolder),
-    // A synced folder is never inside another.
+    // Synced folders cannot be nested, so this is offered only at the top level.
     canSync() && !currentTarget.into && actionButton('Sync a folder', syncFolderDialog),
   ]);
   button.className = 'add primary';

@@ -1,4 +1,4 @@
-// The open alerts of all machines, and where this machine sends them.
+// Shows the active alerts of all machines, and where this machine sends them.
 import { actionButton, notify, openDialog } from './dialog.js';
 import { h, plural, post } from './node.js';
 import { note, record, redraw, withCode } from './parts.js';
@@ -10,7 +10,8 @@ import { readOnly, session } from './permissions.js';
 const RECEIVERS = { desktop: 'the desktop', 'alert-url': 'the alert address', 'on-alert': 'the on-alert program' };
 
 async function sendTest() {
-  // A receiver's `error` is a plain string, which `post` throws without a message. The next snapshot has it too.
+  // A receiver's `error` is a plain string, so `post` throws an error without a message. The next status update shows
+  // the actual error.
   await post('test-alert').catch((error) => {
     throw error.message ? error : new Error('The test alert did not reach every receiver.');
   });

@@ -1,4 +1,4 @@
-// How each archive stands, and the offer of one.
+// Shows the status of each archive machine, or suggests setting one up.
 import { byId, formatDuration, formatSize, formatTime, h, update } from './node.js';
 
 /**

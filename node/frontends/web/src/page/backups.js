@@ -1,4 +1,4 @@
-// How each backup outside the network stands.
+// Shows the status of each backup to a target outside the network.
 import { byId, formatSize, formatTime, h, update } from './node.js';
 
 /**

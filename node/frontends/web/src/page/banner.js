@@ -1,4 +1,5 @@
-// The banner: one line with the daemon's headline and best remedy. Opening it shows every finding and remedy.
+// The status banner: one line with the daemon's headline and best remedy, which expands to show every finding and
+// remedy.
 import { formatTime, h, machineName, update } from './node.js';
 import { capitalized, redraw, withCode } from './parts.js';
 import { session } from './permissions.js';
@@ -33,10 +34,13 @@ import { remedyButton, showRemedies } from './remedies.js';
  * @property {string} [wrong_clock]
  */
 
-/** The table of machines has the times of any further ones. */
+/**
+ * The maximum number of offline machines that the banner lists. The table of machines shows when the others were last
+ * seen.
+ */
 const MAX_ABSENCES = 3;
 
-/** @type {Record<string, string>} For a login that sees only some folders, and so gets no details. */
+/** @type {Record<string, string>} The headline for each safety level, for limited logins, which receive no details. */
 const LEVELS = {
   safe: 'Safe',
   empty: 'Nothing is stored yet',
@@ -56,7 +60,8 @@ toggle.addEventListener('toggle', () => {
 });
 
 /**
- * @param {string[]} steps Several are the answers to a question, which the opened banner offers side by side.
+ * @param {string[]} steps The next steps. If there are several, they are alternative answers to a question, and only
+ *   the expanded banner shows them.
  * @param {Advice[]} remedies
  */
 function nextStep(steps, remedies) {
@@ -67,7 +72,8 @@ function nextStep(steps, remedies) {
 
 /**
  * @param {string} level
- * @param {Overview & { alert?: string }} overview While the files are safe, an open alert stands in for the next step.
+ * @param {Overview & { alert?: string }} overview While the files are safe, an active alert is shown in place of the
+ *   next step.
  * @param {string[]} sentences
  * @param {Advice[]} remedies
  */
@@ -99,7 +105,7 @@ const ownerHint = (level) => (level === 'warning' || level === 'critical' ? [ASK
  */
 export function showBanner({ safety, overview, machines, alerts = [], alone, wrong_clock: wrongClock }, remedies) {
   const { level, summary, notes } = safety;
-  // A phone sees the details only under Machines.
+  // A logged-in device, such as a phone, sees the details only in the Machines view.
   if (session.login && element('network').hidden) {
     show(level, overview, ownerHint(level), remedies.filter(({ way }) => way === 'button'));
     return;
@@ -117,7 +123,7 @@ export function showBanner({ safety, overview, machines, alerts = [], alone, wro
   show(level, { ...overview, alert }, sentences.flatMap((sentence) => sentence ?? []), remedies);
 }
 
-/** @param {string} level All that a limited login is told. */
+/** @param {string} level The safety level, which is the only status that a limited login receives. */
 export const showLevel = (level) => show(level, { headline: LEVELS[level] }, ownerHint(level), []);
 
 export function showDisconnected() {

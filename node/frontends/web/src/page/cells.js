@@ -1,10 +1,10 @@
-// One item as a row of a list or as a tile of a grid.
+// Renders one item as a row of a list or as a tile of a grid.
 import { sizeText, typeIcon } from './file-types.js';
 import { formatTime, h } from './node.js';
 
 /** @import { Item } from './items.js' */
 
-/** While the page scrolls, a tile has to stay this long before its thumbnail is asked for. */
+/** While the page is scrolling, a tile must stay on it this long before its thumbnail is requested. */
 const LINGER_MS = 80;
 const DAYS = new Intl.DateTimeFormat(undefined, { dateStyle: 'long' });
 const MONTH = new Intl.DateTimeFormat(undefined, { month: 'long', year: 'numeric', timeZone: 'UTC' });
@@ -21,7 +21,7 @@ function checkbox({ name, isDeeper }) {
 /**
  * @param {Item} item
  * @param {HTMLElement | null} menu
- * @param {HTMLElement | null} [state] Stands below the name.
+ * @param {HTMLElement | null} [state] An element to show below the name.
  * @returns {HTMLElement}
  */
 export function row(item, menu, state) {
@@ -50,7 +50,7 @@ function badge({ motion, video, seconds }) {
 }
 
 /**
- * @param {string} month As `2026-05`.
+ * @param {string} month In the format `2026-05`.
  * @returns {HTMLElement}
  */
 export function monthHeading(month) {
@@ -59,7 +59,7 @@ export function monthHeading(month) {
 }
 
 /**
- * Returns the days on which some tiles were taken.
+ * Returns the formatted range of dates on which the pictures and videos among `items` were taken.
  * @param {Item[]} items
  */
 export function periodOf(items) {
@@ -84,7 +84,7 @@ export function tile(item) {
     showIcon();
     return cell;
   }
-  // With a low priority, other requests get the next of the browser's six connections.
+  // The low priority lets other requests go first on the browser's six connections.
   const image = h('img', { alt: '', fetchpriority: 'low', decoding: 'async', draggable: 'false', onerror: showIcon });
   image.addEventListener('load', () => image.classList.add('loaded'));
   link.prepend(image);
@@ -95,7 +95,7 @@ export function tile(item) {
 }
 
 /**
- * Removes an element and aborts the requests of its media, so the daemon does no work for what is not seen.
+ * Removes an element and aborts its media requests, so that the daemon does no work for content that is not visible.
  * @param {Element} element
  */
 export function discard(element) {

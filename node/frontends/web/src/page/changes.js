@@ -1,4 +1,4 @@
-// Says in which files two versions of a folder differ.
+// Lists the files that differ between two versions of a folder.
 import { get, h } from './node.js';
 import { awaited, capitalized, longList, note } from './parts.js';
 import { exactReference } from './references.js';
@@ -11,12 +11,12 @@ import { entryAddress, versionAddress } from './versions.js';
  * @property {VersionId} older
  * @property {VersionId} newer
  * @property {string[]} inside
- * @property {FoundEntry} [current] Given if `newer` is current, so that links lead to files that can be edited.
+ * @property {FoundEntry} [current] Set if `newer` is the current version, so that links lead to editable files.
  */
 
 /** @type {ChangeKind[]} */
 const KINDS = ['added', 'changed', 'moved', 'removed'];
-/** Up to this many changes are named without being asked for. */
+/** Up to this many changes are listed immediately. A longer list is collapsed. */
 const FEW_CHANGES = 3;
 
 /** @param {ChangeKind} kind */
@@ -55,9 +55,10 @@ async function changeList(comparison) {
 }
 
 /**
- * Names a few changes at once, and more on request.
+ * Returns the list of changes if there are only a few, and otherwise a summary that loads the list when expanded.
  * @param {Comparison} comparison
- * @param {Record<ChangeKind, number>} [counts] Those of the whole name, which bound those of a folder in it.
+ * @param {Record<ChangeKind, number>} [counts] The counts for the whole stored name, which are an upper bound for a
+ *   subfolder.
  * @returns {HTMLElement}
  */
 export function changeSummary(comparison, counts) {

@@ -1,4 +1,4 @@
-// Lists what was changed on several machines, with the sides beside each other, and keeps one or all.
+// The Conflicts view: shows the conflicting versions of each item side by side, and lets the user keep one or all.
 import { changesOf } from './changes.js';
 import { actionButton, notify } from './dialog.js';
 import { glimpses } from './glimpse.js';
@@ -26,7 +26,7 @@ import { entryAddress, versionAddress } from './versions.js';
 
 /** @typedef {{ sides: Side[], keepAll?: () => Promise<void> }} Choice */
 
-/** Conflicts that are loaded at a time. Each takes about five requests. */
+/** The number of conflicts that are loaded at a time. Each takes about five requests. */
 const STEP = 10;
 
 let limit = STEP;
@@ -34,7 +34,7 @@ const view = h('div', { class: 'stack' });
 byId('conflicts')?.append(view);
 
 /**
- * Ends a conflict, unless it has another side by now than those on display.
+ * Resolves a conflict. The daemon refuses if the conflict now has a version that is not among the displayed `sides`.
  * @param {FileSide[]} sides
  * @param {{ reference: string, keep?: string, keep_both?: boolean }} choice
  */
@@ -44,7 +44,7 @@ function resolve(sides, choice) {
 
 /**
  * @param {string} name
- * @param {FileSide[]} sides The first has the file's own path.
+ * @param {FileSide[]} sides The first is the file at its original path, and the others are its conflict copies.
  * @param {FileSide} kept
  */
 async function keepFile(name, sides, kept) {
@@ -58,14 +58,14 @@ async function keepFile(name, sides, kept) {
 }
 
 /**
- * Returns `notes (desk).txt` for `notes.txt`, with a number if that is taken.
+ * Returns an unused name for a conflicting version: `notes (desk).txt` for `notes.txt`, with a number added if needed.
  * @param {string} reference
  * @param {{ label?: string, hasExtension: boolean }} side
  */
 async function besideName(reference, { label = 'other', hasExtension }) {
   const dot = hasExtension ? reference.search(/[^/]\.[^./]+$/) : -1;
   const end = dot < 0 ? reference.length : dot + 1;
-  // Every system must be able to have this name.
+  // Replaces characters that some operating systems do not allow in file names.
   const machine = label.replace(/[<>:"/\\|?*]/g, '_');
   for (let number = 1; ; number += 1) {
     const free = `${reference.slice(0, end)} (${machine}${number > 1 ? ` ${number}` : ''})${reference.slice(end)}`;
@@ -74,8 +74,8 @@ async function besideName(reference, { label = 'other', hasExtension }) {
 }
 
 /**
- * Makes each copy an ordinary file.
- * @param {FileSide[]} sides The first has the file's own path.
+ * Resolves a conflict by turning each conflict copy into an ordinary file.
+ * @param {FileSide[]} sides The first is the file at its original path, and the others are its conflict copies.
  */
 async function keepAllFiles(sides) {
   const lines = await resolve(sides, { reference: sides[1].reference, keep_both: true });
@@ -84,7 +84,7 @@ async function keepAllFiles(sides) {
 }
 
 /**
- * Stores each other version under a name of its own, and then keeps the current one.
+ * Resolves a conflict by storing each other version under a new name, and then keeping the current version.
  * @param {{ reference: string, version: Version, item: Item }[]} sides
  */
 async function keepAllVersions([current, ...others]) {
@@ -104,7 +104,7 @@ async function keepAllVersions([current, ...others]) {
  */
 async function fileSides({ name, path, label, copies }) {
   const { reference: timeline, target, heads: [current] } = await timelineOf({ name });
-  // Any other target stands for one version.
+  // A `target` other than the plain name is tied to one version, so the timeline's reference is used instead.
   const root = target === name ? name : timeline;
   /** @type {FileSide[]} */
   const sides = await Promise.all([{ path, label }, ...copies].map(async (copy) => {
@@ -123,7 +123,7 @@ async function fileSides({ name, path, label, copies }) {
 }
 
 /**
- * Lists the files that the folder `own` has, and `other` has not or has otherwise.
+ * Lists the files of the version `own` that are missing from, or different in, the version `other`.
  * @param {Version} own
  * @param {Version} other
  */
@@ -164,7 +164,7 @@ async function nameSides(line) {
     preview: previews[index],
     keep: timeline.changeable ? () => restoreVersion(version, []) : null,
   }));
-  // A login that sees only some folders would not see the new one.
+  // A limited login cannot keep all versions, because it would have no access to the new names.
   return { sides: shown, keepAll: seesAll ? () => keepAllVersions(sides) : undefined };
 }
 

@@ -1,4 +1,4 @@
-// Buttons that show a symbol, and the menu of further actions.
+// Icon buttons and pop-up menus.
 import { notifyError } from './dialog.js';
 import { h } from './node.js';
 
@@ -13,10 +13,13 @@ const GLYPHS = {
   grid: 'M2 2h5v5H2z M9 2h5v5H9z M2 9h5v5H2z M9 9h5v5H9z',
   zoom: 'M7 2.5a4.5 4.5 0 1 0 .01 0 M10.5 10.5L14 14 M5 7h4 M7 5v4',
 };
-/** Pixels between a menu and its button, or the edge of the window. */
+/** The gap in pixels between a menu and its button or the edge of the window. */
 const MARGIN = 4;
 
-/** @typedef {(HTMLElement | false | null | undefined)[]} Actions Buttons and links, with gaps for what is withheld. */
+/**
+ * Buttons and links. A falsy element stands for an action that is not offered.
+ * @typedef {(HTMLElement | false | null | undefined)[]} Actions
+ */
 
 /** @param {Actions} actions */
 export const offered = (actions) => actions.flatMap((action) => action || []);
@@ -38,7 +41,7 @@ export const glyphButton = (name, label, onclick) => h('button',
   { type: 'button', class: 'quiet square', 'aria-label': label, title: label, onclick }, glyph(name));
 
 /**
- * Returns a button that opens a menu. The actions are made at that moment, so they are never out of date.
+ * Returns a button that opens a menu. The actions are created each time the menu opens, so they are never stale.
  * @param {string} label
  * @param {() => Actions | Promise<Actions>} actions
  * @param {keyof GLYPHS} name
@@ -64,7 +67,7 @@ function openMenu(button, items) {
   if (!button.isConnected || button.ariaExpanded === 'true') return;
   /** @type {HTMLElement} */
   const menu = h('div', { class: 'popup', role: 'menu', 'aria-label': button.ariaLabel }, items);
-  // The shield takes the click that closes the menu, which would otherwise open the row beneath it.
+  // This overlay catches the click that closes the menu, which would otherwise open the row underneath.
   const shield = h('div', { class: 'shield' }, menu);
   const close = () => {
     shield.remove();
@@ -73,7 +76,7 @@ function openMenu(button, items) {
     button.focus({ preventScroll: true });
   };
   for (const item of items) item.role ??= 'menuitem';
-  // Closing comes before the action, so that a dialog gives the focus back to the button.
+  // The menu closes before the action runs, so that a dialog opened by the action returns the focus to the button.
   shield.addEventListener('click', close, { capture: true });
   addEventListener('hashchange', close);
   menu.addEventListener('keydown', (event) => {

@@ -1,7 +1,7 @@
-// The search through all levels of folders.
+// Searches for files by name in all subfolders.
 import { get, itemsText } from './node.js';
 
-/** Typing on is quicker than reading more results. */
+/** The maximum number of results. Refining the search is quicker than reading a longer list. */
 const MAX_FOUND = 200;
 export const TYPING_PAUSE_MS = 150;
 
@@ -11,7 +11,7 @@ export const TYPING_PAUSE_MS = 150;
 const PLAIN_LETTERS = { ß: 'ss', ς: 'σ', ı: 'i', ø: 'o', ł: 'l', đ: 'd' };
 
 /**
- * Drops case and accents, as the daemon's search does.
+ * Removes case and accents from `text`, as the daemon's search does.
  * @param {string} text
  */
 export function fold(text) {
@@ -20,7 +20,7 @@ export function fold(text) {
 }
 
 /**
- * Returns a test of whether a folded name has each word of the search.
+ * Returns a predicate that checks whether a name, normalised by `fold`, contains every word of the search.
  * @param {string} search
  * @returns {(folded: string) => boolean}
  */

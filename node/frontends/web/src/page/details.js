@@ -1,4 +1,4 @@
-// The facts about a file or folder, and where its copies are.
+// The Details section of a file or folder: its properties, and which machines hold its copies.
 import { actionButton, notify, openDialog } from './dialog.js';
 import { sizeText } from './file-types.js';
 import { copiesText, errorText, formatTime, get, h, machineName, post, publisherName, tableRow } from './node.js';
@@ -23,7 +23,7 @@ async function changeCopies(reference) {
 }
 
 /**
- * Counts copies only on request, because that asks the machines about every chunk.
+ * Returns the Copies section. It counts copies only on request, because that queries the machines about every chunk.
  * @param {import('./stored.js').Stored} stored
  */
 function copiesSection(stored) {
@@ -57,7 +57,7 @@ export function detailsSection(stored) {
   const facts = Object.entries({
     Size: `${sizeText(item, stored.inside.length > 0)}${entry.kind === 'encrypted' ? ', encrypted' : ''}`,
     Modified: item.modified && formatTime(item.modified),
-    // Its own versions say when an item inside was saved.
+    // For an item inside a stored folder, the item's own version list shows when it was saved.
     Saved: !stored.inside.length && `${formatTime(entry.time)} on ${publisherName(entry)}`,
     'Read-only': refusal,
     CID: session.owner && h('code', {}, item.cid),

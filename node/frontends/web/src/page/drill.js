@@ -1,4 +1,4 @@
-// Two checks of the copies: the drill, and what would be lost if a machine died.
+// The restore test, and the forecast of what would be lost if a machine failed.
 import { actionButton } from './dialog.js';
 import { formatSize, formatTime, h, plural, post } from './node.js';
 import { awaited, longList, note, peerNames, redraw, showDialog } from './parts.js';
@@ -34,7 +34,7 @@ function drillReport(drill) {
 async function runDrill() {
   isRunning = true;
   redraw(result, [h('p', {}, 'Test-restoring files from the other machines …')]);
-  // The next snapshot has the result.
+  // The result arrives with the next status update.
   await post('drill').finally(() => { isRunning = false; });
 }
 

@@ -1,4 +1,4 @@
-// The dialogs that make a folder, rename and move.
+// The dialogs for creating a folder, renaming and moving.
 import { askName, notify, openDialog } from './dialog.js';
 import { typeIcon } from './file-types.js';
 import { errorText, get, h, itemsText, post, publisherName } from './node.js';
@@ -27,14 +27,16 @@ const targetOf = ({ entry, inside }) => [entry.target, ...inside].join('/');
 const targetIn = (parent, name) => (parent ? `${targetOf(parent)}/${name}` : name);
 
 /**
- * A target may include a version, which the edit makes stale. So undoing needs this reference.
+ * Returns a reference to `name` in `parent` that stays valid after an edit. Undo needs it, because `entry.target` may
+ * include a version number, which the edit makes stale.
  * @param {Parent} parent
  * @param {string} name
  */
 const laterIn = (parent, name) => (parent ? `${lastingReference(parent)}/${name}` : name);
 
 /**
- * Renaming to the name of a folder would move into that folder.
+ * Throws if `name` exists in `parent`. Renaming an item to the name of an existing folder would move it into that
+ * folder.
  * @param {Parent} parent
  * @param {string} name
  */
@@ -51,7 +53,8 @@ async function requireFree(parent, name) {
  */
 async function putBack(source, former) {
   await requireFree(parentOf(former), nameOf(former));
-  // A whole name has left its versions in the trash, if there is one. Moving it back would not bring them along.
+  // Moving a top-level item leaves its versions in the trash, if the trash is enabled. Moving it back would not recover
+  // them, so an unchanged item is restored from the trash instead.
   const isUnchangedName = !former.inside.length && (await browse(source, { limit: 0 })).cid === former.item.cid;
   if (isUnchangedName && (await get('ls-removed')).some(({ name }) => name === former.entry.name)) {
     const lines = await post('restore', { reference: former.entry.reference });
@@ -62,7 +65,7 @@ async function putBack(source, former) {
 }
 
 /**
- * A whole name cannot come back beside a namesake.
+ * Returns whether a move or rename can be undone. It cannot for a top-level item that shares its name with another.
  * @param {Stored} stored
  */
 const canPutBack = ({ entry, inside }) => inside.length > 0 || entry.target === entry.name;
@@ -92,7 +95,7 @@ export function rename(stored, done) {
 }
 
 /**
- * @param {{name: string, publisher: string, version: number}} line Of the catalogue.
+ * @param {{name: string, publisher: string, version: number}} line An entry of the catalogue.
  * @returns {Promise<Parent>}
  */
 async function openName({ name, publisher, version }) {
@@ -107,7 +110,7 @@ async function openName({ name, publisher, version }) {
 const titleOf = (folder) => (folder ? [folder.entry.name, ...folder.inside].join(' / ') : 'Files');
 
 /**
- * Returns an element in which the user walks to a folder that `moved` can go into.
+ * Returns a folder browser in which the user chooses a destination for `moved`.
  * @param {Stored[]} moved
  * @param {(folder: Parent) => void} onWalk
  */
@@ -124,7 +127,7 @@ function folderPicker(moved, onWalk) {
       onclick: () => Promise.resolve(open()).then(walk, (error) => failure.replaceChildren(errorText(error))),
     }, content);
     const above = folder?.inside.length ? { ...folder, inside: folder.inside.slice(0, -1) } : null;
-    // Nothing moves into or out of an encrypted name.
+    // Items cannot be moved into or out of an encrypted top-level folder.
     const up = folder && (above || moved[0].entry.kind !== 'encrypted') ? step(() => above, '‹ Up') : '';
     picker.replaceChildren(h('p', { role: 'status' }, 'To ', h('strong', {}, titleOf(folder))), up, steps, failure);
     picker.focus();
@@ -144,7 +147,7 @@ function folderPicker(moved, onWalk) {
 }
 
 /**
- * @param {Stored[]} moved Items of one folder, or one whole name.
+ * @param {Stored[]} moved Items of one folder, or a single top-level item.
  * @param {() => unknown} done
  */
 export function move(moved, done) {
@@ -157,7 +160,7 @@ export function move(moved, done) {
     notify(`Moved ${what} back.`, await request);
   };
   openDialog(`Move ${what}`, folderPicker(moved, (folder) => { chosen = folder; }), 'Move here', async () => {
-    // The final slash keeps this from being a rename if the folder has gone meanwhile.
+    // The trailing slash stops the move from becoming a rename if the destination folder has just been deleted.
     const destination = targetIn(chosen, '');
     if (!chosen || destination === targetIn(origin, '')) throw new Error('Choose a folder.');
     const lines = await post('mv', { sources: moved.map(targetOf), destination });

@@ -25,7 +25,7 @@ const NO_FOLDER = 'Open a folder to add files to it.';
 const section = /** @type {HTMLElement} */ (document.getElementById('entry'));
 
 export class EntryPage {
-  /** @type {FolderView | undefined} Set once its first items are shown. */
+  /** @type {FolderView | undefined} The folder's view, once its first items are shown. */
   shownFolder;
   /** @type {FolderView | undefined} */
   #folder;
@@ -69,9 +69,10 @@ export class EntryPage {
   }
 
   /**
-   * Shows the first or a new version.
+   * Renders the page, either for the first time or for a new version of the item.
    * @param {Stored} stored
-   * @param {{answer?: Browsed, error?: Error}} content A folder's first page, or why there is no content.
+   * @param {{answer?: Browsed, error?: Error}} content The first page of a folder's items, or the error that prevented
+   *   loading the content.
    */
   async show(stored, { answer, error }) {
     const { entry, item, refusal } = stored;
@@ -80,11 +81,11 @@ export class EntryPage {
     const isFolder = item.kind === 'directory' && !error;
     this.#stored = stored;
     section.toggleAttribute('data-editable', !refusal);
-    // A namesake that appears during an upload does not make this reference ambiguous.
+    // This reference stays unambiguous even if another folder with the same name appears during an upload.
     const into = [entry.reference, ...stored.inside].join('/');
     if (isFolder) setUploadTarget(refusal ? { refusal } : { into, title: nameOf(stored) });
     else setUploadTarget({ refusal: NO_FOLDER });
-    // The Add menu stays open while uploads make new versions.
+    // A folder's buttons are not rebuilt for each version, so that the Add menu stays open during uploads.
     if (!isFolder || !this.#folder || before?.refusal !== refusal) this.#showActions(stored);
     this.#banner.replaceChildren(versionBanner(entry) ?? '');
     this.#tabs.hidden = !isFolder;
@@ -95,7 +96,7 @@ export class EntryPage {
       return;
     }
     this.#folder = undefined;
-    // A change to another file must not restart a video.
+    // An unchanged file keeps its preview, so that a change to another file does not restart a playing video.
     const isSame = before?.item.cid === item.cid && !this.#preview.querySelector('.bad');
     if (error) this.showFailure(errorText(error));
     else if (!isSame) await this.#showFile(stored);
@@ -128,7 +129,8 @@ export class EntryPage {
   }
 
   /**
-   * A folder has tabs, because its list may be too long to scroll past. A file shows everything.
+   * Switches to a tab. Only folders have tabs, because their lists may be too long to scroll past. A file's page shows
+   * all sections at once.
    * @param {string} tab
    */
   #showTab(tab) {
@@ -144,7 +146,10 @@ export class EntryPage {
     this.#folder?.list.draw();
   }
 
-  /** Goes up a level, unless the user has moved on. An edit's event can close this page before its answer comes. */
+  /**
+   * Goes up one level, unless the user has already navigated away. The update event for an edit can close this page
+   * before the edit's response arrives.
+   */
   #leave() {
     const { path, query } = currentRoute();
     if (address(path, query) === address(this.#route.path, this.#route.query)) history.back();

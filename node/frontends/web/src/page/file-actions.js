@@ -1,4 +1,4 @@
-// The buttons for what can be done to stored files and folders. What the daemon would refuse gets none.
+// The action buttons for stored files and folders. Actions that the daemon would refuse are not offered.
 import { actionButton, notify } from './dialog.js';
 import { move, rename } from './edits.js';
 import { contentUrl, h, post } from './node.js';
@@ -11,12 +11,12 @@ import { removeEntry, removeInside } from './trash.js';
 /** @import { Stored } from './stored.js' */
 
 /**
- * @param {string | null} reference A folder. Without one, `names` are whole references.
- * @param {string[]} names None stands for all.
+ * @param {string | null} reference The folder that contains `names`. If null, `names` are full references.
+ * @param {string[]} names The items to include. An empty list includes everything.
  */
 export async function downloadZip(reference, names) {
   const [{ url }] = await post('zip', { reference, names });
-  // Navigating there would interrupt uploads and live updates.
+  // Navigating to the URL would interrupt uploads and live updates, so a download link is clicked instead.
   h('a', { href: url, download: true }).click();
 }
 
@@ -45,14 +45,14 @@ export function pinAction({ entry, inside }) {
 }
 
 /**
- * @param {Stored[]} chosen Items of one folder, or one whole name.
- * @param {() => unknown} done Called when they are no longer where they were.
+ * @param {Stored[]} chosen Items of one folder, or a single top-level item.
+ * @param {() => unknown} done Called after the items have been renamed, moved or removed.
  * @returns {Actions}
  */
 export function editActions(chosen, done) {
   const [{ entry, inside, refusal }] = chosen;
   const isWhole = inside.length === 0;
-  // Under another name, the folder would be out of this login's sight.
+  // A limited login cannot edit a top-level folder, because it would lose access to the folder under another name.
   if (readOnly || (isWhole && !seesAll)) return [];
   const remove = async () => {
     await (isWhole ? removeEntry(entry) : removeInside(entry, inside.slice(0, -1), chosen.map(nameOf)));

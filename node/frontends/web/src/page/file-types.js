@@ -1,4 +1,4 @@
-// The type of a file by its name, and the icon for each type.
+// Determines a file's type from its name, and provides the icon for each type.
 import { formatSize, h } from './node.js';
 
 const EXTENSIONS = {
@@ -51,7 +51,8 @@ export function typeIcon(file) {
 }
 
 /**
- * A folder inside a stored one is measured with its listings, which needs no walk. So its size is an upper bound.
+ * Formats an item's size. A subfolder's size is an upper bound, marked with `~`: to avoid walking the tree, it includes
+ * the size of the directory listings.
  * @param {{kind: string, size: number}} item
  * @param {boolean} [isInside]
  */

@@ -1,4 +1,4 @@
-// Asks a new machine which folders to sync: those of the network, and those in the home folder.
+// The first-run question about which folders to sync. It offers the network's folders and those in the home folder.
 import { formatSize, get, h } from './node.js';
 import { note } from './parts.js';
 import { answer, question, textField } from './questions.js';
@@ -6,7 +6,7 @@ import { childPath, startSync } from './sync-start.js';
 
 /** @import { FirstRunFacts } from './first-run.js' */
 /** @typedef {{ path: string, folders: string[] }} Home */
-/** @typedef {'sent' | 'fetched' | 'merged' | 'taken'} Course What becomes of a folder that is ticked. */
+/** @typedef {'sent' | 'fetched' | 'merged' | 'taken'} Course What will happen to a folder if it is ticked. */
 
 /**
  * @typedef {object} Offer
@@ -14,10 +14,12 @@ import { childPath, startSync } from './sync-start.js';
  * @property {HTMLInputElement} box
  * @property {HTMLElement} element
  * @property {number} storedBytes
- * @property {{ bytes: number, is_whole: boolean }} [local] Measured once it is ticked.
+ * @property {{ bytes: number, is_whole: boolean }} [local] The size of the local folder, measured once it is ticked.
  */
 
-/** These have the settings of programs, or would lead out of the home folder. */
+/**
+ * Matches names that are not offered: folders of program settings, and paths that would lead out of the home folder.
+ */
 const NOT_OFFERED = /^\.|[/\\]|^(AppData|Library|snap)$/;
 
 export class FolderQuestion {
@@ -36,7 +38,7 @@ export class FolderQuestion {
   }
 
   /**
-   * Follows the network, whose first machine may still be saving its folders.
+   * Updates the offered folders. They can change, because the network's first machine may still be saving its folders.
    * @param {FirstRunFacts} facts
    */
   show({ folders, backups }) {
@@ -46,7 +48,7 @@ export class FolderQuestion {
       if (Object.hasOwn(folders, name)) course = this.#home.folders.includes(name) ? 'merged' : 'fetched';
       const known = this.#offers.get(name);
       if (known?.course === course || known?.box.disabled) continue;
-      // A tick was for the words beside it, so a new course has none.
+      // The user's tick agreed to the old explanation, so an offer whose outcome has changed starts unticked.
       const offer = this.#offer(name, course, Number(folders[name]) || 0);
       if (known) known.element.replaceWith(offer.element);
       else this.#list.append(offer.element);
@@ -77,7 +79,9 @@ export class FolderQuestion {
     return offer;
   }
 
-  /** Adds up what the ticked folders bring to this disk, and what they have on it. */
+  /**
+   * Returns the total bytes that the ticked folders will download, and the total that they already have on this disk.
+   */
   ticked() {
     const offers = [...this.#offers.values()].filter(({ box }) => box.checked);
     return {
@@ -95,7 +99,7 @@ export class FolderQuestion {
     for (const [name, { box, course }] of this.#offers) {
       if (!box.checked || box.disabled) continue;
       const request = { path: childPath(this.#home.path, name), name, two_way: true, yes: course === 'merged' };
-      // From here on, taking its tick away would stop nothing.
+      // The box is disabled, because unticking it would no longer stop the sync.
       box.disabled = true;
       await startSync(request).catch((error) => {
         box.disabled = false;

@@ -1,4 +1,4 @@
-// The first screen of a new machine: a new network, or a code? No daemon runs yet.
+// The first setup screen, which asks whether to create a network or join one with a code. No daemon is running yet.
 import { byId, get, h, post } from './node.js';
 import { note } from './parts.js';
 import { answer, question, screenOf, textField, untilStarted } from './questions.js';
@@ -14,7 +14,7 @@ const onchange = () => {
   codeField.hidden = !join.checked;
   code.required = join.checked;
 };
-// Neither is the default: two networks cannot be merged with a click.
+// Neither option is preselected, because a wrong choice creates two networks that cannot easily be merged.
 const found = h('input', { type: 'radio', name: 'network', value: 'new', required: true, onchange });
 const join = h('input', { type: 'radio', name: 'network', value: 'join', onchange });
 const atLogin = h('input', { type: 'checkbox', name: 'login', checked: canStart, disabled: !canStart });
@@ -45,7 +45,7 @@ async function choose() {
 }
 
 byId('main')?.append(screenOf('Welcome', content, 'Continue', async () => {
-  // Another tab, or a command, may have answered already.
+  // The question may already have been answered in another tab or on the command line.
   if (!await isRunning()) await choose();
   location.reload();
 }));

@@ -1,4 +1,5 @@
-// The second screen of a new machine: its recovery code, its copies and its folders. It covers the dashboard.
+// The second setup screen, shown over the dashboard: the recovery code, whether to keep copies, and which folders to
+// sync.
 import { actionButton, openDialog } from './dialog.js';
 import { FolderQuestion } from './first-folders.js';
 import { copyButton } from './links.js';
@@ -21,13 +22,15 @@ import { answer, pause, question, screenOf, textField, untilStarted } from './qu
  * @property {number} free_bytes
  */
 
-/** Machines of one home meet sooner. */
+/**
+ * How long to wait before reporting that no machine has answered. Machines in the same home connect sooner than this.
+ */
 const MEETING_MS = 5000;
 
 /** @returns {Promise<FirstRunFacts>} */
 const loadFacts = async () => (await get('first-run'))[0];
 
-/** @param {HTMLElement} [screen] None uncovers the dashboard. */
+/** @param {HTMLElement} [screen] The screen to show. If omitted, the dashboard is shown. */
 function show(screen) {
   document.querySelector('.first-run')?.remove();
   document.body.toggleAttribute('data-first-run', Boolean(screen));
@@ -54,7 +57,7 @@ function unansweredScreen(cause, skip) {
   });
 }
 
-/** Returns the facts once the network's folders are known, or nothing if the questions are finished or put off. */
+/** Returns the first-run facts once the network's folders are known, or null if setup is finished or postponed. */
 async function meetOthers() {
   let isSkipped = false;
   const cause = h('p', { class: 'warning' });
@@ -62,7 +65,7 @@ async function meetOthers() {
   const timer = setTimeout(() => show(unansweredScreen(cause, () => { isSkipped = true; })), MEETING_MS);
   try {
     for (;;) {
-      // Another code restarts the daemon.
+      // Entering another join code restarts the daemon, so errors other than `not_found` are retried.
       const facts = await loadFacts().catch((error) => (error.kind === 'not_found' ? null : undefined));
       if (facts === null || isSkipped) return null;
       if (facts?.founded || facts?.has_met) return facts;
@@ -113,11 +116,11 @@ async function takeRole(role) {
   await untilStarted(async () => (await loadFacts()).role === role);
 }
 
-/** Takes back a network that was started by mistake. */
+/** Leaves a network that was created by mistake, and joins an existing one. */
 function joinInstead() {
   const code = textField({ name: 'code', required: true });
   openDialog('Join with a code', h('label', { class: 'labelled' }, 'Code', code), 'Join', async () => {
-    // It keeps no copies of that network before it is asked.
+    // The machine becomes light first, so that it stores no copies for the other network until the user agrees.
     await takeRole('light');
     await post('first-run/join', { code: code.value });
     await untilStarted(async () => !(await loadFacts()).founded);
@@ -126,7 +129,7 @@ function joinInstead() {
 }
 
 /**
- * Says what the present answers take on this disk.
+ * Returns a note on how much disk space the current choices will use.
  * @param {FirstRunFacts} facts
  * @param {ReturnType<FolderQuestion['ticked']>} ticked
  * @param {boolean} keepsCopies
@@ -153,12 +156,12 @@ export async function askFirstRun() {
   const recovery = facts.recovery_code && recoveryQuestion(facts.recovery_code, isSaved);
   // A daemon that was started without a code has created a network without asking.
   const hasJustChosen = sessionStorage.getItem('network') === 'new';
-  // After a wrong choice, reloading the page offers the way back.
+  // Clearing the flag lets a user who chose wrongly reload the page to get the "Join it instead" button.
   sessionStorage.removeItem('network');
   const wayBack = h('p', {}, 'Does another machine have p2p-node? ', actionButton('Join it instead', joinInstead));
   const content = [wayBack, recovery, copiesQuestion(facts, keeps), folders.element, room];
   show(screenOf('Set up this machine', content, 'Done', async () => {
-    // The role comes first, because its restart would interrupt a first sync.
+    // The role is set first, because changing it restarts the daemon, which would interrupt a first sync.
     await takeRole(keeps.checked ? 'full' : 'light');
     await folders.start();
     await post('first-run/finish', { remove_recovery_code: isSaved.checked });

@@ -1,4 +1,4 @@
-// The content of the open folder: loads it in the chosen order, and follows its new versions.
+// Shows the contents of the open folder in the chosen order, and reloads them when the folder has a new version.
 import { TYPING_PAUSE_MS, searchDeep } from './deep-search.js';
 import { actionButton } from './dialog.js';
 import { downloadAction, downloadZip, editActions, shareAction } from './file-actions.js';
@@ -19,7 +19,7 @@ import { showViewer } from './viewer.js';
 /** @typedef {Browsed & {videos: number, install: string[], months: MonthRun[]}} FolderPage */
 /** @typedef {{path: string[], query: string}} Route */
 
-/** Pause before asking again while the daemon reads when pictures were taken. */
+/** The polling interval while the daemon is still reading the dates on which pictures were taken. */
 const DATING_PAUSE_MS = 500;
 
 /**
@@ -44,7 +44,7 @@ export class FolderView {
   /**
    * @param {Route} route
    * @param {Stored} folder
-   * @param {AbortSignal} signal Ends the view.
+   * @param {AbortSignal} signal Aborted when the view closes.
    */
   constructor(route, folder, signal) {
     this.folder = folder;
@@ -70,7 +70,7 @@ export class FolderView {
 
   /**
    * @param {Stored} folder
-   * @param {Browsed} [answer] To the present `firstPageQuery`.
+   * @param {Browsed} [answer] The response to the current `firstPageQuery`, if it has already been fetched.
    */
   async show(folder, answer) {
     this.folder = folder;
@@ -94,7 +94,7 @@ export class FolderView {
   }
 
   /**
-   * Returns the position of a name in the present order, or -1.
+   * Returns the index of a name in the current sort order, or -1.
    * @param {string} name
    */
   async indexOf(name) {
@@ -122,14 +122,15 @@ export class FolderView {
   }
 
   /**
-   * Returns whether the order has changed. A folder that is being looked at stays as it is.
+   * Chooses the layout and sort order from the folder's contents, and returns whether the order changed. A folder whose
+   * items are already displayed keeps its layout.
    * @param {FolderPage} answer
    */
   #chooseLayout({ pictures, videos, total }) {
     const place = this.#place;
     if (place.isChosen || place.search || this.list.items.total) return false;
     const before = place.sort;
-    // Without pictures beside them, videos are films, which are known by their names.
+    // A folder with videos but no pictures is shown as a list, because films are recognised by their names.
     place.layout = pictures && pictures + videos > total / 2 ? 'grid' : 'rows';
     place.sort = place.layout === 'grid' ? 'taken' : 'name';
     place.descending = place.layout === 'grid';
@@ -150,7 +151,7 @@ export class FolderView {
     const items = new Items(answer.total,
       async (offset, limit) => itemsOf(await browse(reference, { ...query, offset, limit })), itemsOf(answer));
     items.months = answer.months;
-    // What is on the screen is replaced in one step.
+    // The visible range is loaded before rendering, so that the screen is updated in one step.
     await items.load(this.list.range.start, this.list.range.end, signal);
     signal.throwIfAborted();
     this.isAlbum = answer.pictures + answer.videos === answer.total;
@@ -207,8 +208,8 @@ export class FolderView {
 
   /**
    * @param {Child} item
-   * @param {string[]} path Below this folder.
-   * @returns {Item[]} None for a direct child, which is listed already.
+   * @param {string[]} path The item's path relative to this folder.
+   * @returns {Item[]} Empty for a direct child, which is already listed.
    */
   #deeperItem(item, path) {
     if (path.length < 2) return [];

@@ -1,4 +1,4 @@
-// Gives a dead machine up, without a new key.
+// The dialog for forgetting a dead machine, which does not change the network key.
 import { actionButton, notify, openDialog } from './dialog.js';
 import { h, machineName, post } from './node.js';
 

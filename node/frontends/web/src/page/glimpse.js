@@ -1,4 +1,4 @@
-// Small previews of the sides of a conflict, which show where they differ.
+// Small previews of the versions in a conflict, which highlight where they differ.
 import { differingLines } from './line-diff.js';
 import { contentUrl, h } from './node.js';
 import { note } from './parts.js';
@@ -6,7 +6,7 @@ import { note } from './parts.js';
 /** @typedef {{ reference: string, item: import('./reports.js').Item }} Content */
 
 const TEXT_BYTES = 256 * 1024;
-/** Equal lines that are shown around a difference. */
+/** The number of unchanged lines shown before and after a difference. */
 const CONTEXT_LINES = 2;
 const MAX_LINES = 300;
 
@@ -30,7 +30,7 @@ async function linesOf({ reference, item }) {
  */
 function excerpt(lines, others) {
   const differs = differingLines(lines, others);
-  // Where this text only lacks lines, it has none to mark, and the place is shown all the same.
+  // If this text only lacks lines, it has none to highlight, so the place of the first difference is always shown.
   const parting = lines.findIndex((line, index) => line !== others[index]);
   const anchor = parting < 0 ? lines.length : parting;
   const isShown = (/** @type {number} */ index) => Math.abs(index - anchor) <= CONTEXT_LINES
@@ -52,7 +52,7 @@ function picture({ reference, item }) {
 }
 
 /**
- * Returns a preview of each side. The first is compared with the second, and every other with the first.
+ * Returns a preview of each version. The first is compared with the second, and all others with the first.
  * @param {Content[]} sides
  * @returns {Promise<HTMLElement[]>}
  */

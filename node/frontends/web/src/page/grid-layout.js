@@ -1,7 +1,11 @@
-// Where the cells of a list or grid lie, if each month begins a new line below its heading. Lengths are in pixels.
+// Computes the cell positions of a list or grid, where each month starts a new row below its heading. Lengths are in
+// pixels.
 
 /** @import { MonthRun } from './items.js' */
-/** @typedef {MonthRun & {start: number, top: number}} Section `start` and `top` are those of its first cell. */
+/**
+ * `start` and `top` are the index and vertical position of the section's first cell.
+ * @typedef {MonthRun & {start: number, top: number}} Section
+ */
 
 export class GridLayout {
   /** @type {Section[]} */
@@ -10,7 +14,7 @@ export class GridLayout {
 
   /**
    * @param {number} total
-   * @param {MonthRun[]} months Any further cells follow them without a heading.
+   * @param {MonthRun[]} months Cells beyond these months follow without a heading.
    * @param {{columns: number, cellHeight: number, headingHeight: number}} sizes
    */
   constructor(total, months, { columns, cellHeight, headingHeight }) {
@@ -34,7 +38,7 @@ export class GridLayout {
   }
 
   /**
-   * Returns the indices in the line at a height, or else in the one above it. The end is exclusive.
+   * Returns the index range of the row at `height`, or of the row above if there is none. The end is exclusive.
    * @param {number} height
    */
   lineAt(height) {
@@ -45,7 +49,8 @@ export class GridLayout {
   }
 
   /**
-   * Returns the cell some lines below another, or above it. The last line of a month may be short.
+   * Returns the index of the cell `lines` rows below `index`, or above it if `lines` is negative. The last row of a
+   * month may be short, in which case its last cell is used.
    * @param {number} index
    * @param {number} lines
    */

@@ -1,4 +1,4 @@
-// Hides a folder from Photos with a `.nomedia` file, which reaches all machines and which Android obeys too.
+// Hides a folder from Photos by adding a `.nomedia` file, which syncs to all machines and which Android also honours.
 import { actionButton, notify } from './dialog.js';
 import { h, post } from './node.js';
 import { showDialog } from './parts.js';

@@ -1,4 +1,4 @@
-// A file's past, and the versions of a folder with what each changed.
+// The Versions section: the history of a file, or the versions of a folder with the changes in each.
 import { changeSummary, changeWord, countsText } from './changes.js';
 import { contentUrl, formatSize, formatTime, get, h, publisherName } from './node.js';
 import { awaited, capitalized, longList, note, record } from './parts.js';
@@ -26,7 +26,7 @@ const FIRST_ROWS = 5;
 function folderChanges({ entry, inside, lines }, line) {
   if (line.removed || line.change === 'added') return null;
   const heads = entry.heads.map((head) => exactReference(head));
-  // No version continues a head.
+  // The comparison skips heads, because a head cannot be the predecessor of another version.
   const older = lines.slice(lines.indexOf(line) + 1)
     .find((other) => !other.removed && !heads.includes(exactReference(other)));
   const counts = entry.versions.find((other) => exactReference(other) === exactReference(line))?.changes;
@@ -91,7 +91,7 @@ export function historySection(entry, inside, item) {
   if (!entry.versions.length) return h('div');
   const isFolder = item.kind === 'directory';
   const load = async () => {
-    // The entry's own versions lack the counts of their changes.
+    // `entry.versions` lacks the change counts, so a folder's history is fetched again in full.
     const versions = isFolder ? await get('history', { reference: entry.reference }) : entry.versions;
     const past = { entry: { ...entry, versions }, inside, isFolder };
     if (!inside.length) return versionList({ ...past, lines: versions, refusal: null });
@@ -99,7 +99,7 @@ export function historySection(entry, inside, item) {
     const [lines, refusal] = await Promise.all([get('history', { reference }), pathRefusal(entry)]);
     return versionList({ ...past, lines, refusal });
   };
-  // A folder's tab has the same title.
+  // For a folder the heading is visually hidden, because its tab has the same title.
   const title = h('h3', { class: isFolder && 'visually-hidden' }, 'Versions');
   return h('div', { id: 'versions' }, title, awaited(load()));
 }

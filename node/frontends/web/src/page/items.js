@@ -1,13 +1,13 @@
-// The items of a list in one order, which are fetched in pages as they are needed.
+// The items of a sorted list, which are fetched page by page on demand.
 
-/** More than a screen holds. The daemon reads a chunk for each entry's date, so a small page comes sooner. */
+/** Items per page: more than fit on a screen, but few, because the daemon reads a chunk to get each entry's date. */
 export const PAGE_ITEMS = 100;
-/** The daemon answers with 1,000 entries at most. */
+/** The daemon returns at most 1,000 entries per request. */
 const PAGES_PER_REQUEST = 10;
 
 /**
  * @typedef {object} Item
- * @property {string} key Tells it from the others in its list, also across versions.
+ * @property {string} key Identifies the item within its list, and stays the same across versions.
  * @property {string} name
  * @property {string} kind
  * @property {string} cid
@@ -23,16 +23,19 @@ const PAGES_PER_REQUEST = 10;
  * @property {number | null} [seconds] The length of a video.
  * @property {string | null} [motion] The name of a Live Photo's video.
  * @property {boolean} [inViewer] Whether it opens in the viewer.
- * @property {boolean} [isInside] It is in the open folder.
- * @property {boolean} [isDeeper] It is in a folder further down. It cannot be selected.
+ * @property {boolean} [isInside] Whether it is a direct child of the open folder.
+ * @property {boolean} [isDeeper] Whether it is in a subfolder, in which case it cannot be selected.
  */
 
-/** @typedef {{month: string | null, count: number}} MonthRun Neighbours of one month, which is written `2026-05`. */
+/**
+ * Consecutive items from one month, which has the format `2026-05`.
+ * @typedef {{month: string | null, count: number}} MonthRun
+ */
 
 export class Items {
-  /** @type {MonthRun[]} From the first item on. None unless they are in the order taken. */
+  /** @type {MonthRun[]} The months in list order. Empty unless the items are sorted by date taken. */
   months = [];
-  /** @type {Item[]} Sparse. */
+  /** @type {Item[]} A sparse array of the items that have been fetched. */
   #known = [];
   /** @type {Map<number, Promise<void>>} Requests by page number. */
   #requests = new Map();
@@ -41,12 +44,12 @@ export class Items {
   /**
    * @param {number} count
    * @param {(offset: number, limit: number) => Item[] | Promise<Item[]>} fetchItems
-   * @param {Item[]} first Whole pages from the start.
+   * @param {Item[]} first The items of the first pages, which must be complete pages.
    */
   constructor(count, fetchItems, first) {
-    /** Number of items without the deeper ones. */
+    /** The number of items, excluding `deeper`. */
     this.count = count;
-    /** @type {Item[]} Search results that follow them. */
+    /** @type {Item[]} Search results from subfolders, which are listed after the other items. */
     this.deeper = [];
     this.#fetchItems = fetchItems;
     this.#known = first;
@@ -56,7 +59,7 @@ export class Items {
     return this.count + this.deeper.length;
   }
 
-  /** The items that have arrived, in order. */
+  /** The items that have been fetched, in order. */
   get loaded() {
     return Object.values(this.#known);
   }
@@ -70,7 +73,7 @@ export class Items {
   }
 
   /**
-   * Returns -1 for an item that has not arrived.
+   * Returns the index of the item with this key, or -1 if it has not been fetched.
    * @param {string} key
    */
   indexOf(key) {
@@ -78,7 +81,7 @@ export class Items {
   }
 
   /**
-   * Fetches what is missing of a range, and returns the range without deeper items.
+   * Fetches the missing items of a range, and returns the range's items, excluding `deeper`.
    * @param {number} start
    * @param {number} end Exclusive.
    * @param {AbortSignal} [signal]

@@ -1,10 +1,13 @@
 // Finds the lines in which two texts differ, by their longest common subsequence.
 
-/** Bounds time and memory (8 MB). Beyond it, a line counts as common if the other text has it anywhere. */
+/**
+ * Limits the table's size, to bound time and memory (8 MB). For larger inputs, a line counts as common if it occurs
+ * anywhere in the other text.
+ */
 const MAX_CELLS = 4_000_000;
 
 /**
- * Returns for each of `lines` whether `others` lacks it at that place.
+ * Returns, for each element of `lines`, whether it is missing from the corresponding position in `others`.
  * @param {string[]} lines
  * @param {string[]} others
  * @returns {boolean[]}

@@ -1,4 +1,4 @@
-// The links that friends can open: listing, copying and stopping them.
+// The Links view, which lists, copies and revokes share links.
 import { actionButton, notify, openDialog } from './dialog.js';
 import { byId, formatTime, get, h, post } from './node.js';
 import { blankState, longList, note, record, reloader } from './parts.js';
@@ -12,7 +12,8 @@ byId('links')?.append(view);
 /**
  * Returns a button that copies `text`.
  * @param {string} text
- * @param {() => void} select Selects the text on the page, for a page on plain HTTP, which has no clipboard API.
+ * @param {() => void} select Selects the text on the page. This is the fallback for plain HTTP, which has no clipboard
+ *   API.
  * @returns {HTMLElement}
  */
 export function copyButton(text, select) {
@@ -41,7 +42,7 @@ export function copyField(url, label = 'Link') {
 
 /** @param {Link} link */
 function linkRow({ id, url, ref, until, warnings }) {
-  // A machine's id tells namesakes apart, and means nothing to a reader.
+  // Strips the peer id, which only distinguishes items with the same name and means nothing to the user.
   const title = ref.replace(/^12D3KooW\w{44}\//, '');
   const effect = `The link to ${title} will stop working on all machines. This cannot be undone.`;
   const stop = () => openDialog('Stop sharing?', h('p', {}, effect), 'Stop sharing', async () => {

@@ -24,18 +24,18 @@ const ORDERS = [
  * @typedef {object} ListingOptions
  * @property {Place} place
  * @property {string} searchLabel
- * @property {() => void} onChange The search or the order in `place` has changed.
+ * @property {() => void} onChange Called when the search or the sort order in `place` has changed.
  * @property {(items: Item[]) => Actions} selectionActions
  * @property {(item: Item) => Actions | Promise<Actions>} menuActions
- * @property {(item: Item) => HTMLElement} [stateOf] Stands below a row's name.
- * @property {AbortSignal} [signal] Ends the listing.
+ * @property {(item: Item) => HTMLElement} [stateOf] Returns an element to show below a row's name.
+ * @property {AbortSignal} [signal] Aborted when the listing closes.
  */
 
 export class Listing {
   hasPictures = false;
   /** @type {HTMLElement} */
   count = h('p', { class: 'tally', role: 'status' });
-  /** @type {HTMLElement} Stands above the items. */
+  /** @type {HTMLElement} A container for hints, shown above the items. */
   advice = h('div');
   #blank = h('div', { class: 'blank', hidden: true });
   #period = h('strong', { class: 'period' });
@@ -100,7 +100,7 @@ export class Listing {
     update(this.count, [summary]);
     this.list.show(items);
     this.selection.revise();
-    // Last, because a hidden list does not drop its cells.
+    // The sheet is hidden last, because a hidden list is not redrawn and would keep its old cells.
     this.#sheet.hidden = !items.total;
   }
 
@@ -124,7 +124,7 @@ export class Listing {
     return row(item, menuButton(`Actions for ${item.name}`, () => menuActions(item)), stateOf?.(item));
   }
 
-  /** @param {Item[]} items Those on the screen. */
+  /** @param {Item[]} items The items on the screen. */
   #showPeriod(items) {
     if (this.#options.place.layout === 'grid') update(this.#period, [periodOf(items)]);
   }
@@ -147,7 +147,7 @@ export class Listing {
 
   /** @param {Partial<Place>} change */
   #arrange(change) {
-    // A tile may stand for two rows.
+    // Changing the layout clears the selection, because a Live Photo is one tile but two rows.
     if (change.layout) this.selection.clear();
     Object.assign(this.#options.place, change, { isChosen: true, scrollTop: 0, active: 0 });
     this.#sheet.dataset.layout = this.#options.place.layout;

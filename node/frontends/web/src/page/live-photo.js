@@ -1,4 +1,4 @@
-// A Live Photo is one tile and two files. What is done to the tile is done to both.
+// Handles Live Photos, which are shown as one tile but consist of two files. Actions on the tile apply to both files.
 import { actionButton } from './dialog.js';
 import { downloadZip } from './file-actions.js';
 import { exactReference, nameOf } from './stored.js';
@@ -7,7 +7,7 @@ import { exactReference, nameOf } from './stored.js';
 /** @import { Stored } from './stored.js' */
 
 /**
- * Returns the files that a tile stands for. Of the video, only the path is known.
+ * Returns the files that a tile represents. For the video, only the path is valid: its CID and size are placeholders.
  * @param {Stored & {item: Pick<Item, 'motion'>}} stored
  * @returns {Stored[]}
  */
@@ -26,7 +26,7 @@ export function downloadBothAction(stored) {
 }
 
 /**
- * Returns the address of the video, which lies beside the picture.
+ * Returns the URL of a Live Photo's video, which is in the same folder as the picture.
  * @param {Item} item
  */
 export const motionUrl = ({ motion, original = '' }) => original.replace(/[^/]*$/, encodeURIComponent(motion ?? ''));

@@ -1,10 +1,13 @@
-// Asks what a new login is called, and what it may do.
+// The form that asks for a new login's name and permissions.
 import { openDialog } from './dialog.js';
 import { formatSize, get, h } from './node.js';
 
 /** @import { Scope } from './permissions.js' */
 
-/** More than a person chooses from. The command line takes any name. */
+/**
+ * The maximum number of folders that the form lists, which is more than a person would browse. The command line accepts
+ * any name.
+ */
 const MAX_OFFERED = 500;
 
 /** @param {Scope} scope */
@@ -26,7 +29,10 @@ export async function offeredFolders() {
   return [...new Set(folders.map(({ name }) => name))].sort((a, b) => a.localeCompare(b)).slice(0, MAX_OFFERED);
 }
 
-/** Returns the boxes for what a login may do in its folders. A reader has no use for what was deleted. */
+/**
+ * Returns the checkboxes for a login's permissions. Ticking read-only also hides earlier versions and the trash, which
+ * a read-only user does not need.
+ */
 export function rightsChoices() {
   const current = h('input', { type: 'checkbox' });
   const reading = h('input', { type: 'checkbox', onchange: () => { current.checked = reading.checked; } });
@@ -38,7 +44,8 @@ export function rightsChoices() {
 
 /**
  * @param {{ title: string, verb: string, needsName: boolean }} wording
- * @param {(login: Scope & { label?: string }) => Promise<() => void>} make Returns what shows its result.
+ * @param {(login: Scope & { label?: string }) => Promise<() => void>} make Creates the login, and returns a function
+ *   that shows the result.
  */
 export async function askLogin({ title, verb, needsName }, make) {
   const names = await offeredFolders();
@@ -55,10 +62,10 @@ export async function askLogin({ title, verb, needsName }, make) {
   ];
   openDialog(title, content, verb, async () => {
     const only = limited.checked ? boxes.filter(({ checked }) => checked).map(({ value }) => value) : [];
-    // To the daemon, no folder means all of them.
+    // The daemon treats an empty list as access to all folders.
     if (limited.checked && !only.length) throw new Error('Choose at least one folder.');
     const show = await make({ label: label.value || undefined, only, ...rights.chosen() });
-    // Closed first, so that the next dialog returns the focus to the page.
+    // This dialog is closed first, so that the next dialog returns the focus to the page when it closes.
     label.closest('dialog').close();
     show();
   });

@@ -1,4 +1,5 @@
-// Building blocks of the views beside the files: rows, long lists, and parts that load themselves.
+// Shared UI components for the views other than Files: rows, long lists, and elements that load their content
+// asynchronously.
 import { errorText, h, machineName, update } from './node.js';
 
 /** @typedef {Node | string | null} Child */
@@ -9,7 +10,7 @@ export const capitalized = (text) => text.charAt(0).toUpperCase() + text.slice(1
 /** @param {import('./reports.js').Peer[]} peers */
 export const peerNames = (peers) => peers.map((peer) => machineName(peer.peer_id, peer.label)).join(', ');
 
-/** @param {string} text A message of the daemon, with commands in backticks. */
+/** @param {string} text A message from the daemon, with commands in backticks. */
 export const withCode = (text) => text.split('`').map((part, index) => (index % 2 ? h('code', {}, part) : part));
 
 /** @param {...(Child | Child[])} content */
@@ -22,7 +23,8 @@ export const note = (...content) => h('div', { class: 'record-note' }, ...conten
 export const blankState = (title, text) => h('div', { class: 'blank' }, h('strong', {}, title), h('p', {}, text));
 
 /**
- * Returns a row for a list of class `records`. `key` says what its buttons act on, since `update` sees no listeners.
+ * Returns a row for a list of class `records`. `key` identifies what the row's buttons act on. `update` does not
+ * compare event listeners, so it would otherwise keep a row that looks the same but acts on something else.
  * @param {{ key?: string, symbol?: Child | Child[], text: Child[], actions?: Child[], attention?: boolean }} row
  * @returns {HTMLElement}
  */
@@ -33,11 +35,12 @@ export function record({ key, symbol, text, actions = [], attention }) {
 }
 
 /**
- * Returns a list that makes its rows only as they are asked for.
+ * Returns a list that renders its first rows, and more each time the user presses "Show more".
  * @template T
  * @param {T[]} items
  * @param {(item: T) => HTMLElement} row
- * @param {{ shown: number }} extent Updated, so that a list which replaces this one can be as long.
+ * @param {{ shown: number }} extent The number of rows shown. It is updated in place, so that a redrawn list keeps its
+ *   length.
  * @returns {HTMLElement}
  */
 export function longList(items, row, extent, style = 'records') {
@@ -61,7 +64,7 @@ export function longList(items, row, extent, style = 'records') {
 }
 
 /**
- * Like `update`, but a focused button hands the focus to the one that takes its place.
+ * Like `update`, but if a focused button is replaced, the focus moves to the button at the same position.
  * @param {Element} element
  * @param {Child[]} children
  */
@@ -70,12 +73,12 @@ export function redraw(element, children) {
   const before = buttons();
   const place = before.findIndex((button) => button === document.activeElement);
   update(element, children.filter(Boolean));
-  // With more or fewer buttons, that place may have one that does something else.
+  // If the number of buttons has changed, the button at that position may do something else, so it is not focused.
   if (place >= 0 && buttons().length === before.length) buttons()[place]?.focus({ preventScroll: true });
 }
 
 /**
- * Returns an element that shows `content` when that has arrived, or its error.
+ * Returns an element that shows a loading message, and then the result or error of `content`.
  * @param {Promise<Child[]>} content
  * @returns {HTMLElement}
  */
@@ -86,7 +89,7 @@ export function awaited(content, waiting = 'Loading …') {
 }
 
 /**
- * Returns a function that fills `element` anew. However often it is called during a load, one more load follows.
+ * Returns a function that reloads the content of `element`. Calls during a load are coalesced into one more load.
  * @param {HTMLElement} element
  * @param {() => Promise<Child[]>} load
  */
@@ -110,7 +113,7 @@ export function reloader(element, load) {
 }
 
 /**
- * Opens a dialog that asks for no decision.
+ * Opens an informational dialog, which has only a Close button.
  * @param {string} title
  * @param {...Child} content
  * @returns {HTMLDialogElement}

@@ -1,4 +1,4 @@
-// What this browser's login may do, so that the page offers nothing that would be refused.
+// The permissions of this browser's login, which the page uses to hide actions that would be refused.
 import { get } from './node.js';
 
 /**
@@ -15,11 +15,13 @@ import { get } from './node.js';
 /** @type {{ local?: boolean, on_machine?: boolean, owner?: boolean, first_run?: boolean, login?: Login }} */
 export const session = await get('session').then(([line]) => line, () => ({}));
 
-/** Whether it sees earlier versions and the trash. */
+/** Whether this login can see earlier versions and the trash. */
 export const seesPast = !session.login?.current_only;
 
-/** A limited login reads by name, never by CID, and sees nothing of the machines. */
+/**
+ * Whether this login can see everything. A limited login reads only by name, never by CID, and cannot see the machines.
+ */
 export const seesAll = !session.login?.only.length && seesPast && !session.login?.quota;
 
-/** Why this login changes nothing, if so. */
+/** The reason why this login cannot make changes, or null if it can. */
 export const readOnly = session.login?.read_only ? 'This login is read-only.' : null;

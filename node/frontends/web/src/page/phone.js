@@ -1,4 +1,4 @@
-// Gives a device a login by a QR code, or a WebDAV password, and lists and ends those.
+// Creates logins for devices, either by QR code or as a WebDAV password, and lists and revokes them.
 import { addDevice } from './add-device.js';
 import { actionButton, notify, openDialog } from './dialog.js';
 import { copyField } from './links.js';
@@ -35,7 +35,7 @@ async function makeCode(asked) {
 /**
  * @param {{ url: string, qr: string, until: string, warnings?: string[] }} code
  * @param {Scope} asked
- * @param {Set<string>} known The ids of the logins before it.
+ * @param {Set<string>} known The ids of the logins that existed before this code was created.
  */
 function showCode(code, asked, known) {
   const content = h('div', { 'aria-live': 'polite' },
@@ -82,7 +82,7 @@ export function askToLogOut({ id, label, kind }) {
   openDialog(`Log out ${label}?`, h('p', {}, effect), 'Log out', async () => {
     const ending = post('login-end', { id });
     if (id === session.login?.id) {
-      // The end of a login also breaks off the answer to this request.
+      // Ending this browser's own login also aborts the response to this request, so the page reloads in any case.
       await ending.finally(() => location.reload());
       return;
     }

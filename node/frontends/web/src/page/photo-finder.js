@@ -1,9 +1,9 @@
-// The search of the Photos view, and its jump to a year.
+// The search field and the year selector of the Photos view.
 import { TYPING_PAUSE_MS } from './deep-search.js';
 import { h, update } from './node.js';
 
 const MONTH = new Intl.DateTimeFormat(undefined, { month: 'long', timeZone: 'UTC' });
-/** People type a month as the headings show it. */
+/** The month names in the browser's language, because users type a month as the headings show it. */
 const MONTH_NAMES = Array.from({ length: 12 }, (_, month) => MONTH.format(Date.UTC(2000, month))).join();
 
 export class PhotoFinder {
@@ -29,13 +29,13 @@ export class PhotoFinder {
       timer = setTimeout(onSearch, TYPING_PAUSE_MS);
     });
     this.#years.addEventListener('change', () => onJump(this.#starts.get(this.#years.value) ?? 0));
-    // After scrolling on, the same year can be chosen again.
+    // Resets the selector, so that the same year can be chosen again after scrolling away.
     for (const event of ['pointerdown', 'blur']) this.#years.addEventListener(event, () => { this.#years.value = ''; });
     /** @type {HTMLElement} */
     this.element = h('div', { class: 'finder' }, search, this.#years);
   }
 
-  /** Returns what each request for a page of the same list must say. */
+  /** Returns the query parameters that every page request for the same list must include. */
   query() {
     return { search: this.#place.search, month_names: MONTH_NAMES, distinct: 'true' };
   }
@@ -52,7 +52,7 @@ export class PhotoFinder {
     const years = [...this.#starts.keys()].map((year) => h('option', {}, year));
     const chosen = this.#years.value;
     update(this.#years, [h('option', { value: '' }, 'Year'), ...years]);
-    // Moving options selects the last one.
+    // `update` moves the options, which selects the last one, so the selection is restored.
     this.#years.value = this.#starts.has(chosen) ? chosen : '';
     this.#years.hidden = years.length < 2;
   }

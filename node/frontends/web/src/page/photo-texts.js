@@ -1,4 +1,4 @@
-// What a folder and the Photos view say about their pictures and videos.
+// Messages about pictures and videos, shared by the folder view and the Photos view.
 import { h, plural } from './node.js';
 import { capitalized } from './parts.js';
 
@@ -17,7 +17,7 @@ export function photoCount(pictures, videos) {
 }
 
 /**
- * Says what to install, if anything.
+ * Returns advice on installing the programs that are missing for thumbnails, if there are any.
  * @param {string[]} missing
  * @returns {HTMLElement[]}
  */
@@ -31,7 +31,7 @@ export function installAdvice(missing) {
 }
 
 /**
- * Asks why a thumbnail has not loaded, which its element does not tell.
+ * Fetches a thumbnail again to find out why it failed to load, because an image element does not report the reason.
  * @param {string} url
  */
 export async function thumbnailRefusal(url) {

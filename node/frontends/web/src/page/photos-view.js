@@ -1,4 +1,4 @@
-// The pictures and videos of all stored folders, the newest first.
+// The Photos view: the pictures and videos of all stored folders, newest first.
 import { addPhotosButton } from './add-menu.js';
 import { discard, periodOf, tile } from './cells.js';
 import { actionButton } from './dialog.js';
@@ -41,7 +41,7 @@ import { VirtualList } from './virtual-list.js';
  * @property {Photo[]} entries
  */
 
-/** Pause before asking again while the daemon still looks for photos. */
+/** The polling interval while the daemon is still scanning for photos. */
 const READING_PAUSE_MS = 500;
 const INCOMPLETE = 'Some photos may be missing here: a folder could not be read, or there are too many. Look in Files.';
 
@@ -59,7 +59,7 @@ async function fetchPage(query, signal) {
 }
 
 /**
- * All is addressed by name and path, because a login that is limited to some folders reads no CID.
+ * Converts a photo to a list item. All URLs use the name and path, because a limited login cannot read by CID.
  * @param {Photo} photo
  * @returns {Item}
  */
@@ -90,7 +90,7 @@ class PhotosView {
     'Pictures and videos appear here when you add them to a folder in Files.');
   #place = placeAt('#photos', { layout: 'grid' });
   #finder = new PhotoFinder(this.#place, () => this.reload(), (index) => this.list.scrollTo(index));
-  /** That of the list on the screen. */
+  /** The query of the list that is currently displayed. */
   #query = this.#finder.query();
   #isShown = false;
   #isLoading = false;
@@ -118,12 +118,15 @@ class PhotosView {
     discard(this.#element);
   }
 
-  /** Opens or closes the viewer, as the address says. */
+  /** Opens or closes the viewer to match the URL. */
   followAddress() {
     if (this.#isShown) showViewer(this);
   }
 
-  /** Loads one answer at a time. If a new one ended the last, nothing would be shown during an upload. */
+  /**
+   * Reloads the list, one request at a time. If each reload aborted the previous one, nothing would be shown during an
+   * upload.
+   */
   async reload() {
     this.#isStale = true;
     if (this.#isLoading) return;
@@ -143,7 +146,7 @@ class PhotosView {
     const query = this.#finder.query();
     const page = await fetchPage({ ...query, limit: PAGE_ITEMS }, signal);
     const isNewSearch = query.search !== this.#query.search;
-    // A new version is scanned from its start. The list must not shrink under the reader meanwhile.
+    // The daemon scans a new version from the start. Partial results are ignored if they would shrink the visible list.
     if (isNewSearch || !page.reading || page.total >= this.list.items.count) {
       /** @type {(offset: number, limit: number) => Promise<Item[]>} */
       const more = async (offset, limit) => (await fetchPage({ ...query, offset, limit })).entries.map(itemOf);
@@ -196,7 +199,7 @@ class PhotosView {
     const namesakes = (await get('ls')).filter((line) => line.name === name);
     const entry = await findEntry({ path: [name], query }, namesakes);
     const found = entry && await browse([entry.source, ...inside].join('/'), { limit: 0 });
-    // Nothing may be done to another file than the one on the screen.
+    // Actions must never apply to a file other than the one on the screen.
     if (found?.cid !== item.cid) throw new Error(`${item.name} has changed. Look for it in Files.`);
     return {
       stored: { entry, inside, item, refusal: refusalOf(entry, found.refusal) },
@@ -209,7 +212,7 @@ class PhotosView {
 /** @type {PhotosView | undefined} */
 let view;
 
-/** Shows the view, or follows a change of the catalogue or of the address. */
+/** Shows the view, or updates it after the catalogue or the URL has changed. */
 export function reloadPhotos() {
   view ??= new PhotosView();
   view.followAddress();

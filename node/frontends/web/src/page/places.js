@@ -1,4 +1,4 @@
-// Remembers, for as long as the tab is open, how each folder was arranged and how far it was scrolled.
+// Remembers each folder's layout, sort order and scroll position for as long as the browser tab is open.
 
 const MAX_PLACES = 100;
 
@@ -7,10 +7,10 @@ const MAX_PLACES = 100;
  * @property {'rows' | 'grid'} layout
  * @property {string} sort
  * @property {boolean} descending
- * @property {boolean} isChosen Whether the user has arranged the folder. Until then its content decides.
+ * @property {boolean} isChosen Whether the user has chosen the layout or order. Until then, they depend on the content.
  * @property {string} search
  * @property {number} scrollTop
- * @property {number} active Index of the item that Tab reaches.
+ * @property {number} active The index of the item that receives the focus when the user tabs into the list.
  */
 
 /** @returns {Map<string, Place>} */
@@ -23,7 +23,7 @@ function storedPlaces() {
   }
 }
 
-/** By address, the latest visit last. */
+/** The view state by address, with the most recently visited last. */
 const places = storedPlaces();
 
 /**

@@ -7,7 +7,7 @@ import { contentReference, nameOf, thumbnailUrl } from './stored.js';
 /** @import { Stored } from './stored.js' */
 /** @typedef {Pick<import('./items.js').Item, 'name' | 'kind' | 'size' | 'original' | 'thumbnail'>} Medium */
 
-/** A browser lays out this much text without a noticeable pause. */
+/** The maximum size of a text preview. A browser lays out this much text without a noticeable pause. */
 const TEXT_BYTES = 256 * 1024;
 /** A larger picture may take more memory than a phone's browser has. */
 const MAX_ORIGINAL_BYTES = 64 * 1024 * 1024;
@@ -20,7 +20,7 @@ const MAX_ORIGINAL_BYTES = 64 * 1024 * 1024;
 export const noPreview = ({ item }, ...explanation) => h('div', { class: 'blank' }, typeIcon(item), explanation);
 
 /**
- * Shows the large thumbnail. Without one it tries the original, whose format the browser may know.
+ * Shows the large thumbnail. If that fails, it tries the original file, whose format the browser may support.
  * @param {Medium} item
  * @returns {HTMLImageElement}
  */
@@ -38,7 +38,7 @@ export function picturePreview(item) {
       thumbnailRefusal(large).then((text) => reason.append(text));
     }
   });
-  // A thumbnail does not move.
+  // Thumbnails are not animated, so a GIF is replaced by the original.
   if (/\.gif$/i.test(name)) image.addEventListener('load', () => { image.src = original; }, { once: true });
   return image;
 }
@@ -50,7 +50,7 @@ export function picturePreview(item) {
  */
 export function player(item, tag) {
   const { name, original: src, thumbnail } = item;
-  // An iPhone shows no frame before the video plays.
+  // A poster is needed, because an iPhone shows no frame until the video plays.
   const poster = tag === 'video' && thumbnail && `${thumbnail}&size=large`;
   const element = h(tag, { src, poster, controls: true, playsinline: true, preload: 'metadata', 'aria-label': name });
   element.addEventListener('error', () => {
@@ -60,9 +60,9 @@ export function player(item, tag) {
 }
 
 /**
- * Returns nothing for binary data.
+ * Decodes `bytes` as text, or returns undefined for binary data.
  * @param {Uint8Array} bytes
- * @param {boolean} isPart Then the bytes may end inside a character.
+ * @param {boolean} isPart Whether `bytes` is only the start of the file, and so may end inside a character.
  */
 function decodeText(bytes, isPart) {
   const encoding = { '255,254': 'utf-16le', '254,255': 'utf-16be' }[bytes.subarray(0, 2).join()] ?? 'utf-8';
@@ -70,7 +70,7 @@ function decodeText(bytes, isPart) {
   try {
     text = new TextDecoder(encoding, { fatal: true }).decode(bytes, { stream: isPart });
   } catch {
-    // Text from older programs is told from binary data by having no control characters.
+    // Falls back to Windows-1252 for text from older programs. Control characters indicate binary data.
     text = new TextDecoder('windows-1252').decode(bytes);
     if (/[^\P{Cc}\s]/u.test(text)) return undefined;
   }
@@ -78,7 +78,8 @@ function decodeText(bytes, isPart) {
 }
 
 /**
- * Goes by the content type that the daemon sends, because a name need not have the extension of its file.
+ * Returns a preview based on the content type that the daemon sends, because a stored name may lack the file's
+ * extension.
  * @param {Stored} stored
  * @param {AbortSignal} signal
  * @returns {Promise<HTMLElement>}

@@ -1,4 +1,4 @@
-// What the two screens of a new machine share.
+// Components shared by the two first-run setup screens.
 import { errorText, h } from './node.js';
 import { note } from './parts.js';
 
@@ -35,7 +35,7 @@ export function textField(attributes) {
 }
 
 /**
- * Returns a screen whose button runs `action`. If that fails, the screen says why and keeps its answers.
+ * Returns a form whose button runs `action`. If the action fails, the form shows the error and keeps its input.
  * @param {string} title
  * @param {Child[]} content
  * @param {string} verb
@@ -54,7 +54,7 @@ export function screenOf(title, content, verb, action) {
       await action();
       outcome.replaceChildren();
     } catch (error) {
-      // That is how `fetch` reports a server that is gone.
+      // `fetch` throws a `TypeError` if the server is unreachable.
       const gone = error instanceof TypeError && new Error('p2p-node is not running. Open it again.');
       outcome.replaceChildren(errorText(gone || error));
     }

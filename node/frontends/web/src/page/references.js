@@ -1,4 +1,4 @@
-// References to versions, and what they stand for now.
+// Builds references to versions, and looks up their current state.
 import { get } from './node.js';
 import { browse } from './stored.js';
 
@@ -15,14 +15,14 @@ export function exactReference({ publisher, name, version }, inside = []) {
 
 /**
  * @typedef {object} Timeline
- * @property {string} reference Stands for all versions.
- * @property {string} target Edits the current version.
+ * @property {string} reference A reference to the whole timeline, with all its versions.
+ * @property {string} target The reference to use for editing the current version.
  * @property {boolean} changeable
  * @property {(VersionId & { cid: string })[]} heads The current version, then those in conflict with it.
  */
 
 /**
- * Returns what has become of a version, or of a name that has no namesakes.
+ * Returns the current state of the timeline that contains a version. A name alone is enough if it is unambiguous.
  * @param {Partial<VersionId> & { name: string }} line
  * @returns {Promise<Timeline>}
  */

@@ -1,4 +1,4 @@
-// The verdict's advice: a button where this login may follow it, and otherwise the person or machine to ask.
+// Shows the health check's remedies: a button if this login can apply the remedy, and otherwise whom to ask.
 import { actionButton, notify, openDialog } from './dialog.js';
 import { h, post } from './node.js';
 import { capitalized, note, record, redraw, withCode } from './parts.js';
@@ -56,14 +56,14 @@ function showJoinCode() {
 }
 
 /**
- * Returns the button that follows a piece of advice, if this login has one.
+ * Returns the button that applies a remedy, or null if this login cannot apply it from the page.
  * @param {Advice} line
  */
 export function remedyButton(line) {
   if (line.way === 'add_machine') return actionButton('Add a machine', showJoinCode);
   if (line.way !== 'button') return null;
   const action = () => (line.is_dismissal ? press(line) : confirm(line));
-  // `update` keeps an element that looks the same, so the key makes a button for other advice differ.
+  // `update` keeps an element that looks unchanged, so `data-key` distinguishes buttons for different remedies.
   return actionButton(line.label, action, { class: line.loss && 'danger', 'data-key': line.advice + line.trouble });
 }
 

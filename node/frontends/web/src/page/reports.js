@@ -1,7 +1,8 @@
-// Types of the daemon's answers, as far as the page reads them (docs/reference/json.md). Browsers never load this file.
+// JSDoc types for the parts of the daemon's responses that the page reads (docs/reference/json.md). Browsers never load
+// this file.
 
 /**
- * @typedef {object} Version A line of `history`. If a path was asked for, `cid`, `kind` and `size` are the path's.
+ * @typedef {object} Version A line of `history`. If a path was requested, `cid`, `kind` and `size` describe that path.
  * @property {string} name
  * @property {string} publisher
  * @property {string} [device]
@@ -25,7 +26,7 @@
 /** @typedef {Version & EntryFacts & { reference: string }} FoundEntry The result of `findEntry`. */
 
 /**
- * @typedef {object} Item An answer of `browse`.
+ * @typedef {object} Item A response to `browse`.
  * @property {string} kind
  * @property {string} cid
  * @property {number} size

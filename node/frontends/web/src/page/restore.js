@@ -1,4 +1,4 @@
-// Brings back a version or some of its paths, with Undo.
+// Restores a version or some of its paths, and offers Undo.
 import { actionButton, notify, openDialog } from './dialog.js';
 import { h, post } from './node.js';
 import { exactReference, exists, itemAt, timelineOf } from './references.js';
@@ -6,8 +6,8 @@ import { exactReference, exists, itemAt, timelineOf } from './references.js';
 /** @import { FoundEntry, Version, VersionId } from './reports.js' */
 
 /**
- * Restores paths in one version, and returns the daemon's lines.
- * @param {string} version A reference.
+ * Restores paths from one version, and returns the daemon's response lines.
+ * @param {string} version A reference to the version.
  * @param {string[]} paths
  */
 export function restorePaths(version, paths) {
@@ -15,7 +15,7 @@ export function restorePaths(version, paths) {
 }
 
 /**
- * Makes a version current, or only the path `inside` of it.
+ * Makes a version current again. If `inside` is not empty, only that path is restored.
  * @param {VersionId} line
  * @param {string[]} inside
  */
@@ -60,7 +60,7 @@ export async function pathRefusal(entry) {
  */
 export function restoreButton(entry, line, { inside, text, done }) {
   const whole = entry.versions.find((other) => exactReference(other) === exactReference(line));
-  // A path cannot cross between a plain and an encrypted version.
+  // A single path cannot be restored from a plain version into an encrypted one, or the reverse.
   if (!entry.changeable || (inside.length && whole?.kind !== entry.heads[0].kind)) return null;
   const run = () => restoreVersion(line, inside).then(done);
   const onclick = async () => {

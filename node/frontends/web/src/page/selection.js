@@ -1,4 +1,4 @@
-// Which items of a list are selected, and the bar with what can be done to them.
+// Tracks the selected items of a list, and shows the action bar for them.
 import { glyphButton, offered } from './controls.js';
 import { notifyError } from './dialog.js';
 import { h } from './node.js';
@@ -18,14 +18,15 @@ export class ItemSelection {
   #count = h('span', { role: 'status' });
   #buttons = h('div', { class: 'buttons' });
   #loading = new AbortController();
-  /** @type {number | undefined} Where a range with Shift begins. */
+  /** @type {number | undefined} The index at which a Shift-click range begins. */
   #anchor;
   #list;
   #actionsFor;
 
   /**
    * @param {VirtualList} list
-   * @param {(items: Item[]) => Actions} actionsFor A button's `aria-keyshortcuts` is the key that presses it.
+   * @param {(items: Item[]) => Actions} actionsFor Returns the buttons for a selection. A button's `aria-keyshortcuts`
+   *   attribute sets its keyboard shortcut.
    */
   constructor(list, actionsFor) {
     this.#list = list;
@@ -50,7 +51,10 @@ export class ItemSelection {
     this.#render();
   }
 
-  /** Follows a new version of the list. What has gone can be told only if all of the list has arrived. */
+  /**
+   * Updates the selection for a new version of the list. Deleted items can be detected only if the whole list is
+   * loaded.
+   */
   revise() {
     if (!this.#chosen.size) return;
     const { loaded, count } = this.#list.items;
@@ -111,7 +115,8 @@ export class ItemSelection {
     const target = /** @type {Element} */ (event.target);
     const cell = target.closest('li');
     if (!cell) return;
-    // Once one picture is selected, all of a tile is its checkbox. Enter, whose click has no count, still opens it.
+    // Once a picture is selected, a click anywhere on a tile toggles it. Enter, whose click event has a `detail` of 0,
+    // still opens the tile.
     const isPicking = this.#chosen.size > 0 && cell.matches('.tile') && event.detail > 0;
     if (target.matches('input')) {
       this.#toggle(cell, event.shiftKey);

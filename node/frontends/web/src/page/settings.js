@@ -1,4 +1,4 @@
-// The settings that a household needs: how devices reach this machine, and the address for alerts.
+// The basic settings that the dashboard can change: how devices connect to this machine, and the address for alerts.
 import { actionButton, notify, openDialog } from './dialog.js';
 import { choice } from './login-form.js';
 import { h, post } from './node.js';
@@ -78,7 +78,10 @@ function row(title, state, actions) {
   return record({ text: [h('strong', {}, title), note(state)], actions: session.on_machine ? actions : [] });
 }
 
-/** @param {Record<string, string | null>} settings As the daemon shows them: an address without its secret part. */
+/**
+ * @param {Record<string, string | null>} settings The settings as the daemon reports them, with secrets removed from
+ *   addresses.
+ */
 export function showSettings(settings) {
   const { http, 'http-origin': origins, 'outside-address': outside, 'alert-url': alertUrl } = settings;
   const isSecure = settings.https === 'true';

@@ -1,4 +1,4 @@
-// The button and the dialog that make a link for a friend.
+// The button and the dialog that create a share link.
 import { actionButton, openDialog } from './dialog.js';
 import { copyField } from './links.js';
 import { formatTime, get, h, plural, post } from './node.js';
@@ -16,9 +16,9 @@ const ASK_OWNER = ' To share it more widely, ask the owner of these files.';
  * @param {string} name
  */
 function showLink({ url, until, warnings = [], reach }, name) {
-  // The first warning then names options of the daemon, which a phone cannot set.
+  // The first warning mentions daemon options, which a phone's user cannot set, so a simpler text replaces it.
   const shown = reach && session.login ? [REACH[reach] + ASK_OWNER, ...warnings.slice(1)] : warnings;
-  // Closing the system's sheet counts as a failure.
+  // `navigator.share` rejects when the user closes the share sheet, so errors are ignored.
   const send = () => navigator.share({ title: name, url }).catch(() => {});
   showDialog(`Link to ${name}`,
     copyField(url),
@@ -47,7 +47,7 @@ function askDuration(reference, name) {
   ];
   openDialog(`Share ${name}`, content, 'Create link', async () => {
     const [link] = await post('share', { reference, seconds: Number(duration.value) });
-    // Closed first, so that the next dialog returns the focus to the page.
+    // This dialog is closed first, so that the next dialog returns the focus to the page when it closes.
     duration.closest('dialog').close();
     showLink(link, name);
   });

@@ -1,4 +1,4 @@
-// Where the space went: current files, earlier versions and the trash of each folder, as `du` counts them.
+// Shows the space that each folder's current files, earlier versions and trash use, as `du` counts it.
 import { byId, formatSize, get, h } from './node.js';
 import { blankState, longList, note, record, reloader, withCode } from './parts.js';
 import { address } from './route.js';
@@ -28,7 +28,7 @@ const totalOf = ({ current, versions, trash }) => current + versions + trash;
 
 /**
  * @param {Usage} line
- * @param {number} largest The bytes that fill a bar.
+ * @param {number} largest The number of bytes that corresponds to a full bar.
  */
 function usageRow(line, largest) {
   const parts = PARTS.filter(([part]) => line[part]);
@@ -51,7 +51,7 @@ function usageRow(line, largest) {
   });
 }
 
-/** Returns the section on this machine's disk, without the figures that are zero. */
+/** Returns the section about this machine's disk usage, omitting figures that are zero. */
 async function diskSection() {
   /** @type {Record<string, number>[]} */
   const [usage] = await get('du-disk');

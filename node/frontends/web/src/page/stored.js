@@ -58,7 +58,7 @@ export const childOf = (folder, item) => ({ ...folder, inside: [...folder.inside
 export const nameOf = ({ entry, inside }) => inside.at(-1) ?? entry.name;
 
 /**
- * Returns the reference to this very version.
+ * Returns a reference to exactly this version.
  * @param {Stored} stored
  */
 export const exactReference = ({ entry, inside }) => [entry.source, ...inside].join('/');
@@ -75,7 +75,8 @@ export function lastingReference({ entry, inside }) {
 const isReadByCid = ({ kind }) => seesAll && kind !== 'encrypted';
 
 /**
- * The key and the original file name are found only by name. A CID can be cached, and outlasts its version.
+ * Returns the reference for reading an item's content. It uses the CID where possible, because a CID can be cached and
+ * stays valid after its version is dropped. An encryption key and an original file name can only be found by name.
  * @param {Stored} stored
  */
 export function contentReference({ entry, inside }) {
@@ -83,7 +84,8 @@ export function contentReference({ entry, inside }) {
 }
 
 /**
- * Returns a thumbnail's address, without the size. By CID it stays in the browser's cache when its folder changes.
+ * Returns a thumbnail's URL, without the size parameter. It uses the CID where possible, so that the browser's cached
+ * copy stays valid when the folder changes.
  * @param {Stored} stored
  */
 export function thumbnailUrl(stored) {
@@ -92,7 +94,7 @@ export function thumbnailUrl(stored) {
 }
 
 /**
- * Says why an entry cannot be edited, if so.
+ * Returns the reason why an entry cannot be edited, if there is one.
  * @param {Entry} entry
  * @param {string | null} [refusal] The daemon's reason.
  */

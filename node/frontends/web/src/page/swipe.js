@@ -1,11 +1,11 @@
-// Recognises swipes, and lets the content follow the finger meanwhile.
+// Recognises swipe gestures, and lets the content follow the finger during a swipe.
 
 const SWIPE_PX = 50;
-/** The strip at the bottom of a video in which dragging seeks. */
+/** The height of the strip at the bottom of a video, where dragging seeks instead of swiping. */
 const CONTROLS_PX = 70;
 
 /**
- * @param {HTMLElement} element Gets the distance so far as `--drag`.
+ * @param {HTMLElement} element Receives the current horizontal drag distance in the CSS property `--drag`.
  * @param {Record<'left' | 'right' | 'down', () => unknown>} actions
  */
 export function onSwipe(element, actions) {
@@ -19,7 +19,7 @@ export function onSwipe(element, actions) {
     const { target } = event;
     const isSeeking = target instanceof HTMLVideoElement && event.offsetY > target.clientHeight - CONTROLS_PX;
     reset();
-    // A second finger begins a pinch.
+    // Only the first finger starts a swipe, because a second finger begins a pinch.
     if (event.isPrimary && !event.button && !isSeeking && !element.matches('.zoomed, .pinched')) start = event;
   });
   element.addEventListener('pointermove', ({ clientX }) => {

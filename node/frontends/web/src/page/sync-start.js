@@ -5,7 +5,10 @@ import { capitalized, longList, note } from './parts.js';
 
 /** @typedef {{ path: string, name?: string, two_way: boolean, yes?: boolean }} SyncRequest */
 
-/** A first sync can take hours, and a refusal comes at once as a rule. The dialog waits this long for one. */
+/**
+ * How long the dialog waits for an error before it closes. A first sync can take hours, but a refusal is usually
+ * immediate.
+ */
 const REFUSAL_WAIT_MS = 4000;
 
 /** @param {string} path A full path on the daemon's machine, which may run Windows. */
@@ -20,9 +23,9 @@ export function childPath(folder, name) {
 }
 
 /**
- * Returns a list that walks the disk, and writes its place into `input`.
+ * Returns a folder browser for the daemon's disk, which writes the current path into `input`.
  * @param {HTMLInputElement} input
- * @param {string} [name] The stored folder that is to arrive. It gets a folder of its own in the chosen one.
+ * @param {string} [name] The stored folder to download. It is placed in a subfolder of the chosen folder.
  */
 function diskBrowser(input, name) {
   const list = h('div', { class: 'disk-folders', role: 'group', 'aria-label': 'Folders', tabindex: -1 });

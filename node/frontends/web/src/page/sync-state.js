@@ -1,4 +1,4 @@
-// The state of synced folders on all machines, with the controls for those of this machine.
+// Shows the state of synced folders on all machines, with controls for this machine's folders.
 import { actionButton, notify, openDialog } from './dialog.js';
 import { byId, formatTime, h, plural, post } from './node.js';
 import { capitalized, note, peerNames, record, redraw, withCode } from './parts.js';
@@ -9,14 +9,14 @@ import { askFolderToSync } from './sync-start.js';
 /** @import { FolderState, LocalFolder, Machine, Status } from './reports.js' */
 /** @typedef {{ machine: Machine, folder: FolderState, local?: LocalFolder }} Place */
 
-/** @type {Record<string, string>} The states that need no attention, the most telling first. */
+/** @type {Record<string, string>} The labels of the states that need no attention, in order of display priority. */
 const CALM_STATES = { saving: 'Syncing', paused: 'Paused', in_step: 'Up to date' };
 const MAX_SKIPPED = 3;
 
 /** @type {Place[]} */
 let places = [];
 let isPrivate = true;
-/** @type {WeakMap<Element, () => void>} Draws an element of class `sync-live` again. */
+/** @type {WeakMap<Element, () => void>} The function that redraws each element of class `sync-live`. */
 const painters = new WeakMap();
 
 export const canSync = () => Boolean(session.local);
@@ -36,7 +36,7 @@ const isOff = ({ machine }) => !machine.this && !machine.connected;
 const placesOf = (name) => places.filter(({ folder }) => folder.name.normalize() === name.normalize());
 
 /**
- * Returns the one thing to say about a folder in its row, and its CSS class.
+ * Returns the most important status message for a folder's row, and its CSS class.
  * @param {Place[]} all
  */
 function headline(all) {
@@ -110,7 +110,7 @@ function placeRow(place, title) {
 }
 
 /**
- * Fills `element` now, and after each snapshot while it is on the page.
+ * Fills `element` now, and again after each status update for as long as it is on the page.
  * @param {HTMLElement} element
  * @param {() => import('./parts.js').Child[]} content
  */
@@ -156,7 +156,7 @@ export function syncPanel(name) {
     isWritableFolder = kind === 'directory' && !refusal;
     painters.get(panel)?.();
   };
-  // A name with namesakes cannot be read this way, and cannot be synced either.
+  // The lookup fails for an ambiguous name, which cannot be synced either, so the error is ignored.
   if (canSync()) itemAt(name).then(offer, () => {});
   return panel;
 }
@@ -173,7 +173,8 @@ export function showSyncStates(status) {
   const row = (/** @type {Place} */ place) => placeRow(place, place.folder.name);
   redraw(ownList, [own.length ? h('ul', { class: 'records' }, own.map(row)) : note('No folders are synced here.')]);
 
-  // A folder that was never saved, or whose name was removed, has no row to ask its question in.
+  // Folders that need attention are also listed separately, because a folder that was never saved, or whose name was
+  // removed, has no row in the file list.
   const questions = /** @type {HTMLElement} */ (byId('synced'));
   redraw(questions, own.filter(needsAttention).map(row));
   questions.hidden = !questions.hasChildNodes();

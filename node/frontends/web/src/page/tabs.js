@@ -1,4 +1,5 @@
-// A phone has tabs for Files, Photos and Trash, and for conflicts while there are any. The rest is in a menu.
+// The navigation tabs. A phone shows Files, Photos and Trash, plus Conflicts if there are any. The other views are in a
+// menu.
 import { menuButton } from './controls.js';
 import { actionButton } from './dialog.js';
 import { get, h } from './node.js';
@@ -7,14 +8,19 @@ import { askToLogOut } from './phone.js';
 import { VIEWS } from './route.js';
 
 const EVERYDAY_VIEWS = ['#content', '#photos', '#trash'];
-/** Counting walks all two-way folders, and a sync makes many versions. */
+/**
+ * The minimum interval between conflict counts. Each count walks all two-way folders, and a sync creates many versions.
+ */
 const COUNT_PAUSE_MS = 5000;
 
 const tabs = /** @type {HTMLAnchorElement[]} */ ([...document.querySelectorAll('#views a')]);
 const conflictsTab = /** @type {HTMLAnchorElement} */ (tabs.find(({ hash }) => hash === '#conflicts'));
 const count = h('span', { class: 'count' });
 
-/** @type {import('./reports.js').CatalogueLine[] | undefined} The catalogue, until it has been counted. */
+/**
+ * The latest catalogue, if its conflicts have not been counted yet.
+ * @type {import('./reports.js').CatalogueLine[] | undefined}
+ */
 let uncounted;
 let isCounting = false;
 
@@ -26,7 +32,7 @@ export async function countConflicts(catalogue) {
   while (uncounted) {
     const names = uncounted.filter(({ others }) => others?.length);
     uncounted = undefined;
-    // The view itself, which the menu always has, shows a failure.
+    // Errors are ignored here. The Conflicts view, which is always reachable from the menu, reports them.
     const files = await get('conflicts').catch(() => []);
     const total = names.length + files.length;
     count.textContent = total || '';

@@ -1,4 +1,4 @@
-// Chooses several items of the trash, and restores them at once.
+// Lets the user select several items in the trash and restore them together.
 import { actionButton, notify, openDialog } from './dialog.js';
 import { get, h, itemsText, plural, post } from './node.js';
 import { readOnly } from './permissions.js';
@@ -6,9 +6,9 @@ import { readOnly } from './permissions.js';
 /** @import { RemovedName, RemovedPath } from './trash-view.js' */
 /** @typedef {RemovedName | RemovedPath} Line */
 
-/** @type {Set<string>} References. */
+/** @type {Set<string>} The references of the selected items. */
 const chosen = new Set();
-/** @type {Line[]} What the search matches, and can be chosen. */
+/** @type {Line[]} The selectable items that match the search. */
 let offered = [];
 
 const all = h('input', { type: 'checkbox', onchange: () => choose(offered, all.checked) });
@@ -17,7 +17,8 @@ export const selectionBar = h('div', { class: 'trash-bar', hidden: true },
   h('label', { class: 'choice' }, all, 'Select all'), button);
 
 /**
- * A dropped version replaces the current one, which is a decision for each.
+ * Returns whether an item can be selected. A dropped version cannot: restoring it replaces the current version, which
+ * the user must confirm individually.
  * @param {Line} line
  */
 const canChoose = (line) => !readOnly && ('folder' in line ? !line.refusal : line.scope !== 'version');
@@ -75,7 +76,7 @@ async function restoreChosen() {
     choose(lines, false);
     notify(`Restored ${what}.`, restored);
   };
-  // The trash lists no path that is in use again, but it does list such a name.
+  // The trash omits paths that exist again, but still lists removed names that exist again, so those need a warning.
   const stored = new Set((await get('ls')).map(({ name }) => name));
   const taken = names.map(({ name }) => name).filter((name) => stored.has(name));
   const caveat = `${taken.join(', ')} already exists. If it replaced the removed item, `

@@ -1,4 +1,4 @@
-// The trash: removed names, dropped versions, and the paths that were deleted inside folders, the latest first.
+// The Trash view: removed names, dropped versions, and paths that were deleted inside folders, newest first.
 import { fold, wordsTest } from './deep-search.js';
 import { actionButton } from './dialog.js';
 import { sizeText, typeIcon } from './file-types.js';
@@ -15,16 +15,21 @@ import { entryAddress } from './versions.js';
 /** @typedef {Removed & { scope: string, until: string, versions: number, waits_for: Peer[] }} RemovedName */
 /** @typedef {Removed & { path: string, until: string, folder: CatalogueLine, refusal: string | null }} RemovedPath */
 
-/** Folders searched at a time, the last changed first. Each search compares all versions of a folder. */
+/**
+ * The number of folders searched at a time, most recently changed first. Each search compares all versions of a folder.
+ */
 const FOLDER_STEP = 50;
-/** While folders are searched, what is known so far is shown at this interval. */
+/** The interval at which partial results are shown while folders are being searched. */
 const PROGRESS_MS = 500;
 
 const extent = { shown: 100 };
 let folderLimit = FOLDER_STEP;
 /** @type {(RemovedName | RemovedPath)[]} */
 let removed = [];
-/** @type {Map<string, RemovedPath[]>} By the reference of the version that lacks them, and its dropped ones. */
+/**
+ * A cache of each folder's deleted paths, keyed by its current version and its number of dropped versions.
+ * @type {Map<string, RemovedPath[]>}
+ */
 let deletedPaths = new Map();
 
 const filter = h('input', { type: 'search', placeholder: 'Search the trash', 'aria-label': 'Search the trash' });
@@ -154,7 +159,7 @@ export const reloadTrash = reloader(remarks, async () => {
   const progress = removed.length ? undefined : setInterval(showFound, PROGRESS_MS);
   const gaps = [];
   for (const folder of folders.slice(0, folderLimit)) {
-    // `forget` takes deleted paths away without a new version.
+    // The cache key counts dropped versions, because `forget` removes deleted paths without creating a new version.
     const dropped = names.filter(({ name }) => name.startsWith(`${folder.name}@`));
     const key = `${exactReference(folder)} ${dropped.length}`;
     try {

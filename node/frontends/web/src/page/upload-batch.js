@@ -14,22 +14,28 @@ import { Retrier, pause } from './upload-request.js';
  * @typedef {object} Destination
  * @property {string | null} into A folder's reference. Without one, each file becomes a name of its own.
  * @property {string} [title]
- * @property {boolean} [create] Whether the folder may be missing.
- * @property {boolean} [keepBoth] Whether a taken name is numbered without a question.
+ * @property {boolean} [create] Whether to create the folder if it is missing.
+ * @property {boolean} [keepBoth] Whether a file whose name exists gets a numbered name without asking the user.
  */
 
-/** A browser has six connections to a host, and the page needs some for itself. */
+/**
+ * The maximum number of files sent at once. A browser opens six connections per host, and the page needs some for other
+ * requests.
+ */
 const MAX_SENDING = 3;
 /** The daemon's limit for one commit. */
 const MAX_COMMIT_FILES = 1000;
-/** Each commit is a version, and ten are retained. So commits become rarer, until staged files would expire. */
+/**
+ * The first interval between commits. Each commit creates a version and only ten are retained, so the interval grows to
+ * `MAX_COMMIT_MS`. With a longer interval, staged files would expire.
+ */
 const FIRST_COMMIT_MS = 60_000;
 const MAX_COMMIT_MS = 600_000;
 const QUESTION_MS = 30_000;
 const MAX_LOSSES = 2;
 
 let freeSlots = MAX_SENDING;
-/** @type {Set<() => void>} The senders of all batches, in the order in which they get a slot. */
+/** @type {Set<() => void>} The senders of all batches that are waiting for a slot, in first-come order. */
 const slotQueue = new Set();
 
 /**
@@ -123,7 +129,7 @@ export class UploadBatch {
     this.question?.answer('keep_both');
   }
 
-  /** Commits what has arrived, by a request that outlives the page. */
+  /** Commits the files that are already staged, with a `keepalive` request that outlives the page. */
   commitBeforeClosing() {
     const ids = this.filesThatAre('staged').map(({ id }) => id);
     if (!ids.length || this.cancelled) return;
@@ -132,7 +138,7 @@ export class UploadBatch {
     fetch('/api/v1/uploads', { method: 'POST', headers, body, keepalive: true }).catch(() => {});
   }
 
-  /** Makes the destination, under a numbered name if a file has its own. */
+  /** Creates the destination folder. If a file already has that name, the folder gets a numbered name. */
   async #createFolder() {
     const { destination } = this;
     const wanted = destination.into;
@@ -192,7 +198,7 @@ export class UploadBatch {
   }
 
   /**
-   * Makes one version, and returns the files whose paths have other content.
+   * Commits `files` as one version, and returns the files whose paths already exist with different content.
    * @param {FileUpload[]} files
    * @param {TakenAnswer | 'ask'} taken
    */

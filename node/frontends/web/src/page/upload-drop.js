@@ -1,4 +1,4 @@
-// Takes files and folders that are dropped anywhere on the page.
+// Accepts files and folders that are dropped anywhere on the page.
 import { notifyError } from './dialog.js';
 import { byId, h, update } from './node.js';
 
@@ -10,7 +10,7 @@ async function listFolder(folder) {
   const reader = folder.createReader();
   const entries = [];
   for (;;) {
-    /** @type {FileSystemEntry[]} Chromium gives a hundred at a time. */
+    /** @type {FileSystemEntry[]} Chromium returns only 100 entries per call. */
     const more = await new Promise((resolve, reject) => { reader.readEntries(resolve, reject); });
     if (!more.length) return entries;
     entries.push(...more);
@@ -18,7 +18,7 @@ async function listFolder(folder) {
 }
 
 /**
- * Adds an entry and all below it to `chosen`.
+ * Adds an entry and everything below it to `chosen`.
  * @param {FileSystemEntry} entry
  * @param {string} path
  * @param {Chosen} chosen
@@ -40,7 +40,7 @@ async function collect(entry, path, chosen) {
 async function readDropped(transfer) {
   /** @type {Chosen} */
   const chosen = { files: [], emptyFolders: [] };
-  // The items are gone after the first `await`.
+  // The items are read up front, because the browser clears `transfer.items` at the first `await`.
   const items = [...transfer.items].map((item) => ({ entry: item.webkitGetAsEntry(), file: item.getAsFile() }));
   for (const { entry, file } of items) {
     if (entry?.isDirectory) await collect(entry, entry.name, chosen);
@@ -55,7 +55,7 @@ async function readDropped(transfer) {
  */
 export function acceptDrops(currentTarget, add) {
   const overlay = /** @type {HTMLElement} */ (byId('drop'));
-  // A picture that is dragged within the page also counts as a file.
+  // Drags that start within the page are marked with this type, because a dragged picture also counts as a file.
   const ownType = 'application/x-p2p-node';
   addEventListener('dragstart', (event) => event.dataTransfer?.setData(ownType, 'own'));
   /** @param {DataTransfer} transfer */
@@ -77,7 +77,7 @@ export function acceptDrops(currentTarget, add) {
     overlay.hidden = true;
     if (!event.dataTransfer || !bringsFiles(event.dataTransfer)) return;
     event.preventDefault();
-    // Another folder may be open by the time a large one is read.
+    // The target is read now, because the user may open another folder while a large drop is being read.
     const target = currentTarget();
     if (!target.refusal) readDropped(event.dataTransfer).then((chosen) => add(chosen, target), notifyError);
   });

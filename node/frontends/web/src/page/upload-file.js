@@ -1,4 +1,5 @@
-// Sends one file in parts, from the offset that the daemon has. It is then staged: stored, but in no folder yet.
+// Uploads one file in parts, resuming from the offset that the daemon reports. The file is then staged: it is stored,
+// but not yet in any folder.
 import { RequestError, send } from './upload-request.js';
 
 /** @typedef {'waiting' | 'sending' | 'staged' | 'stored' | 'failed' | 'cancelled'} FileState */
@@ -16,7 +17,7 @@ const MAX_PART_BYTES = 16 << 20;
 /** Below nginx's default limit of 1 MiB for a request. */
 const MIN_PART_BYTES = 512 << 10;
 const SAMPLE_BYTES = 16 << 10;
-/** So many parts in a row may break without any progress while the daemon is reachable. */
+/** The upload fails after this many consecutive parts fail without progress while the daemon is reachable. */
 const MAX_FRUITLESS_PARTS = 5;
 const FRUITLESS_PAUSE_MS = 500;
 
@@ -38,7 +39,7 @@ async function readSample(file) {
 }
 
 /**
- * Returns 64 bits in hexadecimal. `crypto.subtle` is missing where a phone reaches the page by plain HTTP.
+ * Returns a 64-bit hash in hexadecimal. `crypto.subtle` is unavailable when a phone loads the page over plain HTTP.
  * @param {Uint8Array} bytes
  */
 function fingerprint(bytes) {
@@ -55,10 +56,10 @@ function fingerprint(bytes) {
 export class FileUpload {
   /** @type {FileState} */
   state = 'waiting';
-  /** Empty unless the daemon may hold a part of the file. */
+  /** The upload id, which is empty unless the daemon may hold a part of the file. */
   id = '';
   sentBytes = 0;
-  /** How often the daemon had forgotten the staged file. */
+  /** How many times the daemon has lost the staged file before it was committed. */
   losses = 0;
   /** @type {CommitLine | undefined} Set once the file is stored. */
   result;
@@ -73,12 +74,12 @@ export class FileUpload {
     this.file = file;
     this.path = path;
     this.destination = destination;
-    // A browser may give the size 0 once the file is gone.
+    // These values are saved now, because a browser may report a size of 0 once the file has been deleted.
     this.size = file.size;
     this.modified = file.lastModified;
   }
 
-  /** Derives the id from the file, so that a reopened page finds what an earlier one has sent. */
+  /** Derives the upload id from the file, so that a reopened page can resume an earlier upload. */
   async #claimId() {
     const description = JSON.stringify([this.destination.into, this.path, this.size, this.modified]);
     const stem = fingerprint(new TextEncoder().encode(description)) + fingerprint(await readSample(this.file));
@@ -100,7 +101,8 @@ export class FileUpload {
   async stage(retrier) {
     this.state = 'sending';
     if (!this.id) await this.#claimId();
-    // An empty part finds the offset, and also a refusal, which a browser may miss while it is still sending.
+    // Sending an empty part returns the daemon's offset. It also reveals a refusal, which a browser may miss while it
+    // is still sending a body.
     const askPosition = async () => (await retrier.send(this.#route(0), new Blob()))[0];
     /** @type {{ offset: number, done: boolean }} */
     let position = this.size > MIN_PART_BYTES ? await askPosition() : { offset: 0, done: false };
@@ -118,7 +120,7 @@ export class FileUpload {
         if (!position.done && position.offset === offset) throw new RequestError('No data was accepted.', 500);
       } catch (error) {
         if (!(error instanceof RequestError && (error.unreachable || [413, 500].includes(error.status)))) throw error;
-        // A browser reports a file that is gone as a network error.
+        // A browser reports a deleted file as a network error, so this checks that the file is still readable.
         await readSample(this.file);
         await retrier.wait(fruitless * FRUITLESS_PAUSE_MS);
         position = await askPosition();
@@ -154,7 +156,7 @@ export class FileUpload {
   }
 
   /**
-   * Leaves what was sent with the daemon, for another try.
+   * Marks the upload as failed. The daemon keeps the parts that were sent, so that a retry can resume.
    * @param {string} message
    */
   fail(message) {
@@ -167,7 +169,8 @@ export class FileUpload {
     this.state = 'cancelled';
     this.id = '';
     if (!id) return;
-    // The id stays in use meanwhile, or this could delete a new upload of the file. If it fails, the upload expires.
+    // The id stays reserved until this request ends, or the request could delete a new upload of the same file. If the
+    // request fails, the daemon lets the upload expire.
     const release = () => idsInUse.delete(id);
     fetch(`/api/v1/uploads/${id}`, { method: 'DELETE', priority: 'low' }).then(release, release);
   }

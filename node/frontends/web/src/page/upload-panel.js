@@ -6,12 +6,12 @@ import { batchVerdict, closingRemark, fileVerdict, isSingleFile, progressOf, que
 
 const REDRAW_MS = 250;
 const MAX_LISTED_FILES = 1000;
-/** "Each file" begins with those that need attention. */
+/** The sort order of the "Each file" list, which begins with the files that need attention. */
 const STYLE_ORDER = ['bad', 'warning', 'muted', 'good'];
 
 /**
  * Keeps the screen on, which browsers allow only over HTTPS, and asks before the page is closed.
- * @param {AbortSignal} signal ends both
+ * @param {AbortSignal} signal Releases the wake lock and stops the prompt when aborted.
  */
 function keepAwake(signal) {
   const request = () => navigator.wakeLock?.request('screen').then((lock) => {
@@ -105,7 +105,7 @@ class UploadLine {
     this.#phase = phase;
     this.element.className = phase;
     this.#bar.hidden = phase !== 'running';
-    // A screen reader would read out every count of bytes.
+    // Announcements are off during the upload, or a screen reader would read out every change in the byte count.
     this.#remark.setAttribute('aria-live', phase === 'running' ? 'off' : 'polite');
     const hadFocus = this.#buttons.contains(document.activeElement);
     const buttons = this.#makeButtons();

@@ -1,13 +1,18 @@
-// The requests of an upload, which must outlast lost connections, a phone's sleep and a restart of the daemon.
+// Sends and retries upload requests, which must survive lost connections, a sleeping phone and a restart of the daemon.
 
 const STALL_MS = 30_000;
-/** After the last byte of a part, the daemon may wait for slow machines to take their copies. */
+/**
+ * The response timeout after the last byte of a part. The daemon may have to wait for slow machines to store their
+ * copies.
+ */
 const ANSWER_MS = 300_000;
 const FIRST_PAUSE_MS = 500;
 const MAX_PAUSE_MS = 15_000;
-/** The daemon reports its own stop like any other failure, so a failure is final only if it repeats. */
+/**
+ * The daemon reports its own shutdown like any other error, so an error is final only after this many failed attempts.
+ */
 const MAX_FAILURES = 3;
-/** No answer, or that of a proxy which got none. */
+/** The statuses that mean the daemon is unreachable: 0 for no response, and those of a proxy that got no response. */
 const UNREACHABLE_STATUSES = [0, 408, 502, 503, 504];
 
 export class RequestError extends Error {
@@ -51,18 +56,19 @@ function parseAnswer({ status, responseText }) {
   try {
     lines = responseText.split('\n').filter(Boolean).map((line) => JSON.parse(line));
   } catch {
-    // A proxy answers in its own way.
+    // The body is not JSON, as when a proxy sends its own error page.
     throw unexplained;
   }
   const error = lines.find((line) => line.error)?.error;
   if (error) throw new RequestError([error.message, error.hint].filter(Boolean).join('; '), status);
-  // 409 tells the offset from which to go on.
+  // Status 409 is not an error: its body gives the offset from which to resume.
   if (status !== 200 && status !== 409) throw unexplained;
   return lines;
 }
 
 /**
- * Sends bytes by PUT or a command by POST, and returns the answer's lines. `fetch` would report no progress.
+ * Sends bytes by PUT or a command by POST, and returns the response's JSON lines. It uses `XMLHttpRequest`, because
+ * `fetch` does not report upload progress.
  * @param {string} route
  * @param {Blob | object} body
  * @param {AbortSignal} signal
@@ -91,7 +97,7 @@ export async function send(route, body, signal, onProgress) {
     request.open('PUT', `/api/v1/${route}`);
     request.send(body);
   } else {
-    // A command cannot be taken back, so its answer still matters after a cancel.
+    // A command cannot be undone, so after a cancellation this still waits for the response, up to `STALL_MS`.
     signal.addEventListener('abort', () => abortAfter(STALL_MS), untilEnded);
     request.open('POST', `/api/v1/${route}`);
     request.setRequestHeader('content-type', 'application/json');
@@ -105,9 +111,12 @@ export async function send(route, body, signal, onProgress) {
 
 /** Repeats requests until the daemon answers them. */
 export class Retrier {
-  /** The requests that wait to be repeated. */
+  /** The number of requests that are waiting to be retried. */
   waiting = 0;
-  /** A commit that fails discards its files, so its repetition no longer tells the reason. */
+  /**
+   * The last error message. It is kept because a failed commit discards its files, so a retry no longer reports the
+   * cause.
+   */
   lastFailure = '';
 
   /** @param {AbortSignal} signal */

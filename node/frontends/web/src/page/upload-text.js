@@ -1,4 +1,4 @@
-// Says how far an upload is, and which of its files are safe.
+// Builds the texts that describe an upload's progress and which of its files are safe.
 import { copiesText, formatSize, plural, warningsText } from './node.js';
 
 /** @import { UploadBatch } from './upload-batch.js' */
@@ -9,7 +9,7 @@ import { copiesText, formatSize, plural, warningsText } from './node.js';
 const baseName = (path) => path.slice(path.lastIndexOf('/') + 1).normalize();
 
 /**
- * Returns whether a file's name says all, because it goes to the place that is open.
+ * Returns whether a batch is one file for the open folder, in which case the file's name is enough to describe it.
  * @param {UploadBatch} batch
  */
 export const isSingleFile = ({ files, destination }) => files.length === 1 && !destination.create;
@@ -80,7 +80,7 @@ export function closingRemark(batch) {
   if (failed && isSingleFile(batch)) return '';
   if (batch.failure) return batch.failure;
   if (failed) return `${failed.path}: ${failed.failure}`;
-  // The files of a batch get much the same warnings.
+  // The files of a batch get nearly the same warnings, so only the first file's warnings are shown.
   return batch.files.map(({ result }) => warningsText(result ? [result] : [])).find(Boolean) ?? '';
 }
 

@@ -1,4 +1,5 @@
-// The full-screen viewer. It lies over its grid and has one history entry, so Back returns to the same place.
+// The full-screen picture viewer. It overlays the grid and uses one history entry, so Back returns to the same
+// position.
 import { discard } from './cells.js';
 import { glyphButton, menuButton } from './controls.js';
 import { notifyError } from './dialog.js';
@@ -11,20 +12,26 @@ import { currentRoute } from './route.js';
 import { onSwipe } from './swipe.js';
 
 /** @import { Item } from './items.js' */
-/** @typedef {{stored: import('./stored.js').Stored, page: string, folder?: string}} Located With its addresses. */
+/**
+ * An item with the addresses of its own page and of its folder.
+ * @typedef {{stored: import('./stored.js').Stored, page: string, folder?: string}} Located
+ */
 
 /**
- * A folder, or all photos.
+ * The collection that the viewer steps through: a folder, or all photos.
  * @typedef {object} Gallery
  * @property {import('./virtual-list.js').VirtualList} list
  * @property {boolean} isAlbum Whether all its items open in the viewer.
- * @property {(key: string) => Promise<number>} indexOf Gives -1 for an item that it lacks.
+ * @property {(key: string) => Promise<number>} indexOf Resolves to -1 for an item that is not in the gallery.
  * @property {(item: Item) => Located | Promise<Located>} locate
  */
 
-/** How many other files are passed in search of the next picture. */
+/** The maximum number of items that are searched for the next picture. */
 const MAX_SKIPPED = 1000;
-/** A held arrow key changes the address only when it rests: Safari allows 100 changes in 10 s. */
+/**
+ * The URL is updated only after a picture has stayed this long, because a held arrow key would exceed Safari's limit of
+ * 100 URL changes in 10 s.
+ */
 const REST_MS = 120;
 
 const notice = /** @type {HTMLElement} */ (document.getElementById('notice'));
@@ -38,13 +45,13 @@ class Viewer {
   #zoom = glyphButton('zoom', 'Original size', () => this.#toggleZoom());
   #live = h('button', { class: 'quiet', title: 'Play the Live Photo', onclick: () => this.#playMotion() }, 'Live');
   #closed = new AbortController();
-  /** Steps run one after the other, so no key is lost while a page of the folder loads. */
+  /** Queues navigation steps, so that no key press is lost while a page of the folder loads. */
   #steps = Promise.resolve();
   /** @type {Item | undefined} */
   #item;
-  /** @type {Item | undefined} Shown if the item is removed. */
+  /** @type {Item | undefined} The item to show if the current item is removed. */
   #successor;
-  /** @type {Map<string, HTMLElement>} The picture and, hidden, its neighbours. */
+  /** @type {Map<string, HTMLElement>} The slides of the current picture and of its hidden, preloaded neighbours. */
   #slides = new Map();
   #dialog;
   #view;
@@ -64,7 +71,7 @@ class Viewer {
     this.#live.hidden = true;
     this.#previous.classList.add('previous');
     this.#next.classList.add('next');
-    // Outside the dialog, the notice's Undo could not be reached.
+    // The notice moves into the dialog, because its Undo button would be unreachable outside a modal dialog.
     this.#dialog = /** @type {HTMLDialogElement} */ (h('dialog', { class: 'viewer', 'aria-label': 'Picture viewer' },
       bar, this.#stage, this.#previous, this.#next, notice));
     const { signal } = this.#closed;
@@ -104,7 +111,7 @@ class Viewer {
     }
   }
 
-  /** Follows a new state of the list, which may have found the picture, its date or its video only now. */
+  /** Updates the viewer after the list has changed. The picture, its date or its video may only now be known. */
   refresh() {
     if (!this.#item) {
       this.open(currentRoute().photo ?? '');
@@ -148,7 +155,7 @@ class Viewer {
     let slide = this.#slides.get(key);
     if (slide) return slide;
     const medium = item.video ? player(item, 'video') : picturePreview(item);
-    // The grid's thumbnail is there at once, and stands in until the large one arrives.
+    // The grid's small thumbnail appears immediately, and serves as a placeholder until the large one loads.
     const draft = item.video ? null : h('img', { class: 'draft', alt: '', src: `${item.thumbnail}&size=small` });
     for (const outcome of ['load', 'error']) medium.addEventListener(outcome, () => draft?.remove());
     slide = /** @type {HTMLElement} */ (h('div', { class: 'slide', hidden: true }, draft, medium));
@@ -207,7 +214,7 @@ class Viewer {
     const centre = () => image.scrollIntoView({ block: 'center', inline: 'center' });
     centre();
     stage.focus();
-    // The thumbnail stays if the browser does not know the original's format.
+    // The original is loaded off-screen first, so that the thumbnail stays if the browser cannot decode the original.
     const src = this.#item.original;
     h('img', { src, onload: () => Object.assign(image, { src, onload: centre }) });
   }
@@ -223,7 +230,7 @@ class Viewer {
       notifyError(new Error('This browser cannot play the video of this Live Photo. Download it to play it.'));
     };
     video.addEventListener('error', fail);
-    // A browser that does not know HEVC would play only the sound.
+    // A browser without HEVC support would play only the sound.
     video.addEventListener('loadeddata', () => video.videoWidth || fail());
     video.addEventListener('ended', () => this.#stopMotion());
     this.#slideOf(this.#item).append(video);
@@ -262,7 +269,7 @@ class Viewer {
 let viewer;
 
 /**
- * Opens, updates or closes the viewer, as the address says.
+ * Opens, updates or closes the viewer to match the URL.
  * @param {Gallery} [view]
  */
 export function showViewer(view) {

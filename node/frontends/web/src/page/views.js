@@ -1,4 +1,4 @@
-// Keeps the views beside the files up to date. Only the visible one asks the daemon for anything.
+// Keeps the views other than Files up to date. Only the visible view sends requests to the daemon.
 import { alertsSection, showAlerts } from './alerts.js';
 import { reloadConflicts } from './conflicts.js';
 import { drillSection, showDrill } from './drill.js';

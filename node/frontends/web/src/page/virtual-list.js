@@ -1,4 +1,4 @@
-// Lays out any number of rows or tiles, of which only those near the screen exist, and moves the focus among them.
+// A virtualised list or grid with keyboard navigation. Only the rows or tiles near the viewport exist in the DOM.
 import { discard, monthHeading } from './cells.js';
 import { notifyError } from './dialog.js';
 import { GridLayout } from './grid-layout.js';
@@ -12,7 +12,7 @@ const ROW_REM = 3.25;
 const HEADING_REM = 2.6;
 const MIN_TILE_PX = 160;
 const MIN_COLUMNS = 3;
-/** Drawn above and below the screen. */
+/** How far above and below the viewport cells are rendered. */
 const SPARE_PX = 150;
 
 const scroller = /** @type {HTMLElement} */ (document.getElementById('main'));
@@ -33,7 +33,10 @@ export class VirtualList {
   items = new Items(0, () => [], []);
   /** The indices that were drawn last. The end is exclusive. */
   range = { start: 0, end: 0 };
-  /** @type {Map<string, HTMLElement>} By what they show, so a new version keeps the thumbnails and the focus. */
+  /**
+   * The cells, keyed by their content, so that a new version of the list keeps its thumbnails and focus.
+   * @type {Map<string, HTMLElement>}
+   */
   #cells = new Map();
   #layout = new GridLayout(0, [], { columns: 1, cellHeight: 1, headingHeight: 0 });
   #isLoading = false;
@@ -43,7 +46,7 @@ export class VirtualList {
   /**
    * @param {Place} place
    * @param {Painter} painter
-   * @param {AbortSignal} [signal] Ends the list.
+   * @param {AbortSignal} [signal] Aborted when the list closes.
    */
   constructor(place, painter, signal) {
     this.#place = place;
@@ -74,7 +77,7 @@ export class VirtualList {
     if (control) this.#focusActive(control);
   }
 
-  /** Returns to where the list was left. */
+  /** Restores the saved scroll position. */
   resume() {
     this.#measure();
     scroller.scrollTop = this.#place.scrollTop;
@@ -83,7 +86,7 @@ export class VirtualList {
   }
 
   /**
-   * Brings the line of an item to the top, below its heading and the toolbar.
+   * Scrolls an item's row to the top, just below its heading and the toolbar.
    * @param {number} index
    */
   scrollTo(index) {
@@ -121,7 +124,7 @@ export class VirtualList {
     const indices = Array.from({ length: end - start }, (_, offset) => start + offset);
     const present = indices.flatMap((index) => items.at(index) ?? []);
     if (present.length < indices.length) this.#loadRange();
-    // The cell with the focus stays when it leaves the screen.
+    // The focused cell stays in the DOM when it is scrolled out of view.
     const { active } = this.#place;
     if (!indices.includes(active)) {
       if (this.#focusedControl() && items.at(active)) indices.push(active);
@@ -132,7 +135,10 @@ export class VirtualList {
     this.#painter.onDrawn(present);
   }
 
-  /** One request at a time, so dragging the scroll bar does not fetch all that it passes. */
+  /**
+   * Fetches the visible range, one request at a time, so that dragging the scroll bar does not fetch every page on the
+   * way.
+   */
   #loadRange() {
     if (this.#isLoading) return;
     this.#isLoading = true;
@@ -142,7 +148,7 @@ export class VirtualList {
       (error) => (items === this.items ? notifyError(error) : this.draw()));
   }
 
-  /** @param {number[]} indices Ascending: screen readers follow the order of the document. */
+  /** @param {number[]} indices In ascending order, because screen readers follow the order of the DOM. */
   #arrange(indices) {
     /** @type {Map<string, HTMLElement>} */
     const cells = new Map();
@@ -174,7 +180,7 @@ export class VirtualList {
     }
   }
 
-  /** Tab passes through one cell only, or it would never get past a long list. */
+  /** Makes only the active cell reachable with Tab, which would otherwise have to step through the whole list. */
   #setTabStops() {
     for (const cell of this.#cells.values()) {
       const stop = indexOfCell(cell) === this.#place.active ? '0' : '-1';
@@ -184,7 +190,7 @@ export class VirtualList {
     }
   }
 
-  /** Returns the tag of the control that has the focus, if that is in the list. */
+  /** Returns the tag name of the focused control, if the focus is inside the list. */
   #focusedControl() {
     return this.element.contains(document.activeElement) ? document.activeElement?.localName : undefined;
   }
