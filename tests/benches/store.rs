@@ -34,7 +34,7 @@ const IN_FLIGHT: usize = 256;
 const BASELINE: std::time::Duration = std::time::Duration::from_secs(5);
 /// Idle time after which compaction counts as finished. Longer than the gap between its steps.
 const IDLE: std::time::Duration = std::time::Duration::from_secs(3);
-/// Large enough never to be reached.
+/// A store capacity that the benchmark never reaches.
 const CAPACITY: Option<u64> = Some(1 << 50);
 
 fn main() -> ExitCode {

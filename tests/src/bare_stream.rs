@@ -19,7 +19,7 @@ const PIECE_BYTES: usize = 1 << 20;
 /// Socket read size, the same as a node's.
 const READ_BYTES: usize = 128 << 10;
 
-/// What a bare stream runs over.
+/// The transport of a bare stream.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum BareStream {
     /// TCP alone.
@@ -32,7 +32,8 @@ trait Connection: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Connection for T {}
 
 impl BareStream {
-    /// Returns the seconds that `mebibytes` take. `route` maps the sender's port to the port that the receiver dials.
+    /// Returns the seconds that it takes to transfer `mebibytes`. `route` maps the sender's port to the port that the
+    /// receiver dials.
     ///
     /// # Panics
     /// If the stream breaks.

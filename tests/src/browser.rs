@@ -1,4 +1,5 @@
-//! A browser that is controlled through its driver (W3C, "WebDriver", 2018): headless Chromium, or one of the [`engines`].
+//! Controls a browser through WebDriver (W3C, "WebDriver", 2018). The browser is headless Chromium or one of the other
+//! [`engines`].
 
 mod accessibility;
 pub mod engines;
@@ -24,7 +25,8 @@ use crate::{
 /// JSON key of a WebDriver element reference.
 const ELEMENT_KEY: &str = "element-6066-11e4-a52e-4f735466cecf";
 
-/// Chromium without the browser's own interface, which costs more to start than most tests do to run.
+/// Chromium's headless shell. It omits the browser's user interface, which takes longer to start than most tests take
+/// to run.
 const ENGINE: &str = "chromium-headless-shell";
 
 fn find_script(selector: &str, text: &str) -> String {
@@ -42,7 +44,7 @@ pub fn is_installed() -> bool {
 /// A browser window. Dropping it stops the browser and its driver.
 #[derive(Debug)]
 pub struct Browser {
-    /// The driver, then the display if the browser needs one.
+    /// The WebDriver server, followed by the X display if the browser needs one.
     _servers: Vec<BrowserServer>,
     address: SocketAddr,
     session: String,
@@ -75,7 +77,7 @@ impl Browser {
         Self::launch(None, profile, 1200, 800)
     }
 
-    /// Starts the complete Chromium, which has installed the certificate `authority`. Needs `certutil`.
+    /// Starts the complete Chromium, and makes it trust the CA certificate `authority`. Needs `certutil`.
     #[track_caller]
     pub fn start_trusting(profile: &Path, authority: &Path) -> Self {
         fs::create_dir_all(profile.join(".pki/nssdb")).expect("create dir");
@@ -90,7 +92,8 @@ impl Browser {
 
     #[track_caller]
     fn launch(program: Option<&Path>, profile: &Path, width: u32, height: u32) -> Self {
-        // It takes a free port on IPv6, and exits if another process has the same port on IPv4.
+        // chromedriver picks a free IPv6 port, and exits if another process has the same port on IPv4, so it gets five
+        // attempts.
         let start = |_| BrowserServer::start(Command::new("chromedriver").arg("--port=0")).with_port_after("on port ");
         let (driver, port) = (0..5).find_map(start).expect("chromedriver starts");
         let mut arguments = vec![
@@ -104,7 +107,7 @@ impl Browser {
             format!("--user-data-dir={}", profile.display()),
         ];
         if rustix::process::geteuid().is_root() {
-            // Chromium refuses to run as root otherwise.
+            // Chromium refuses to run as root without `--no-sandbox`.
             arguments.push("--no-sandbox".to_owned());
         }
         let mut options = json!({ "args": arguments });
@@ -162,7 +165,8 @@ impl Browser {
         self.send_command("POST", "/refresh", &json!({}));
     }
 
-    /// Sets the size of the current tab's page. A window cannot be as narrow as a phone.
+    /// Sets the viewport size of the current tab. Resizing the window would not do, because a window cannot be as
+    /// narrow as a phone.
     #[track_caller]
     pub fn set_viewport(&self, width: u32, height: u32) {
         let params = json!({"width": width, "height": height, "deviceScaleFactor": 1, "mobile": width < height});
@@ -189,7 +193,7 @@ impl Browser {
         self.wait(&format!("{selector} shows {text}"), &script);
     }
 
-    /// Waits for the field that matches `selector`, and pastes `text` over what it has.
+    /// Waits for the field that matches `selector`, and replaces its content by pasting `text`.
     #[track_caller]
     pub fn paste(&self, selector: &str, text: &str) {
         self.wait_for_text(selector, "");
@@ -200,7 +204,7 @@ impl Browser {
         ));
     }
 
-    /// Opens a view of the dashboard by its tab, or through the menu where it has none.
+    /// Opens the dashboard view `title` by clicking its tab, or through the menu if the view has no tab.
     #[track_caller]
     pub fn open_view(&self, title: &str) {
         self.wait("the page has started", "!!document.getElementById('menu')");
@@ -228,7 +232,7 @@ impl Browser {
     #[track_caller]
     pub fn wait(&self, what: &str, expression: &str) {
         wait_until(what, TIMEOUT, || {
-            // A script fails if the page is just being left.
+            // A script can fail while the browser is navigating away from the page.
             let run = |script: &str| self.try_command("POST", "/execute/sync", &json!({"script": script, "args": []}));
             if run(&format!("return {expression}"))? == true {
                 return Ok(());
@@ -261,11 +265,11 @@ impl Browser {
     }
 }
 
-/// A driver or a display. Dropping it stops it.
+/// A WebDriver server or an X display. Dropping this value stops the process.
 #[derive(Debug)]
 struct BrowserServer {
     process: Child,
-    /// Kept open, so that writing to it does not raise SIGPIPE.
+    /// The pipe is kept open so that the process does not get SIGPIPE when it writes.
     stdout: Lines<BufReader<ChildStdout>>,
 }
 
@@ -278,7 +282,8 @@ impl BrowserServer {
         Self { process, stdout }
     }
 
-    /// Waits for the port that it prints after `words`. Returns `None` if it ends first.
+    /// Waits until the process prints a port after `words`, and returns that port. Returns `None` if the process exits
+    /// first.
     fn with_port_after(mut self, words: &str) -> Option<(Self, u16)> {
         // chromedriver first prints the requested port, which is 0.
         let port = self.stdout.by_ref().map_while(Result::ok).find_map(|line| {

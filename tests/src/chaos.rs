@@ -46,7 +46,7 @@ pub struct ChaosConfig {
     pub seed: u64,
     /// Whether to destroy all copies of a chunk at the end, to prove that the checks detect it.
     pub sabotage: bool,
-    /// Whether [`editors`] work in a two-way folder too.
+    /// Whether [`editors`] also change files in a two-way folder during the run.
     pub two_way: bool,
     /// Whether to print events as they happen.
     pub verbose: bool,

@@ -1,4 +1,5 @@
-//! Clients of a daemon's WebDAV and restic fronts: plain requests, and other people's programs.
+//! Clients for a daemon's WebDAV and restic frontends. They send raw HTTP requests, or run third-party programs such as
+//! rclone and restic.
 
 use std::{
     net::SocketAddr,
@@ -29,7 +30,7 @@ impl DriveClient {
         Self::of(&node.json(["web"]))
     }
 
-    /// Reads the output of `web --json`.
+    /// Creates a client from the output of `web --json`.
     #[track_caller]
     pub fn of(link: &serde_json::Value) -> Self {
         let address = text(&link["url"]).split('/').nth(2).and_then(|address| address.parse().ok());

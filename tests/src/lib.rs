@@ -17,8 +17,8 @@ pub mod settled;
 pub mod swarm;
 pub mod webhook;
 
-/// Returns whether a test may leave out what needs a missing tool. nextest would count that as a pass, and hide the
-/// reason.
+/// Returns whether a test may skip the checks that need a missing tool. This is not allowed under nextest, which would
+/// count the test as passed and hide the reason.
 pub fn may_skip() -> bool {
     std::env::var_os("NEXTEST").is_none()
 }

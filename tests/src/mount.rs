@@ -79,7 +79,8 @@ impl Mount {
         fs::read_to_string(self.output.join("stderr")).unwrap_or_default()
     }
 
-    /// Sends `signal`, and waits for the process to exit. What it leaves mounted stays until `self` is dropped.
+    /// Sends `signal`, and waits for the process to exit. If the process leaves the directory mounted, it stays mounted
+    /// until `self` is dropped.
     #[track_caller]
     pub fn stop(&mut self, signal: Signal) -> ExitStatus {
         kill_process(Pid::from_child(self.child.as_ref().expect("mount runs")), signal).expect("send signal");
@@ -107,7 +108,7 @@ impl Drop for Mount {
             let _ = child.wait();
             reaper::unregister_process(child.id());
         }
-        // Waiting closes its input.
+        // `wait` closes the shell's standard input, which makes it unmount.
         let _ = self.unmounter.wait();
         if std::thread::panicking() {
             eprintln!("--- log of the mount on {}:\n{}", self.directory.display(), self.log());

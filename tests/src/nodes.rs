@@ -1,4 +1,4 @@
-//! Whole nodes in one process, on the simulated network, and clients of their fronts.
+//! Runs complete nodes in one process on the simulated network, and provides clients for their frontends.
 
 #![allow(missing_docs)] // Most items are named after the command or event that they stand for.
 

@@ -1,4 +1,4 @@
-//! Photos for tests, benchmarks and the manual: landscapes drawn from a seed, and a camera's EXIF block.
+//! Generates photos for tests, benchmarks and the manual: landscapes drawn from a seed, with a camera's EXIF block.
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use serde::Serialize;
@@ -22,13 +22,14 @@ impl Landscape {
         Self { seed, width, height, grain: 0, sideways: false }
     }
 
-    /// Adds a sensor's noise of up to `levels` of 255, which makes the file as large and slow to decode as a photo.
+    /// Adds sensor noise of up to `levels` out of 255, which makes the file as large and as slow to decode as a real
+    /// photo.
     #[must_use]
     pub fn grain(self, levels: u8) -> Self {
         Self { grain: levels, ..self }
     }
 
-    /// Stores the pixels as a camera that is held on end does. EXIF orientation 6 turns them upright.
+    /// Stores the pixels rotated, as a camera does in portrait orientation. EXIF orientation 6 turns them upright.
     #[must_use]
     pub fn sideways(self) -> Self {
         Self { sideways: true, ..self }
@@ -60,7 +61,7 @@ const TYPE_LONG: u16 = 4;
 /// Offsets from the TIFF header. A directory takes 6 bytes, and 12 for each field.
 const EXIF_DIRECTORY_OFFSET: u32 = 8 + 6 + 2 * 12;
 const DATE_OFFSET: u32 = EXIF_DIRECTORY_OFFSET + 6 + 12;
-/// With the closing zero.
+/// The length of an EXIF date, including its terminating NUL.
 const DATE_BYTES: u32 = 20;
 
 fn field(tag: u16, kind: u16, count: u32, value: u32) -> Vec<u8> {
@@ -76,12 +77,12 @@ fn directory(fields: &[Vec<u8>]) -> Vec<u8> {
 /// `2026:05:03 09:00:00`.
 ///
 /// # Panics
-/// If `jpeg` is no JPEG, or `taken` has another length.
+/// If `jpeg` is not a JPEG, or `taken` has the wrong length.
 pub fn with_exif(jpeg: &[u8], orientation: u16, taken: &str) -> Vec<u8> {
     let segments = jpeg.strip_prefix(START_OF_IMAGE).expect("a JPEG");
     assert_eq!(taken.len() + 1, DATE_BYTES as usize, "{taken} is no EXIF date");
     let first = directory(&[
-        // A short value stands in the first two of the four bytes.
+        // A SHORT value occupies the first two of the field's four value bytes.
         field(TAG_ORIENTATION, TYPE_SHORT, 1, u32::from(orientation) << 16),
         field(TAG_EXIF_DIRECTORY, TYPE_LONG, 1, EXIF_DIRECTORY_OFFSET),
     ]);

@@ -136,17 +136,17 @@ pub fn isolate(command: &mut Command) {
         }
     }
     command.env("P2P_NODE_DESKTOP_ALERTS", "false");
-    // A daemon with this code does not wait for the founder's list of folders, since there is no founder.
+    // The default test network has no founder, so daemons with its join code must not wait for a founder's catalogue.
     for name in ["P2P_NODE_JOIN", "P2P_TEST_FOUNDERLESS"] {
         command.env(name, default_join_code().to_text().as_str());
     }
 }
 
-/// Returns a free TCP port for a server that cannot choose one, or that lets go of it for a while. It lies below those
-/// that the system hands out, so that no other test's socket takes it meanwhile.
+/// Returns a free TCP port for a server that cannot choose its own port, or that releases it temporarily. The port is
+/// below the ephemeral range, so that the system does not assign it to another test's socket in the meantime.
 ///
 /// # Panics
-/// If none is free.
+/// If no port is free.
 pub fn spare_port() -> u16 {
     let mut candidates = (0..100).map(|_| rand::random_range(10_000..32_000));
     candidates.find(|port| std::net::TcpListener::bind(("0.0.0.0", *port)).is_ok()).expect("a free port")

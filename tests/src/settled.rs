@@ -1,4 +1,5 @@
-//! When machines that reach each other have *settled*: nothing is under way that a test's next step could overtake.
+//! Decides whether a group of connected machines has *settled*, meaning that no background work is in progress that a
+//! test's next step could race with.
 
 use p2p_node::{
     report::{StatusReport, SyncState, TaskReport},
@@ -7,11 +8,12 @@ use p2p_node::{
 
 use crate::process::wait::check;
 
-/// The first two pace themselves over hours. `upkeep` goes on wanting chunks that are nowhere or do not fit, so only
-/// its transfers count.
+/// Background tasks that never finish, and so are not waited for. Scrubbing and announcing roots are spread over hours.
+/// `upkeep` keeps asking for chunks that are lost or do not fit, so only its transfers count.
 const ENDLESS: [&str; 3] = ["scrub", "announcing roots", "upkeep"];
 
-/// Returns what is still under way. Of an earlier release, only the part that its status has is checked.
+/// Returns an error that describes work still in progress. For a machine that runs an earlier release, only the fields
+/// that its status contains are checked.
 pub fn check_settled(machines: &[StatusReport]) -> Result<(), String> {
     for machine in machines {
         let name = machine.label.as_ref().unwrap_or(&machine.peer_id);
@@ -29,24 +31,25 @@ fn check_met(machine: &StatusReport, others: &[&StatusReport]) -> Result<(), Str
     if machine.catalogue.is_empty() {
         return Ok(());
     }
-    // One that has drained is a member no more.
+    // A machine that has been drained is no longer a member.
     for other in storing.into_iter().filter(|other| !other.draining) {
         check(machine.members.contains(&other.peer_id), format!("{} is no member yet", other.peer_id))?;
     }
-    // A full catalogue leaves out what the others have.
+    // A catalogue that has reached its size limit omits entries that other machines have, so it cannot be compared.
     let comparable = others.iter().filter(|other| !other.catalogue.is_empty() && !other.catalogue_full);
     for other in comparable {
         let is_equal = machine.catalogue_full || machine.catalogue == other.catalogue;
         check(is_equal, format!("its catalogue differs from that of {}", other.peer_id))?;
     }
-    // One that has lost its log must also meet the members that are away.
+    // A machine that has lost its catalogue log becomes complete only after it has also synced with the members that
+    // are offline.
     let has_all_here = machine.members.iter().all(|member| others.iter().any(|other| other.peer_id == *member));
     let can_be_complete = has_all_here && others.iter().any(|other| other.complete);
     check(machine.complete || !can_be_complete, "it counts in no quorum yet")
 }
 
 fn check_idle(machine: &StatusReport) -> Result<(), String> {
-    // What it has to write waits for the test to mend the disk.
+    // A machine with an unwritable disk cannot finish its writes until the test repairs the disk.
     if machine.disk.as_ref().is_some_and(|disk| !disk.writable) {
         return Ok(());
     }
@@ -62,7 +65,8 @@ fn check_idle(machine: &StatusReport) -> Result<(), String> {
     }
 }
 
-/// Work that has met a problem waits for the test to mend that.
+/// Returns whether a task has work in progress. A task that reports a problem does not count, because it is waiting for
+/// the test to fix that problem.
 fn is_busy(task: &TaskReport) -> bool {
     let has_work = task.state == "working" || task.pending_since.is_some();
     has_work && task.problem.is_none() && !ENDLESS.contains(&&*task.name)

@@ -1,4 +1,4 @@
-//! A receiver of alerts on the loopback.
+//! An HTTP server on the loopback interface that receives a daemon's alerts.
 
 use std::{
     net::{SocketAddr, TcpListener},
@@ -13,17 +13,19 @@ use axum::{
 use serde_json::Value;
 use tokio::runtime::{Builder, Runtime};
 
-/// Takes JSON at `/topic` until it is dropped. A GET of `/alive` counts as the message "alive".
+/// A server that accepts JSON messages at `/topic` until it is dropped. A GET of `/alive` is recorded as the message
+/// "alive".
 pub struct Webhook {
-    /// Where it listens.
+    /// The address that the server listens on.
     pub address: SocketAddr,
-    /// The messages that it has taken. While this is `None` it answers 503, and while it is locked, nothing.
+    /// The messages received so far. The server responds with 503 while this is `None`, and does not respond while it
+    /// is locked.
     pub taken: Arc<Mutex<Option<Vec<Value>>>>,
     _runtime: Runtime,
 }
 
 impl Webhook {
-    /// Starts a server that wants this `Authorization` header, or none.
+    /// Starts a server that requires this `Authorization` header, or no header if it is `None`.
     pub fn start(authorization: Option<&'static str>) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         listener.set_nonblocking(true).expect("a socket");

@@ -1,4 +1,5 @@
-//! Adding a tree again, on five machines with three copies. Traffic is all that the daemons write to TCP.
+//! Benchmarks adding a tree that is already stored, on five machines with three copies. Traffic is measured as the
+//! bytes that the daemons write to their TCP connections.
 
 use std::{
     fs::{self, OpenOptions},
@@ -38,7 +39,7 @@ enum AgainPart {
     Versions,
 }
 
-/// The files of a tree.
+/// The number and sizes of the files in a generated tree.
 struct TreeShape {
     folders: u64,
     small_per_folder: u64,
@@ -48,7 +49,7 @@ struct TreeShape {
 
 const MACHINES: usize = 5;
 const LARGE_BYTES: u64 = 396_000;
-/// The versions that a name keeps by default. From then on each add also drops one.
+/// The number of versions that a name keeps by default. Once it has that many, each add also drops the oldest version.
 const KEPT_VERSIONS: usize = 10;
 const SECONDS: &str = "seconds";
 const KILOBYTES: &str = "kilobytes";
@@ -66,7 +67,8 @@ pub fn run(setup: Setup, options: &AgainOptions) {
         let slowest_add = match part {
             AgainPart::Tree => start(daemon, 200, 80, 4096, 20).beside_backups(),
             AgainPart::Million => start(daemon, 10_000, 100, 100, 0).million(),
-            // What a dropped version frees stays for the grace period, which must therefore pass during the run.
+            // The chunks of a dropped version are deleted only after the grace period, so the period is shortened to
+            // expire during the run.
             AgainPart::Versions => start(daemon.arguments(["--gc-grace", "20s"]), 1000, 100, 1000, 0).versions(),
         };
         row("slowest add after the first", format!("{slowest_add:.3} s"));
@@ -80,7 +82,7 @@ struct AddedTree {
     shape: TreeShape,
     rounds: usize,
     rng: StdRng,
-    /// In seconds. A median would hide a slow add.
+    /// The duration of the slowest add, in seconds. A median would hide a single slow add.
     slowest_add: f64,
 }
 
@@ -111,7 +113,8 @@ impl AddedTree {
         self.network[0].command(["add", "--name", "tree", utf8(&self.path())])
     }
 
-    /// Records the time of a command, the traffic until all is quiet, and the CPU milliseconds of each other machine.
+    /// Records a command's duration, the traffic until the network is idle again, and the CPU milliseconds of each
+    /// other machine.
     fn measure(&self, figures: &mut Figures, command: Command) {
         let others = &self.network.nodes[1..];
         let sent = self.network.sent_kilobytes();
@@ -124,7 +127,8 @@ impl AddedTree {
         }
     }
 
-    /// Measures `runs` adds, each after appending to `changed` small files. `baseline` runs after each, if it is given.
+    /// Measures `runs` adds, each after appending to `changed` small files. If `baseline` returns a command, that
+    /// command is timed after each add.
     fn adds(&mut self, runs: usize, changed: usize, baseline: impl Fn(&Self) -> Option<Command>) -> Figures {
         let mut figures = Figures::default();
         for _ in 0..runs {
@@ -191,7 +195,7 @@ impl AddedTree {
         row("one small file changed: get --merge", time_and_traffic(&figures));
         compare_and_remove(&self.path(), &got.join("tree"));
 
-        // The name remembers the option.
+        // `--preserve` is stored with the name, so later adds need not repeat it.
         output(self.network[0].command(["add", "--preserve", "--name", "tree", utf8(&self.path())]));
         self.network.settle(Duration::from_secs(1));
         let figures = self.adds(self.rounds, 0, Self::restic_backup);
@@ -207,7 +211,7 @@ impl AddedTree {
         self.fill_history();
         let changed = self.adds(self.rounds, 1, |_| None);
         row("one file changed", time_and_traffic(&changed));
-        // The others also work at rest, for as long as the add scans.
+        // The other machines use some CPU time even when idle, so adds that change nothing serve as the baseline.
         let at_rest = self.adds(self.rounds, 0, |_| None);
         let extra = |peer: &str| changed.median(peer) - at_rest.median(peer);
         let others = self.network.nodes[1..].iter().map(Daemon::peer_id);
@@ -238,12 +242,13 @@ impl AddedTree {
         let print = |cells: [&str; 8]| println!("{}", cells.map(|cell| format!("{cell:>16}")).concat());
         print(["versions", "seconds", "/ find", "KB sent", "ms, another", "MiB memory", "MiB stored", "MiB disk"]);
         for last in (10..=100).step_by(10) {
-            // A walk over the tree is the same work each time, so it shows when the host slows down.
+            // A `find` over the tree does the same work each time, so its duration shows when the host slows down.
             let walk = |tree: &Self| Some(command("find", [utf8(&tree.path()), "-size", "0"]));
             let figures = self.adds(if last == 10 { 9 } else { 10 }, 10, walk);
             let ratios = figures.runs(SECONDS).iter().zip(figures.runs(BASELINE)).map(|(add, walk)| add / walk);
             let nodes = &self.network.nodes;
-            // A median would jump, because periodic work falls into up to half of the runs. The mean includes it.
+            // Periodic background work falls into up to half of the runs, which would make a median unstable. The mean
+            // always includes that work.
             let cpu: Vec<_> = nodes[1..].iter().flat_map(|node| figures.runs(node.peer_id())).copied().collect();
             let least = cpu.iter().copied().fold(f64::INFINITY, f64::min);
             let total = |bytes: fn(&Daemon) -> u64| format!("{:.0}", mebibytes(nodes.iter().map(bytes).sum()));

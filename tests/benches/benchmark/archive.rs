@@ -1,4 +1,5 @@
-//! An archive: what a slow link to it costs the house, and what a large tree costs the archive.
+//! Benchmarks an archive machine: how much a slow link to it delays the other machines, and how much memory and CPU
+//! time it needs for a large tree.
 
 use std::{fs, time::Duration};
 
@@ -109,10 +110,10 @@ fn tree(program: Program, files: u64) {
     network.add(|options| options.arguments(["--archive"]));
     output(network[0].command(["add", "--name", "tree", utf8(&work.join("tree"))]));
     wait_for_archive(&network[0]);
-    // After a rest each store tidies its index, which is no part of a save.
+    // Each store compacts its index after an idle period. Wait for that, so that it is not counted as part of a save.
     network.settle_below(Duration::from_secs(45), 1.0);
 
-    // The first machine makes the saves.
+    // The first machine makes the saves, so only the other machines are measured.
     let observed = &network.nodes[1..];
     let mut times = Figures::default();
     for number in 0..SAVES {
@@ -125,7 +126,8 @@ fn tree(program: Program, files: u64) {
             times.record(&node.pid().to_string(), ThreadTimes::of(node).milliseconds_since(before));
         }
     }
-    // A mean would count the tidying and the scans that each machine does at times of its own.
+    // The median is used because a mean would include the compactions and scans that each machine runs on its own
+    // schedule.
     let medians = observed.iter().map(|node| times.median(&node.pid().to_string()));
     compare("processor time for one save, ms", medians.collect());
     compare("memory, MiB", observed.iter().map(|node| mebibytes(node.resident_memory())).collect());

@@ -1,4 +1,5 @@
-//! A backup of a real tree and 1 GiB of random bytes on one machine, beside restic on the plain folder.
+//! Benchmarks a backup of a real tree and 1 GiB of random bytes on one machine, compared with running restic directly
+//! on the folder.
 
 use std::{fs, path::Path, time::Duration};
 
@@ -21,11 +22,11 @@ pub fn run(program: Program, tree: &Path, work: &Path) {
     let mut network = Network::found(program, 1);
     let add = |network: &Network| output(network[0].command(["add", "--preserve", "--name", "docs", utf8(&folder)]));
     add(&network);
-    // The peak is to be the backup's, and not that of the add.
+    // A restart resets the daemon's peak memory, so that the figure reflects the backup rather than the add.
     network.nodes[0].terminate();
     network.nodes[0].restart();
     let memory_at_rest = || {
-        // After a pause the store tidies its index, and then gives that memory back.
+        // After an idle period the store compacts its index, and then releases the memory that it used for that.
         for _ in 0..2 {
             network.settle_below(Duration::from_secs(30), 0.2);
         }

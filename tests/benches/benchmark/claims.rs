@@ -1,4 +1,5 @@
-//! What the proof of a save and the verification of a folder cost.
+//! Benchmarks the cost of checking that a synced folder is stored: `sync` of an unchanged folder, a single save, and
+//! `sync --verify`.
 
 use std::{
     fs,
@@ -33,7 +34,7 @@ pub struct ClaimsOptions {
     files: Option<u64>,
 }
 
-/// Long enough that a save does not wait for the minimum interval between versions.
+/// The pause between saves. It is long enough that a save does not wait for the minimum interval between versions.
 const PAUSE: Duration = Duration::from_secs(3);
 
 pub fn run(setup: Setup, options: &ClaimsOptions) {
@@ -86,7 +87,7 @@ fn memory(program: Program, files: u64) {
     sync(daemon, &folder);
     rest(&[&network], REST);
     let before = daemon.resident_memory();
-    // Linux then sets the peak to the current size.
+    // Writing 5 to `clear_refs` makes Linux reset the process's peak memory to its current size.
     fs::write(format!("/proc/{}/clear_refs", daemon.pid()), "5").expect("the daemon is ours");
     let time = timed(daemon.command(["sync", "--verify", utf8(&folder)]));
     row(&format!("`sync DIR --verify` of {files} files, s"), format!("{time:.1}"));

@@ -1,4 +1,4 @@
-//! Runs and times commands without a time limit, and keeps other programs' servers.
+//! Runs and times commands without a time limit, and manages the server processes of other programs.
 
 use std::{
     ffi::OsStr,
@@ -45,13 +45,13 @@ pub fn seconds<T>(work: impl FnOnce() -> T) -> f64 {
     began.elapsed().as_secs_f64()
 }
 
-/// Returns the seconds of a command that must succeed. Its standard output is discarded.
+/// Runs a command that must succeed, and returns its duration in seconds. Its standard output is discarded.
 pub fn timed(mut command: Command) -> f64 {
     command.stdout(Stdio::null());
     seconds(|| output(command))
 }
 
-/// Writes out the file system of the run, so that earlier writes and deletions stay out of the next measurement.
+/// Syncs the benchmark's file system to disk, so that earlier writes and deletions do not affect the next measurement.
 pub fn sync_disk() {
     output(command("sync", [OsStr::new("-f"), reaper::root().as_os_str()]));
 }
@@ -98,7 +98,7 @@ impl Server {
         })
     }
 
-    /// Waits until the server has printed the port that it was given on the loopback, and returns that address.
+    /// Waits until the server has printed the loopback port that it listens on, and returns that address.
     pub fn wait_for_address(&mut self) -> String {
         self.wait_for(|line| {
             let port = line.split_once("127.0.0.1:")?.1.split(|c: char| !c.is_ascii_digit()).next()?;

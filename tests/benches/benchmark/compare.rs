@@ -1,4 +1,5 @@
-//! The same transfers with other programs, from disk to disk. A get's time includes writing its files out.
+//! Benchmarks the same disk-to-disk transfers with p2p-node and other programs. The time of a get includes syncing its
+//! files to disk.
 
 use std::{
     fs,
@@ -37,18 +38,18 @@ pub struct CompareOptions {
 
 /// An input that a program is ready to send.
 struct Offer {
-    /// The seconds that it took to make the input available. rsync serves files in place.
+    /// The seconds that it took to make the input available, or `None` for rsync, which serves files in place.
     add_seconds: Option<f64>,
     get: Command,
     /// Where `get` writes.
     copy: PathBuf,
     /// The daemons that take part in the get.
     pids: Vec<u32>,
-    /// Dropping this stops them.
+    /// Dropping this value stops the daemons.
     _daemons: Box<dyn std::any::Any>,
 }
 
-/// Makes `input` available, with all files of the program in the directory `work`.
+/// A function that makes `input` available for download. The program keeps all its files in the directory `work`.
 type Offering = fn(program: Program, input: &Path, work: &ScratchDir) -> Offer;
 
 struct Tool {
@@ -121,7 +122,8 @@ fn measure(program: Program, tool: &mut Tool, input: &Path, kind: &str) {
     compare_and_remove(input, &offer.copy);
 }
 
-/// Returns the seconds of a command that must succeed, and its peak memory in bytes as last seen before its end.
+/// Runs a command that must succeed. Returns its duration in seconds, and its peak memory in bytes as last sampled
+/// before it exited.
 fn time_with_peak_memory(mut command: Command) -> (f64, u64) {
     let began = std::time::Instant::now();
     let child = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().expect("it is installed");
@@ -151,12 +153,12 @@ fn offer_p2p_node(program: Program, input: &Path, work: &ScratchDir) -> Offer {
     }
 }
 
-/// rsync runs without a cipher or a checksum.
+/// Serves `input` with an rsync daemon, which uses neither a cipher nor a checksum.
 fn offer_rsync(_: Program, input: &Path, work: &ScratchDir) -> Offer {
     // rsync cannot choose a port itself.
     let port = TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr()).expect("a free port").port();
-    // A daemon that root starts would read as `nobody`, which has no access. Other users cannot change their groups, so
-    // for them these settings would fail every request.
+    // An rsync daemon started by root would read as `nobody`, which cannot access the files. Other users cannot change
+    // their groups, so for them the `uid` and `gid` settings would make every request fail.
     let account = if rustix::process::getuid().is_root() { "uid = 0\ngid = 0\n" } else { "" };
     let served = input.parent().expect("a folder").display();
     let settings = work.join("rsyncd.conf");
@@ -179,7 +181,8 @@ fn offer_rsync(_: Program, input: &Path, work: &ScratchDir) -> Offer {
     }
 }
 
-/// sendme keeps its data in the working directory, and writes a file there under its original name.
+/// Serves `input` with sendme, which keeps its data in the working directory and downloads a file there under its
+/// original name.
 fn offer_sendme(_: Program, input: &Path, work: &ScratchDir) -> Offer {
     let sendme = |side: &str, arguments: &[&str]| {
         fs::create_dir(work.join(side)).expect("a writable directory");
@@ -199,7 +202,7 @@ fn offer_sendme(_: Program, input: &Path, work: &ScratchDir) -> Offer {
     }
 }
 
-/// Kubo's profile `test` listens on the loopback alone, and has no bootstrap peers.
+/// Serves `input` with Kubo. Its `test` profile listens only on the loopback interface and has no bootstrap peers.
 fn offer_kubo(_: Program, input: &Path, work: &ScratchDir) -> Offer {
     let ipfs = |side: &str, arguments: &[&str]| {
         let mut ipfs = command("ipfs", arguments);

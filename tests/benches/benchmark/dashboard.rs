@@ -1,4 +1,5 @@
-//! How soon Chromium shows a large folder, with the daemon on the same machine. Each figure is from one run.
+//! Benchmarks how quickly the dashboard shows a large folder in Chromium, with the daemon on the same machine. Each
+//! figure is from one run.
 
 use std::{
     fs,
@@ -42,9 +43,10 @@ pub struct DashboardOptions {
 
 const WIDTH: u32 = 1280;
 const HEIGHT: u32 = 800;
-/// Drawing takes seconds, so photos share these and differ in their EXIF blocks.
+/// The number of distinct images. Drawing an image takes seconds, so photos share the images and differ in their EXIF
+/// blocks.
 const DRAWINGS: u32 = 7;
-/// Gives files of about 3 MB.
+/// The level of sensor noise that makes each photo about 3 MB.
 const GRAIN: u8 = 10;
 const FILE_BYTES: u64 = 100;
 const FOLDER: &str = "folder";
@@ -157,7 +159,8 @@ fn exif_time(minute: u32) -> String {
     format!("2026:05:{:02} {:02}:{:02}:00", 1 + hour / 24, hour % 24, minute % 60)
 }
 
-/// Like [`make_photos`]. Encoding is slow, so all are copies of one file with another time written into each.
+/// Like [`make_photos`], but writes HEIC files. Encoding is slow, so all are copies of one file, each with a different
+/// timestamp.
 fn make_heics(browser: &Browser, work: &ScratchDir, count: u32) -> f64 {
     let jpeg = work.join("model.jpg");
     let heic = work.join("model.heic");
@@ -176,7 +179,8 @@ fn make_heics(browser: &Browser, work: &ScratchDir, count: u32) -> f64 {
     photo.len() as f64
 }
 
-/// Stands in for the next day: the daemon has done what it does unasked, and has nothing of that in memory.
+/// Measures thumbnails as a user would see them on the next day: the daemon has prepared them in the background, and is
+/// restarted so that none is cached in memory.
 fn report_heics(browser: &Browser, network: &mut Network) {
     let started = Instant::now();
     wait_until("the photos are prepared", Duration::from_secs(3600), || {
@@ -192,7 +196,8 @@ fn report_heics(browser: &Browser, network: &mut Network) {
     }
 }
 
-/// Moves `folder` into a new daemon, and restarts that, so that neither its caches nor its peak memory show the add.
+/// Moves `folder` into a new daemon and restarts the daemon, so that the add affects neither its caches nor its peak
+/// memory.
 fn store(setup: Setup, folder: &Path) -> Network {
     let mut network = Network::found_with(setup.program.daemon().arguments(["--replicas", "1"]), 1);
     output(network[0].command(["add", "--preserve", "--name", FOLDER, utf8(folder)]));
@@ -226,7 +231,7 @@ impl FirstScreen {
     }
 }
 
-/// What starts the clock.
+/// The user action from which the time is measured.
 #[derive(Clone, Copy)]
 enum Arrival {
     /// A click on the folder in the list of all files.
@@ -266,7 +271,7 @@ fn open_folder(browser: &Browser, network: &Network, arrival: Arrival) -> FirstS
             browser.run("return window.firstScreen")
         }
     };
-    // An open page would keep the daemon from settling.
+    // An open page would keep the daemon from becoming idle.
     browser.open("about:blank");
     serde_json::from_value(screen).expect("a measurement")
 }

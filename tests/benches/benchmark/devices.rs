@@ -1,4 +1,5 @@
-//! A guest of one machine: `nextcloudcmd` beside rclone, HTTPS beside HTTP, and the memory for an upload in parts.
+//! Benchmarks a client that logs in to one machine: `nextcloudcmd` against rclone, HTTPS against HTTP, and the daemon's
+//! memory during a multi-part upload.
 
 use std::{fs, process::Command, time::Duration};
 
@@ -15,7 +16,7 @@ use crate::{
     network::Network,
 };
 
-/// As many as `nextcloudcmd` has.
+/// The number of parallel transfers for rclone, which matches that of `nextcloudcmd`.
 const TRANSFERS: &str = "6";
 
 struct Guest {
@@ -25,7 +26,7 @@ struct Guest {
 }
 
 impl Guest {
-    /// Starts a machine that syncs `docs`, which has so many files.
+    /// Starts a machine that syncs the folder `docs`, which contains `files` files.
     fn new(setup: Setup, files: u64) -> Self {
         let network = Network::found_with(setup.program.daemon().default_capacity().arguments(["--https"]), 1);
         let work = ScratchDir::new("devices");
@@ -117,7 +118,8 @@ fn https(setup: Setup) {
 
 fn parts(setup: Setup) {
     let guest = Guest::new(setup, 0);
-    // Writing the file into the folder is no part of the upload.
+    // Syncing is stopped so that the measurement covers only the upload, and not writing the file into the synced
+    // folder.
     output(guest.node().command(["sync", "--stop", utf8(&guest.work.join("docs"))]));
     make_file(&guest.work.join("guest/docs/film"), 4096 * MIB);
     guest.rest();

@@ -1,4 +1,5 @@
-//! What two-way folders cost. Of three machines, the first two have the folders.
+//! Benchmarks the sync engine of two-way folders. The network has three machines, of which the first two sync the
+//! folders.
 
 use std::{
     fs,
@@ -47,14 +48,14 @@ pub fn run(setup: Setup, options: &EngineOptions) {
     }
 }
 
-/// Returns the folders of both machines. The first has so many small `files`.
+/// Returns the folders of both machines, after filling the first with `files` small files.
 fn make_pair(work: &ScratchDir, name: &str, files: u64) -> [PathBuf; 2] {
     let folders = ["desk", "laptop"].map(|machine| work.join(machine).join(name));
     make_small_files(&folders[0], files);
     folders
 }
 
-/// Fills a folder with so many `files` of 100 bytes.
+/// Fills a folder with `files` files of 100 bytes each.
 pub fn make_small_files(folder: &Path, files: u64) {
     fs::create_dir_all(folder).expect("a writable directory");
     for number in 0..files / FILES_PER_FOLDER {
@@ -66,7 +67,7 @@ pub fn sync(node: &Daemon, folder: &Path) {
     output(node.command(["sync", "--two-way", utf8(folder)]));
 }
 
-/// Returns the seconds until a save on one `side` is on the other.
+/// Saves a file in `folders[side]`, and returns the seconds until it appears in the other folder.
 pub fn save(folders: &[PathBuf; 2], side: usize) -> f64 {
     seconds(|| {
         make_file(&folders[side].join("note"), 1000);
@@ -74,7 +75,7 @@ pub fn save(folders: &[PathBuf; 2], side: usize) -> f64 {
     })
 }
 
-/// Waits until both folders have the same file `note`.
+/// Waits until the file `note` has the same content in both folders.
 pub fn wait_for_save(folders: &[PathBuf; 2]) {
     let note = |side: usize| fs::read(folders[side].join("note")).ok();
     poll_until("the save has arrived", PATIENCE, Duration::from_millis(10), || check(note(0) == note(1), "not yet"));

@@ -1,4 +1,5 @@
-//! What many machines cost. Each daemon has a namespace on one bridge, and bytes are counted there, with all headers.
+//! Benchmarks networks of many machines. Each daemon has its own network namespace on a shared bridge, and traffic is
+//! counted at its interface, including all headers.
 
 use std::{
     fs,
@@ -22,7 +23,7 @@ use crate::{
 
 const PATIENCE: Duration = Duration::from_secs(600);
 const READERS: usize = 30;
-/// Gossip names a new message to further peers for six seconds.
+/// The time to wait for trailing traffic. Gossip keeps announcing a new message to further peers for six seconds.
 const AFTERMATH: Duration = Duration::from_secs(7);
 
 #[derive(clap::Args)]
@@ -46,7 +47,7 @@ enum FleetPart {
 }
 
 struct Fleet {
-    // The daemons end before their namespaces.
+    // This field comes first so that the daemons are dropped before their namespaces.
     nodes: Vec<Daemon>,
     lan: Lan,
     work: ScratchDir,
@@ -57,7 +58,7 @@ impl Fleet {
         Self { nodes: Vec::new(), lan: Lan::new(size, IpVersion::V4), work: ScratchDir::new("fleet") }
     }
 
-    /// Starts a daemon on the default addresses, with nothing but the join code.
+    /// Starts a daemon on the default addresses. It is given only the join code to find the other machines.
     fn join(&mut self, options: DaemonOptions) {
         let number = self.nodes.len();
         let code = self.nodes.first().map(|founder| text(&founder.json(["network", "code"])["code"]));
@@ -73,7 +74,7 @@ impl Fleet {
     fn sent_during(&self, work: impl FnOnce()) -> f64 {
         let sent = |node: &Daemon| {
             let devices = fs::read_to_string(format!("/proc/{}/net/dev", node.pid())).expect("the daemon runs");
-            // Eight counts of received traffic come first.
+            // In `/proc/net/dev`, eight receive counters precede the transmitted bytes.
             let count = devices.split_once("eth0:").and_then(|(_, counts)| counts.split_whitespace().nth(8));
             count.and_then(|count| count.parse::<f64>().ok()).expect("a count")
         };
@@ -116,7 +117,7 @@ impl Fleet {
                     scope.spawn(move || assert!(get.output().expect("it starts").status.success()));
                 }
             });
-            // What a reader has stopped waiting for may still be on its way.
+            // Responses that a reader no longer waits for may still be in transit.
             sleep(AFTERMATH);
         });
         let ratio = bytes / (readers.len() as u64 * 16 * MIB) as f64;
@@ -162,7 +163,7 @@ pub fn run(program: Program, options: &FleetOptions) {
 
 fn traffic(program: Program, options: &FleetOptions) {
     let count = usize::from(options.nodes);
-    // All namespaces share one table of neighbours, whose usual limit fits 32 machines.
+    // All namespaces share the kernel's neighbour (ARP) table, whose default limit is enough for only 32 machines.
     let limit = fs::read_to_string("/proc/sys/net/ipv4/neigh/default/gc_thresh3").unwrap_or_default();
     if limit.trim().parse::<usize>().is_ok_and(|limit| limit < count * count) {
         refuse(format!("raise net.ipv4.neigh.default.gc_thresh2 and gc_thresh3 to {} with sysctl", 2 * count * count));
@@ -184,7 +185,8 @@ fn traffic(program: Program, options: &FleetOptions) {
     fleet.soundness();
 }
 
-/// Adds from a light machine until an add lacks a copy.
+/// Measures how well disks of unequal size are used, by adding files from a light machine until an add cannot store all
+/// copies.
 fn disks(program: Program) {
     let sizes = [[128; 4].as_slice(), &[4; 36]].concat();
     let mut fleet = Fleet::new(sizes.len() + 1);
@@ -216,7 +218,7 @@ fn disks(program: Program) {
     row_with_goal("requests for a chunk when the small disks are full", format!("{each:.2}"), "4");
 }
 
-/// Two machines without mDNS lose their link, and their clocks are moved through a week.
+/// Measures how soon two machines without mDNS reconnect after their link has been down for a simulated week.
 fn reunion(program: Program) {
     let directories = fs::read_dir("/usr/lib").into_iter().flatten().flatten();
     let library = directories.map(|of| of.path().join("faketime/libfaketimeMT.so.1")).find(|path| path.exists());
@@ -232,7 +234,7 @@ fn reunion(program: Program) {
         let options = program.daemon().environment("LD_PRELOAD", utf8(&library));
         fleet.join(options.environment("FAKETIME_TIMESTAMP_FILE", utf8(&clock)).environment("FAKETIME_NO_CACHE", "1"));
     }
-    // Until its first restart, it would go on dialling the address in the join code.
+    // Without this restart, the second machine would keep dialling the address in the join code.
     fleet.nodes[1].terminate();
     fleet.nodes[1].restart();
     let peers = |count| {
@@ -247,7 +249,7 @@ fn reunion(program: Program) {
         sleep(Duration::from_secs(1));
     }
     peers(0);
-    // The last dial is to fail first.
+    // Wait for the last dial to fail before the link is restored.
     sleep(Duration::from_secs(11));
     fleet.lan.rejoin(&[1]);
     let began = Instant::now();

@@ -1,4 +1,4 @@
-//! A folder's first sync and its past, on three machines with three copies.
+//! Benchmarks a folder's first sync and queries of its history, on three machines with three copies.
 
 use std::{path::Path, time::Duration};
 
@@ -65,7 +65,7 @@ fn first_sync(setup: Setup, divisor: u64) {
     row_with_goal("first sync of ten times as many files", figures.ratio("large", "small"), "13");
 }
 
-/// Times a command on a machine that has not made the versions.
+/// Times a command on the second machine, which did not publish the versions.
 fn report(network: &Network, rounds: usize, arguments: &[&str], lines: usize, goal: &str) {
     network.settle(Duration::from_secs(1));
     let mut figures = Figures::default();
@@ -84,7 +84,7 @@ fn history(setup: Setup, divisor: u64) {
         make_file(&work.join("small-0"), FILE_BYTES);
         output(network[0].command(["add", utf8(&work.join("small-0")), "--into", "tree/00/00"]));
     }
-    // The folders above both files differ in every version.
+    // `small-0` changes in every version and `small-1` in none, but the parent folders of both differ in every version.
     report(&network, setup.rounds, &["history", "tree/00/00/small-0"], VERSIONS, "2 s");
     report(&network, setup.rounds, &["history", "tree/00/00/small-1"], 1, "2 s");
 }

@@ -1,4 +1,5 @@
-//! How add and get scale, at an eighth, a quarter, half and all of each size. Every run has two new daemons.
+//! Benchmarks how `add` and `get` scale, by running each input at 1/8, 1/4, 1/2 and all of its full size. Every run
+//! uses two new daemons.
 
 use std::path::Path;
 
@@ -25,7 +26,7 @@ pub struct GrowthOptions {
     chunks: u32,
 }
 
-/// A kind of input that grows.
+/// A kind of input that is measured at several sizes.
 struct Series {
     unit: &'static str,
     largest: u64,

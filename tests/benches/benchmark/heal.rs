@@ -1,4 +1,5 @@
-//! The cost of repair and of removal, in one run each. Prints `name=value` lines.
+//! Benchmarks the repair after the loss of a node, and the removal of a tree, in one run each. Prints `name=value`
+//! lines.
 
 use std::{
     collections::BTreeMap,

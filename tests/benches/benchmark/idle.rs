@@ -1,5 +1,5 @@
-//! The cost of an idle network, and the traffic that a restart causes. The daemons run on the loopback of a namespace
-//! without other traffic, so the kernel's counts include all headers and acknowledgements.
+//! Benchmarks the cost of an idle network, and the traffic that a restart causes. The daemons use the loopback
+//! interface of an otherwise unused network namespace, whose kernel counters include all headers and acknowledgements.
 
 use std::{
     fs,
@@ -29,12 +29,13 @@ pub struct IdleOptions {
 
 const DAY_SECONDS: f64 = 86_400.0;
 const LINK_HEADER_BYTES: f64 = 14.0;
-/// Catch-up, identify pushes and the first discovery rounds happen within twelve seconds of a start.
+/// The time allowed for start-up traffic. Catalogue sync, identify pushes and the first discovery rounds happen within
+/// twelve seconds of a start.
 const AFTER_START: Duration = Duration::from_secs(15);
-/// The period over which traffic is compared with that at rest.
+/// The period over which traffic is compared with the idle traffic.
 const QUIET_PERIOD: Duration = Duration::from_secs(3);
 
-/// What was sent on the loopback, without the link's headers.
+/// The traffic sent on the loopback interface, excluding link-layer headers.
 struct Traffic {
     bytes: f64,
     packets: f64,
@@ -45,7 +46,7 @@ impl Traffic {
         let devices = fs::read_to_string(format!("/proc/{}/net/dev", network[0].pid())).expect("the daemon runs");
         let counts = devices.lines().find_map(|line| line.trim_start().strip_prefix("lo:")).expect("a loopback");
         let counts: Vec<f64> = counts.split_whitespace().map(|count| count.parse().expect("a number")).collect();
-        // Eight counts of received traffic come first.
+        // In `/proc/net/dev`, eight receive counters precede the transmitted bytes and packets.
         let packets = counts[9];
         Self { bytes: counts[8] - LINK_HEADER_BYTES * packets, packets }
     }
@@ -79,7 +80,7 @@ pub fn run(setup: Setup, options: &IdleOptions) {
         let node = &mut network.nodes[1 + round % neighbours];
         node.keep_addresses();
         node.kill();
-        // The neighbours notice the absence.
+        // Give the neighbours time to notice that the node has stopped.
         sleep(Duration::from_secs(2));
         node.restart();
         node.wait_for_peers(neighbours);
@@ -93,7 +94,7 @@ pub fn run(setup: Setup, options: &IdleOptions) {
     println!("restart_bytes_per_neighbour_with_rest={:.0}", figures.median("gross"));
 }
 
-/// Waits up to a minute until the traffic has fallen to three times that at rest, plus one small exchange.
+/// Waits up to a minute until the traffic has fallen to three times the idle traffic, plus one small exchange.
 fn wait_for_quiet(network: &Network, idle_bytes_per_second: f64) {
     let quiet_bytes = 3.0 * idle_bytes_per_second * QUIET_PERIOD.as_secs_f64() + 2000.0;
     for _ in 0..20 {

@@ -1,4 +1,4 @@
-//! Makes, copies and removes the incompressible files that the benchmarks move.
+//! Creates, copies and removes the incompressible files that the benchmarks transfer.
 
 use std::{
     fs,
@@ -37,7 +37,7 @@ pub fn make_tree(root: &Path, files: u64) {
     }
 }
 
-/// Returns the path of a folder in a tree of two levels.
+/// Returns the path of folder `number` in a two-level tree.
 pub fn nested_folder(root: &Path, number: u64) -> PathBuf {
     root.join(format!("{:02}/{:02}", number / 100, number % 100))
 }
@@ -48,8 +48,8 @@ pub fn copy_to_disk(from: &Path, to: &Path) {
     sync_disk();
 }
 
-/// Touches and frees as much memory as `input` takes, so that all timed commands start alike. In a virtual machine,
-/// fresh pages from the host are slow: `cp` of 1 GiB takes 2.9 s instead of 0.5 s.
+/// Touches and then frees as much memory as `input` occupies, so that all timed commands start under the same
+/// conditions. In a virtual machine, fresh pages from the host are slow: `cp` of 1 GiB takes 2.9 s instead of 0.5 s.
 pub fn warm(input: &Path) {
     let copy = input.with_extension("warm");
     output(command("cp", ["-r", "--reflink=never", utf8(input), utf8(&copy)]));

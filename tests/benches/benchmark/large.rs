@@ -1,4 +1,5 @@
-//! What large two-way folders cost on three machines: memory, a restart, and the time of a first sync.
+//! Benchmarks large two-way folders on three machines: memory use, the cost of a restart, and the duration of a first
+//! sync.
 
 use std::{
     fs,
@@ -48,15 +49,16 @@ enum LargePart {
     Million,
 }
 
-/// A store indexes and compacts for minutes after a first sync, and keeps its caches for one more.
+/// The idle time to wait for before memory is measured. A store indexes and compacts for minutes after a first sync,
+/// and keeps its caches for another minute.
 pub const REST: Duration = Duration::from_secs(70);
-/// Longer than the pauses of that work.
+/// An idle time that is longer than any pause in the store's indexing and compaction.
 pub const LULL: Duration = Duration::from_secs(15);
 
-/// Several times what that work takes for a million files.
+/// The time limit for the daemons to become idle: several times what indexing and compaction take for a million files.
 const MAX_UNREST: Duration = Duration::from_secs(3600);
 
-/// A program with the words for it.
+/// A build of the program, with its label in the output.
 type NamedBuild = (Program, &'static str);
 
 pub fn run(setup: Setup, options: &LargeOptions) {
@@ -111,7 +113,8 @@ fn linear(builds: &[NamedBuild], files: u64, rounds: usize, work: &Path) {
     let mut figures: Vec<_> = builds.iter().map(|_| Figures::default()).collect();
     for round in 0..rounds {
         for (number, ((program, _), figures)) in builds.iter().zip(&mut figures).enumerate() {
-            // The speed of a shared host drifts within minutes, so small sendings stand on both sides of a large one.
+            // The speed of a shared host drifts within minutes, so the small folder is synced both before and after the
+            // large folder.
             let has_large = round == 0 || number + 1 == builds.len();
             for size in ["small", "large", "small"].into_iter().filter(|size| has_large || *size == "small") {
                 let network = Network::found_in(*program, MACHINES, &work.join("data"));
@@ -133,7 +136,8 @@ fn linear(builds: &[NamedBuild], files: u64, rounds: usize, work: &Path) {
 fn tree(builds: &[NamedBuild], tree: &Path) {
     require(&["rsync"]);
     println!("first sync of the tree / two rsync -a");
-    // Nothing is removed before the end: for minutes afterwards, ext4 can take far longer to find a free inode.
+    // No files are removed until the end, because for minutes after a deletion ext4 can take far longer to find a free
+    // inode.
     let scratch = ScratchDir::new("large");
     let mut networks = Vec::new();
     let mut times = Vec::new();
@@ -148,7 +152,8 @@ fn tree(builds: &[NamedBuild], tree: &Path) {
         row(&format!("  {build}, s"), format!("{time:.1} / {baseline:.1} = {:.2}", time / baseline));
         row("    processor time of all machines, s", format!("{:.1}", network.cpu_seconds()));
         assert_equal(&folders);
-        // The next build must have the cores to itself. The longer rest is taken together.
+        // These daemons must be idle before the next build is measured. The longer wait for `REST` is shared by all
+        // builds.
         rest(&[&network], LULL);
         networks.push(network);
         times.push(time);
@@ -159,7 +164,8 @@ fn tree(builds: &[NamedBuild], tree: &Path) {
     builds.iter().zip(&networks).for_each(|((_, build), network)| report_memory(network, build, "100"));
 }
 
-/// This build makes the first sync, which takes longest. Then each build starts on what that has left.
+/// Measures a very large folder. Only the current build runs the first sync, which takes longest. Each build is then
+/// restarted on the resulting data directory.
 fn million(builds: &[NamedBuild], files: u64, work: &Path) {
     println!("{files} files on the first two machines");
     let folders = ["desk", "laptop"].map(|machine| work.join(machine).join("docs"));
@@ -176,7 +182,8 @@ fn million(builds: &[NamedBuild], files: u64, work: &Path) {
     row("    then a save is on the other disk, s", format!("{:.2}", save(&folders, 1)));
 
     let mut restarts = Vec::new();
-    // The other build is last, because it may not keep all of this one's files up to date.
+    // The other build runs last, because it may not maintain all the files that the current build keeps in the data
+    // directory.
     for (program, build) in builds.iter().rev() {
         rest(&[&network], LULL);
         let desk = &mut network.nodes[0];

@@ -1,4 +1,4 @@
-//! What a two-way folder costs on a laptop's slow line. The desk and the NAS are on a fast one.
+//! Benchmarks a two-way folder on a laptop with a slow connection. The desktop and the NAS have fast connections.
 
 use std::{
     fs,
@@ -50,12 +50,12 @@ enum LinePart {
 const DESK: usize = 0;
 const LAPTOP: usize = 2;
 const RATE: &str = "8mbit";
-/// Outlasts the saves beside it, even if each takes half a minute.
+/// The size of the large file. Its transfer outlasts the concurrent saves, even if each save takes half a minute.
 const FILM_BYTES: u64 = 240 * MIB;
 const PATIENCE: Duration = Duration::from_secs(600);
 const POLL: Duration = Duration::from_millis(20);
 
-/// Three machines, of which the desk and the laptop have the folder.
+/// Three machines, of which the desktop and the laptop sync the folder.
 struct House {
     network: Network,
     lan: Lan,
@@ -98,7 +98,7 @@ impl House {
         poll_until("the file is on both disks", PATIENCE, POLL, has_arrived);
     }
 
-    /// Returns the laptop's bytes in both directions, with their headers.
+    /// Returns the bytes that the laptop has sent and received, including headers.
     fn carried(&self) -> u64 {
         self.lan.received_bytes(LAPTOP) + self.lan.sent_bytes(LAPTOP, "eth0")
     }
@@ -112,7 +112,7 @@ impl House {
         self.lan.limit_upload(LAPTOP, RATE);
     }
 
-    /// Returns the median and the range of the seconds that saves take, in turn from each side.
+    /// Makes saves alternately on each machine, and returns the median and range of their durations in seconds.
     fn time_saves(&self, rounds: usize) -> String {
         self.wait_for_bytes(self.carried() + 6 * MIB);
         let mut figures = Figures::default();

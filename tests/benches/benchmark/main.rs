@@ -1,5 +1,5 @@
-//! The benchmark program: `cargo benchmark --help`. It times the release build of `p2p-node` on Linux, beside baselines
-//! and other programs.
+//! The benchmark program, which times the release build of `p2p-node` on Linux and compares it with baselines and other
+//! programs. See `cargo benchmark --help`.
 
 mod again;
 mod archive;
@@ -99,7 +99,7 @@ enum Benchmark {
     Heal(heal::HealScenario),
 }
 
-/// What every benchmark is run with.
+/// The settings that all benchmarks share.
 #[derive(Clone, Copy)]
 struct Setup {
     program: Program,
@@ -138,7 +138,7 @@ fn project() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the package is in a workspace")
 }
 
-/// Ends the run with a message, for a cause that is no fault of the measured program.
+/// Exits with a message when the benchmark cannot run, for a reason that is not the fault of the measured program.
 fn refuse(reason: impl std::fmt::Display) -> ! {
     eprintln!("benchmark: {reason}");
     std::process::exit(2)
@@ -151,7 +151,7 @@ fn program_at(path: &Path) -> Program {
     Program(found.to_string_lossy().into_owned().leak())
 }
 
-/// Builds the program alone, because the workspace's features would enable code for tests in it.
+/// Builds only the `p2p-node` package, because building the workspace would unify features and enable test-only code.
 fn build_release() -> PathBuf {
     let mut cargo = Command::new(env!("CARGO"));
     cargo.current_dir(project()).args(["build", "--release", "--locked", "-p", "p2p-node"]);

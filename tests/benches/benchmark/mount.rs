@@ -1,7 +1,8 @@
-//! The mount of a light machine whose content is on two others, beside `rclone mount`.
+//! Benchmarks the FUSE mount against `rclone mount`. The mount runs on a light machine, and two other machines store
+//! the content.
 //!
-//! Each run has a new light machine or new rclone processes, so their caches and the kernel's cache of the mount are
-//! empty. The serving side of both reads from the page cache.
+//! Each run uses a new light machine or new rclone processes, so their caches and the kernel's cache of the mount are
+//! empty. In both cases the serving side reads from the page cache.
 
 use std::{
     fs::{self, File},
@@ -68,13 +69,13 @@ enum MountPart {
 
 const FULL_MACHINES: usize = 2;
 const SEEKS: u64 = 5;
-/// Keeps the seeks further apart than the mount reads ahead.
+/// The minimum size of the video file. It keeps the seeks further apart than the mount's read-ahead.
 const MIN_FILM_MIB: u64 = 64;
 const QUIET: Duration = Duration::from_millis(500);
-/// A poll of a daemon starts a process, which competes with the measured work.
+/// The polling interval. Each poll of a daemon starts a process, which competes with the measured work.
 const POLL: Duration = Duration::from_millis(50);
 const PATIENCE: Duration = Duration::from_secs(3600);
-/// The names of the listed tree, each with its options of `add`.
+/// The names under which the tree to be listed is stored, each with its options for `add`.
 const TREES: [(&str, &[&str]); 2] = [("plain", &[]), ("preserved", &["--preserve"])];
 
 pub fn run(setup: Setup, options: &MountOptions) {
@@ -86,7 +87,7 @@ pub fn run(setup: Setup, options: &MountOptions) {
         println!("{version} --vfs-cache-mode={} {}", options.vfs_cache_mode, options.rclone.join(" "));
     }
     println!("medians of {}", setup.rounds);
-    // Two parts share the trees, which take long to add.
+    // Two parts of the benchmark share the trees, because adding them is slow.
     let mut with_trees = None;
     for part in &options.parts {
         let start = || MountTrial::new(setup, options);
@@ -106,7 +107,7 @@ struct Laptop {
     _directory: ScratchDir,
 }
 
-/// The two full machines, and the folder that rclone serves.
+/// The two storing machines, and the folder that rclone serves.
 struct MountTrial<'a> {
     options: &'a MountOptions,
     rounds: usize,
@@ -218,7 +219,7 @@ impl<'a> MountTrial<'a> {
         row("with a cache that takes the file / rclone mount with cache mode full", ratio);
     }
 
-    /// The time of the file's first byte includes looking it up and opening it.
+    /// Measures the time to read a file's first byte, which includes looking up and opening the file.
     fn first_bytes(&mut self, film: &str) {
         let laptop = self.start_laptop();
         let open = || File::open(laptop.mount.path().join(film)).expect("the mount shows the file");
@@ -249,7 +250,8 @@ impl<'a> MountTrial<'a> {
 
     fn unpack(&mut self) {
         for round in 0..self.rounds {
-            // The machines would not be sent content that they have from an earlier round.
+            // Each round needs new content, because chunks that the machines have from an earlier round would not be
+            // sent again.
             let archive = Archive::new(self.options.unpacked);
             let name = format!("unpacked-{round}");
             self.unpack_ours(&archive, &name);
@@ -266,7 +268,7 @@ impl<'a> MountTrial<'a> {
         self.record("tar, mount", tar);
         let rest = seconds(|| wait_until_published(&laptop.daemon, &self.network[1]));
         self.record("arrived, mount", tar + rest);
-        // With the writer gone, the comparison proves that everything had arrived.
+        // The writer is stopped first, so the comparison proves that all data had reached the other machines.
         drop(laptop);
         let copy = archive.directory.join("copy");
         self.network[1].get(name, &copy);
@@ -290,7 +292,8 @@ impl<'a> MountTrial<'a> {
         compare_and_remove(&archive.tree, &copy);
     }
 
-    /// The copies share their chunks, so a cache of chunks holds only one of them. Inodes count in full.
+    /// Measures the peak memory for listing many copies of a tree. The copies share their chunks, so a chunk cache
+    /// holds only one copy, but every copy needs its own inodes.
     fn memory(&self) {
         let files = self.options.files * self.options.copies;
         let drive = DriveClient::with_password(&self.network[0], "drive");
@@ -330,7 +333,7 @@ impl Archive {
         Self { file, tree, directory }
     }
 
-    /// Makes `folder`, and returns the seconds of unpacking into it.
+    /// Creates `folder`, and returns the seconds that it takes to unpack the archive into it.
     fn time_unpack(&self, folder: &Path) -> f64 {
         fs::create_dir(folder).expect("a writable mount");
         // As root, tar would also set each file's owner.
@@ -344,7 +347,7 @@ fn read_into_page_cache(paths: &[PathBuf]) {
     }
 }
 
-/// Returns the seconds of `find -ls`, which must show `files` files.
+/// Returns the seconds that `find -ls` takes. It must list `files` files.
 fn time_find(folder: &Path, files: u64) -> f64 {
     let mut listing = String::new();
     let seconds = seconds(|| listing = output(command("find", [utf8(folder), "-ls"])));

@@ -1,4 +1,4 @@
-//! A private network of daemons, and what they use: processor time, memory and traffic.
+//! Starts a private network of daemons, and measures their processor time, memory and traffic.
 
 use std::{collections::HashMap, fs, path::Path, thread::sleep, time::Duration};
 
@@ -14,7 +14,7 @@ const QUIET_CPU_SECONDS: f64 = 0.025;
 
 pub struct Network {
     pub nodes: Vec<Daemon>,
-    /// The options of a further member.
+    /// The options for starting an additional member.
     member: DaemonOptions,
 }
 
@@ -24,7 +24,7 @@ impl Network {
         Self::found_with(program.daemon(), count)
     }
 
-    /// Like [`found`](Self::found), with the data directories in `directory`. The caller removes that.
+    /// Like [`found`](Self::found), but puts the data directories in `directory`, which the caller must remove.
     pub fn found_in(program: Program, count: usize, directory: &Path) -> Self {
         fs::create_dir_all(directory).expect("a writable directory");
         Self::start(program.daemon(), count, |options, number| options.data_dir(directory.join(number.to_string())))
@@ -34,7 +34,8 @@ impl Network {
         Self::start(options, count, |options, _| options)
     }
 
-    /// The first daemon founds the network, as in normal use. Without a founder, all would search for one for minutes.
+    /// Starts the daemons. The first daemon founds the network, as in normal use. Otherwise all daemons would spend
+    /// minutes searching for a founder.
     fn start(options: DaemonOptions, count: usize, place: impl Fn(DaemonOptions, usize) -> DaemonOptions) -> Self {
         let options = options.capacity("1TiB");
         let founder = place(options.clone(), 0).environment("P2P_NODE_JOIN", "").start();
@@ -67,7 +68,7 @@ impl Network {
         self.nodes.push(light);
     }
 
-    /// Adds a member whose options have passed through `configure`.
+    /// Adds a member, after passing its options through `configure`.
     pub fn add(&mut self, configure: impl FnOnce(DaemonOptions) -> DaemonOptions) {
         self.nodes.push(configure(self.member.clone()).start());
         self.nodes.iter().for_each(|node| node.wait_for_peers(self.nodes.len() - 1));
@@ -91,7 +92,7 @@ impl Network {
         self.settle_below(period, QUIET_CPU_SECONDS);
     }
 
-    /// Waits for a `period` in which they use no more than `cpu_seconds` together.
+    /// Waits for a `period` in which the daemons together use no more than `cpu_seconds`.
     pub fn settle_below(&self, period: Duration, cpu_seconds: f64) {
         loop {
             let before = self.cpu_seconds();
@@ -120,7 +121,7 @@ impl std::ops::Index<usize> for Network {
     }
 }
 
-/// The nanoseconds that each thread of a daemon has run. The process's own count has steps of 10 ms.
+/// The CPU time of each thread of a daemon, in nanoseconds. The per-process counter has a resolution of only 10 ms.
 pub struct ThreadTimes(HashMap<std::ffi::OsString, u64>);
 
 impl ThreadTimes {
@@ -133,7 +134,7 @@ impl ThreadTimes {
         Self(times.collect())
     }
 
-    /// Leaves out the threads that have ended since `earlier`.
+    /// Returns the CPU milliseconds used since `earlier`, excluding threads that have exited in the meantime.
     pub fn milliseconds_since(&self, earlier: &Self) -> f64 {
         let used = self.0.iter().map(|(thread, now)| now.saturating_sub(earlier.0.get(thread).copied().unwrap_or(0)));
         used.sum::<u64>() as f64 / 1e6

@@ -1,4 +1,4 @@
-//! The baseline of the mount: `rclone mount` of `rclone serve webdav` on a local folder.
+//! Provides the baseline for the mount benchmark: `rclone mount` connected to `rclone serve webdav` on a local folder.
 
 use std::{
     fs,
@@ -18,12 +18,12 @@ pub struct RcloneMount {
     path: PathBuf,
     client: Server,
     _server: Server,
-    // It holds the cache, so it is dropped after the processes.
+    // This directory holds rclone's cache, so it must be dropped after the processes.
     home: ScratchDir,
 }
 
 impl RcloneMount {
-    /// Waits until `served` is mounted. `arguments` go to `rclone mount`.
+    /// Starts the server and the mount, and waits until `served` is mounted. `arguments` are passed to `rclone mount`.
     pub fn start(served: &Path, cache_mode: &str, arguments: &[String]) -> Self {
         let home = ScratchDir::new("rclone");
         let mut serve = local_command("rclone", home.path());
@@ -51,7 +51,7 @@ impl RcloneMount {
 
 impl Drop for RcloneMount {
     fn drop(&mut self) {
-        // rclone may have ended before it mounted.
+        // Unmounting fails harmlessly if rclone exited before it had mounted anything.
         let _ = command("fusermount3", ["-uz", utf8(&self.path)]).output();
     }
 }

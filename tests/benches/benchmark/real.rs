@@ -1,4 +1,5 @@
-//! A real tree on three machines with three copies: its space, traffic and times.
+//! Benchmarks the disk space, traffic and durations of storing a real directory tree on three machines with three
+//! copies.
 
 use std::{
     fs::{self, File},
@@ -62,7 +63,8 @@ const PATIENCE: Duration = Duration::from_secs(3600);
 pub fn run(setup: Setup, options: &RealOptions) {
     let beside = options.beside.as_deref().map(program_at);
     let programs: Vec<_> = [Some(setup.program), beside].into_iter().flatten().collect();
-    // Nothing is removed before the end: for minutes afterwards, ext4 can take far longer to find a free inode.
+    // No files are removed until the end, because for minutes after a deletion ext4 can take far longer to find a free
+    // inode.
     let work = ScratchDir::new("real");
     for (number, part) in options.parts.iter().enumerate() {
         let work = &work.join(number.to_string());
@@ -78,7 +80,7 @@ pub fn run(setup: Setup, options: &RealOptions) {
     }
 }
 
-/// Returns the folders of all machines, the first of which is a copy of `tree`.
+/// Copies `tree` to the first machine's folder, and returns the folders of all machines.
 pub fn copy_to_first(tree: &Path, work: &Path) -> [PathBuf; MACHINES] {
     let folders = ["desk", "laptop", "nas"].map(|machine| work.join(machine));
     output(command("cp", ["-a", utf8(tree), utf8(&folders[0])]));
@@ -86,7 +88,7 @@ pub fn copy_to_first(tree: &Path, work: &Path) -> [PathBuf; MACHINES] {
     folders
 }
 
-/// Returns the seconds until all `folders` have what the first has.
+/// Starts syncing `folders`, and returns the seconds until all of them have the content of the first.
 pub fn first_sync(network: &Network, folders: &[PathBuf]) -> f64 {
     let sync =
         |machine: usize| network[machine].command(["sync", "--two-way", "--name", "docs", utf8(&folders[machine])]);
@@ -125,7 +127,7 @@ fn tree(program: Program, tree: &Path, work: &Path) {
     let repository = work.join("restic");
     versions::back_up(&folders[0], &repository);
     row("  on the wire, MiB", format!("{:.0}", network.sent_kilobytes() * 1000.0 / MIB as f64));
-    // The index gives its spare room back at rest.
+    // The store's index releases its spare capacity once the daemon is idle.
     thread::sleep(REST);
     network.settle_below(Duration::from_secs(10), 0.5);
     row("  memory at rest, MiB", format!("{:.0}", largest_mebibytes(network.nodes.iter().map(Daemon::pid))));

@@ -1,4 +1,5 @@
-//! Syncthing 2 with its defaults, on the loopback and with everything off that would leave it.
+//! Runs Syncthing 2 for comparison. It uses its defaults, except that it listens on the loopback interface and all
+//! features that contact other hosts are disabled.
 
 use std::{
     fs,
@@ -15,7 +16,7 @@ const OFFLINE: &str = "<globalAnnounceEnabled>false</globalAnnounceEnabled>\
     <relaysEnabled>false</relaysEnabled><natEnabled>false</natEnabled><urAccepted>-1</urAccepted>\
     <crashReportingEnabled>false</crashReportingEnabled><autoUpgradeIntervalH>0</autoUpgradeIntervalH>";
 
-/// Starts one instance for each of the `folders`, which they share.
+/// Starts one Syncthing instance for each of `folders`, and configures the instances to sync those folders.
 pub fn start(work: &Path, folders: &[PathBuf]) -> Vec<Server> {
     let homes: Vec<_> = (0..folders.len()).map(|number| work.join(format!("syncthing-{number}"))).collect();
     let run = |home: &Path, arguments: &[&str]| command("syncthing", arguments.iter().chain(&["--home", utf8(home)]));
@@ -39,7 +40,7 @@ pub fn start(work: &Path, folders: &[PathBuf]) -> Vec<Server> {
         );
         fs::write(home.join("config.xml"), config).expect("a writable directory");
         let mut serve = run(home, &["serve", "--no-browser", "--no-restart", "--no-upgrade"]);
-        // Otherwise the process would only watch over a second one.
+        // Without `STMONITORED`, this process would be only a monitor that runs Syncthing in a child process.
         serve.env("STMONITORED", "yes");
         let mut server = Server::start(serve, &home.join("log"));
         server.wait_for_address();

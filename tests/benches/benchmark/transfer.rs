@@ -1,4 +1,5 @@
-//! Add and get of one large file and of many small ones, relative to this machine's disk and a bare stream.
+//! Benchmarks `add` and `get` of one large file and of many small files, relative to the speed of this machine's disk
+//! and of a bare TCP or TLS stream.
 
 use std::{
     fs::File,
@@ -52,7 +53,7 @@ const ADD_ON_FIVE: &str = "add, 3 copies among 5";
 const TREE_ADD: &str = "tree: add --local";
 const TREE_GET: &str = "tree: get from one holder";
 
-/// Each timed row, and the baselines whose slowest it is compared with.
+/// The timed rows of the output, each with its baselines. A row is compared with the slowest of its baselines.
 const TIMES: [(&str, &[&str]); 13] = [
     (HASH, &[]),
     (COPY, &[]),
@@ -69,17 +70,17 @@ const TIMES: [(&str, &[&str]); 13] = [
     (TREE_GET, &[TREE_COPY]),
 ];
 const IDLE: &str = "idle daemon";
-/// The rows that also have processor time or memory.
+/// The rows for which processor time or memory is also reported.
 const COSTS: [&str; 8] = [IDLE, LOCAL_ADD, TLS, GET, GET_FROM_THREE, ADD_ON_FIVE, TREE_ADD, TREE_GET];
 
-/// The runs of one program.
+/// The measurements of one build.
 struct Transfers<'a> {
     program: Program,
     work: &'a ScratchDir,
     size_mebibytes: u64,
     times: Figures,
     cpu_per_gibibyte: Figures,
-    /// The peak of the daemon that used most.
+    /// The highest peak memory of any daemon.
     memory: Figures,
 }
 
@@ -92,7 +93,7 @@ pub fn run(setup: Setup, options: &TransferOptions) {
     for round in 1..=setup.rounds {
         eprintln!("round {round} of {}", setup.rounds);
         for part in [Transfers::one_holder, Transfers::three_holders, Transfers::five_peers, Transfers::small_files] {
-            // The order changes, because a disk slows down under sustained writes.
+            // The order of the builds alternates, because a disk slows down under sustained writes.
             match round % 2 {
                 1 => all.iter_mut().for_each(part),
                 _ => all.iter_mut().rev().for_each(part),
@@ -131,7 +132,7 @@ impl<'a> Transfers<'a> {
         Self { program, work, size_mebibytes, times, cpu_per_gibibyte, memory }
     }
 
-    /// Records the seconds that `work` returns, and the processor time that `cpu` counts meanwhile.
+    /// Records the seconds that `work` returns, and the increase of the processor time `cpu` during the work.
     fn measure(&mut self, name: &str, cpu: impl Fn() -> f64, work: impl FnOnce() -> f64) {
         let before = cpu();
         self.times.record(name, work());
@@ -179,8 +180,9 @@ impl<'a> Transfers<'a> {
         compare_and_remove(&file, &copy);
     }
 
-    /// The baseline runs before and after the add, because a disk slows down under sustained writes. Its files stay
-    /// until the end, because freeing their memory would change the next measurement.
+    /// Measures an add on five machines. The baseline runs both before and after the add, because a disk slows down
+    /// under sustained writes. The baseline's files are kept until the end, because freeing their memory would affect
+    /// the next measurement.
     fn five_peers(&mut self) {
         let file = self.work.join("file");
         let copies = ScratchDir::new("copies");
@@ -213,7 +215,7 @@ impl<'a> Transfers<'a> {
     }
 }
 
-/// Returns the seconds to hash a file in chunks of 1 MiB, without those to read it.
+/// Returns the seconds that it takes to hash a file in chunks of 1 MiB, excluding the time to read it.
 fn hash_seconds(path: &Path) -> f64 {
     let mut file = File::open(path).expect("the input exists");
     let mut piece = vec![0; MIB as usize];

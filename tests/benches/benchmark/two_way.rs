@@ -1,4 +1,4 @@
-//! A two-way folder on three machines with three copies, beside Syncthing.
+//! Benchmarks a two-way folder on three machines with three copies, compared with Syncthing.
 
 use std::{
     fs,
@@ -47,7 +47,7 @@ enum TwoWayPart {
 
 const MACHINES: usize = 3;
 const FILES_PER_FOLDER: u64 = 100;
-/// After so many writes, a store compacts its index for a while.
+/// The time allowed for the index compaction that a store runs after a large number of writes.
 const HOUSEKEEPING: Duration = Duration::from_secs(120);
 const REST: Duration = Duration::from_secs(20);
 const PATIENCE: Duration = Duration::from_secs(3600);
@@ -68,7 +68,7 @@ const ROWS: [&str; 12] = [
     "  sent by all for the conflict, KB",
 ];
 
-/// One program's folders.
+/// The synced folders and measurements of one program.
 struct SyncTrial {
     work: ScratchDir,
     folders: Vec<PathBuf>,
@@ -90,7 +90,7 @@ pub fn run(setup: Setup, options: &TwoWayOptions) {
             continue;
         }
         let is_tree = matches!(part, TwoWayPart::Tree);
-        // A hundred files, and all of them.
+        // The rename moves a hundred files in the `Tree` part, and all files otherwise.
         let renamed = if is_tree { "top/00/01" } else { "top" };
         let count = if is_tree { MACHINES } else { 2 };
         let ours = SyncTrial::new(count, make).ours(setup, renamed);
@@ -146,7 +146,8 @@ impl SyncTrial {
             let ratio = total(&[folder, utf8(network[machine].data_dir())]) / total(&["--exclude=.p2p-sync", folder]);
             row(&format!("disk of the light machine that {side} it / the files"), format!("{ratio:.3}"));
         }
-        // A pause changes nothing but the card, which goes to two machines. At rest, each starts one exchange an hour.
+        // Pausing changes only the status report, which is sent to two machines. When idle, each machine starts one
+        // exchange of reports per hour.
         let before = network.sent_kilobytes();
         output(network[1].command(["sync", "--pause", utf8(&self.folders[0])]));
         sleep(REST / 4);
@@ -190,7 +191,7 @@ impl SyncTrial {
         let files =
             |folder| output(command("find", [utf8(folder), "-name", ".*", "-prune", "-o", "-printf", "x"])).len();
         assert_eq!(files(&self.folders[0]), files(&self.folders[1]));
-        // The machines take turns, so a machine's first save counts too.
+        // The machines take turns to save, so the measurement includes each machine's first save.
         for round in 0..rounds {
             self.change(&ROWS[3..6], network, |trial| trial.save(round % trial.folders.len(), "top/00/00/small-0"));
         }
@@ -211,7 +212,7 @@ impl SyncTrial {
         std::mem::take(&mut self.figures)
     }
 
-    /// Shows each figure at once, since a run can take half an hour.
+    /// Records a figure and prints it immediately, because a run can take half an hour.
     fn record(&mut self, name: &str, value: f64) {
         eprintln!("{name}: {value:.2}");
         self.figures.record(name, value);
@@ -228,7 +229,8 @@ impl SyncTrial {
         self.wait_for(|folder| fs::read(folder.join(file)).ok() == fs::read(&path).ok());
     }
 
-    /// Locks a file on one machine, edits it on another, and saves it on the first. That must leave one more copy.
+    /// Measures a conflict: locks a file on one machine, edits it on another, and then saves it on the first. Every
+    /// folder must end up with one conflict copy.
     fn conflict(&mut self, network: &Network, round: usize) {
         let drive = DriveClient::with_password(&network[0], "drive");
         let file = format!("top/00/01/small-{round}");
@@ -242,7 +244,7 @@ impl SyncTrial {
         });
     }
 
-    /// Records the time of a change, and its processor time and traffic until all are quiet again.
+    /// Records the duration of a change, and the processor time and traffic until all machines are idle again.
     fn change(&mut self, rows: &[&str], network: Option<&Network>, change: impl Fn(&Self)) {
         self.settle();
         let cpu = self.cpu_seconds();

@@ -1,4 +1,4 @@
-//! The space of one copy of a file in six versions, beside restic.
+//! Benchmarks the disk space that six versions of a file take with one copy, compared with restic.
 
 use std::{fs, path::Path, time::Duration};
 
@@ -12,7 +12,7 @@ use crate::{
 
 const VERSIONS: u64 = 6;
 const DUMP_BYTES: usize = 28_000_000;
-/// As rows, so much text makes a database of 31 MB.
+/// The amount of text that, imported as rows, makes a database of 31 MB.
 const TABLE_BYTES: usize = 28_300_000;
 
 pub fn run(program: Program) {
@@ -20,14 +20,14 @@ pub fn run(program: Program) {
     measure(program, "an SQLite file of 31 MB in six versions", "1.0", change_database);
 }
 
-/// Each version has one more line near the top.
+/// Writes the next version of a text dump, by inserting one line near the top.
 fn change_dump(file: &Path, version: u64) {
     let mut text = if version == 0 { seeded_text(1, DUMP_BYTES) } else { fs::read(file).expect("it was written") };
     text.splice(1000..1000, format!("-- version {version}\n").into_bytes());
     fs::write(file, text).expect("a writable directory");
 }
 
-/// Each version has ten scattered updates.
+/// Writes the next version of a database, by making ten scattered updates.
 fn change_database(file: &Path, version: u64) {
     if version == 0 {
         let lines = file.with_extension("txt");
@@ -46,7 +46,7 @@ fn measure(program: Program, title: &str, goal: &str, change: fn(&Path, u64)) {
     let network = Network::found(program, 1);
     for version in 0..VERSIONS {
         change(&file, version);
-        // The daemon must not see half of a change.
+        // The file is renamed into place so that the daemon never sees a partly written version.
         fs::copy(&file, &copy).expect("a writable directory");
         fs::rename(&copy, folder.join("file")).expect("a writable directory");
         output(network[0].command(["sync", "--two-way", utf8(&folder)]));

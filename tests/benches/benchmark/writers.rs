@@ -1,4 +1,4 @@
-//! Synced folders, restic and WebDAV, on three machines with three copies.
+//! Benchmarks writing through synced folders, restic and WebDAV, on three machines with three copies.
 
 use std::{fs, path::Path, process::Command, thread::sleep, time::Duration};
 
@@ -68,7 +68,8 @@ pub fn run(setup: Setup, options: &WritersOptions) {
     }
 }
 
-/// Times a command once the work of earlier ones is over. A drive publishes after two quiet seconds.
+/// Times a command after the background work of earlier commands has finished. WebDAV writes are published only after
+/// two idle seconds.
 fn timed_at_rest(network: &Network, command: Command) -> f64 {
     sleep(3 * SECOND);
     network.settle(SECOND);
@@ -76,7 +77,7 @@ fn timed_at_rest(network: &Network, command: Command) -> f64 {
     timed(command)
 }
 
-/// Returns the seconds of `work`, and the KB that all machines send until they are quiet.
+/// Returns the duration of `work` in seconds, and the KB that all machines send until they are idle again.
 fn time_and_traffic(network: &Network, work: impl FnOnce()) -> (f64, f64) {
     network.settle(SECOND);
     let before = network.sent_kilobytes();
@@ -101,7 +102,8 @@ fn synced_folder(setup: Setup, divisor: u64) {
         sleep(10 * SECOND);
         let (seconds, kilobytes) = time_and_traffic(&network, || {
             fs::write(&saved, format!("version {version}")).expect("the disk has room");
-            // A version is published after its chunks are on all three. Asking for it by name would cause traffic.
+            // A version is published only after its chunks are on all three machines. The folder's state is polled,
+            // because looking up the name would add traffic.
             poll_until("the save is published", TIMEOUT, SECOND / 10, || {
                 let folder = writer.json(["sync"]);
                 check(folder["state"] == "in_step" && folder["version"] == version, folder)
@@ -144,7 +146,7 @@ fn restic(setup: Setup, divisor: u64) {
     make_files(input.path(), "file", 500 / divisor, 10_000_000);
     let mut figures = Figures::default();
     for _ in 0..setup.rounds {
-        // New machines keep the disk space at that of one round.
+        // Each round uses new machines, so that disk usage does not accumulate over the rounds.
         let network = Network::found(setup.program, MACHINES);
         let work = ScratchDir::new("restic");
         let serve = ["--no-auth", "--listen", "127.0.0.1:0", "--path", utf8(work.path())];
@@ -209,7 +211,7 @@ fn webdav(setup: Setup, divisor: u64) {
                 let rclone = |arguments: &[&str]| remote.rclone(work.path(), arguments);
                 figures.record(&format!("{side} in"), timed_at_rest(&network, rclone(&["copy", "files", "dav:files"])));
                 network.settle(3 * SECOND);
-                // Both servers read from the page cache.
+                // This first read warms the page cache, so that neither server has to read from disk.
                 output(rclone(&["cat", "--discard", "dav:files"]));
                 figures.record(&format!("{side} out"), timed(rclone(&["copy", "dav:files", "copy"])));
                 compare_and_remove(&work.join("files"), &work.join("copy"));
@@ -220,7 +222,8 @@ fn webdav(setup: Setup, divisor: u64) {
     }
 }
 
-/// This part checks the bytes, and has no baseline, so it runs once.
+/// Copies files in through one machine and out through another, and compares the bytes. There is no baseline, so this
+/// part runs only once.
 fn whole(setup: Setup, divisor: u64) {
     let network = Network::found(setup.program, MACHINES);
     let work = ScratchDir::new("whole");
@@ -234,7 +237,7 @@ fn whole(setup: Setup, divisor: u64) {
     let count = sizes.len() as u64 * (2000 / divisor) + 2;
     let seconds = timed(Remote::of(&network[0]).rclone(work.path(), &["copy", "files", "dav:files"]));
     row(&format!("{count} files in (one run)"), format!("{seconds:.3} s"));
-    // An empty file is published last, after up to eight seconds. Asking for the CID publishes it now.
+    // The empty file is published last, up to eight seconds later. Asking for the CID publishes it immediately.
     output(network[0].command(["stat", "files"]));
     let seconds = timed_at_rest(&network, Remote::of(&network[2]).rclone(work.path(), &["copy", "dav:files", "copy"]));
     row("out of another machine (one run)", format!("{seconds:.3} s"));

@@ -1,4 +1,4 @@
-//! Cost to members of a flood of connections from outsiders.
+//! Benchmarks how much a flood of connections from non-members slows down the members of a network.
 
 use std::{process::Command, time::Instant};
 

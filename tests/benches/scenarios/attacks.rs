@@ -1,4 +1,4 @@
-//! Speed and memory of honest nodes under each attack.
+//! Benchmarks the speed and memory of honest nodes under each denial-of-service attack.
 
 use std::{
     thread,

@@ -1,4 +1,4 @@
-//! Time and memory of a catalogue with a million entries.
+//! Benchmarks the speed and memory use of a catalogue with a million entries.
 
 use std::{
     fs,

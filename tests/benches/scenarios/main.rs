@@ -29,7 +29,7 @@ const SCENARIOS: [(&str, &str, fn()); 10] = [
 ];
 
 fn main() {
-    // Other arguments are no error: cargo passes its options and filters to every benchmark of the package.
+    // Unknown arguments are ignored, because cargo passes its options and filters to every benchmark of the package.
     let selected: Vec<_> = SCENARIOS.iter().filter(|(name, ..)| std::env::args().any(|arg| arg == *name)).collect();
     if selected.is_empty() {
         eprintln!("No scenario is selected. Usage: cargo bench -p p2p-tests --bench scenarios -- NAME…");

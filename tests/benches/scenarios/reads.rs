@@ -1,4 +1,4 @@
-//! Latency and throughput of reads.
+//! Benchmarks the latency and throughput of reads.
 
 use std::{
     fs,

@@ -1,4 +1,4 @@
-//! Speed over emulated WAN links, relative to a bare TLS stream.
+//! Benchmarks transfers over emulated WAN links, relative to a bare TLS stream.
 
 use std::time::Duration;
 
@@ -50,7 +50,7 @@ pub fn wan_speed() {
 }
 
 pub fn several_holders() {
-    /// 20 Mbit/s, in bytes.
+    /// 20 Mbit/s, in bytes per second.
     const RATE: u64 = 2_500_000;
     let program = NODE.for_benchmark();
     let (_, of_three) = read_over_links(program, [RATE; 3]);

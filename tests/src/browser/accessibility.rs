@@ -1,4 +1,4 @@
-//! Checks a view with axe-core, and for content that is wider than the screen.
+//! Checks a dashboard view for accessibility problems with axe-core, and for content that is wider than the screen.
 
 use std::{env, fs, path::Path, sync::LazyLock};
 

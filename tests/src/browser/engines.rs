@@ -1,4 +1,5 @@
-//! Firefox, and WebKit, the engine of Safari and of all browsers on an iPhone. They lack Chromium's DevTools commands.
+//! Starts browsers other than Chromium: Firefox, and WebKit, the engine of Safari and of all iPhone browsers. Neither
+//! supports Chromium's DevTools commands.
 
 use std::{fs, net::TcpStream, path::Path, process::Command};
 
@@ -7,12 +8,12 @@ use serde_json::json;
 use super::{Browser, BrowserServer};
 use crate::process::{TIMEOUT, spare_port, wait::check, wait_until};
 
-/// The programs for [`firefox`].
+/// The programs that [`firefox`] needs.
 pub const FIREFOX: &[&str] = &["firefox", "geckodriver"];
-/// The programs for [`webkit`].
+/// The programs that [`webkit`] needs.
 pub const WEBKIT: &[&str] = &["WebKitWebDriver", "Xvfb"];
 
-/// Returns a command that keeps its files in `home`, and knows no desktop.
+/// Returns a command that keeps its files in `home` and is isolated from the user's desktop session.
 fn at_home(program: &str, home: &Path) -> Command {
     fs::create_dir_all(home).expect("create dir");
     let mut command = Command::new(program);
@@ -29,7 +30,7 @@ fn at_home(program: &str, home: &Path) -> Command {
 pub fn firefox(home: &Path) -> Browser {
     let server = BrowserServer::start(at_home("geckodriver", home).args(["--port=0", "--websocket-port=0"]));
     let (driver, port) = server.with_port_after("Listening on 127.0.0.1:").expect("geckodriver starts");
-    // Its own services are then not reached.
+    // Every host name resolves to the loopback address, so Firefox cannot contact Mozilla's services.
     let options = json!({"args": ["-headless"], "prefs": {"network.dns.forceResolve": "127.0.0.1"}});
     Browser::connect(vec![driver], port, json!({ "moz:firefoxOptions": options }))
 }
@@ -39,7 +40,7 @@ pub fn firefox(home: &Path) -> Browser {
 /// # Panics
 /// If it does not start.
 pub fn webkit(home: &Path) -> Browser {
-    // With only an abstract socket, it leaves no file behind.
+    // Xvfb listens only on an abstract socket, so it leaves no socket file behind.
     let mut display = BrowserServer::start(at_home("Xvfb", home).args(["-displayfd", "1", "-nolisten", "unix"]));
     let number = display.stdout.next().and_then(Result::ok).expect("Xvfb starts");
     let port = spare_port();

@@ -20,10 +20,11 @@ use super::{
 };
 use crate::process::{placement, tree, wait::sleep_tick};
 
-/// Time limit for final convergence on a busy host. Garbage collection waits for a catch-up with every peer seen within
-/// seven grace periods.
+/// Time limit for final convergence on a busy host. Garbage collection waits for a catalogue sync with every peer seen
+/// within seven grace periods.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(8 * GRACE.as_secs() + 180);
-/// Maximum contents added to find a file long enough to sabotage. A quarter are trees, and few are too short.
+/// Maximum number of contents to add in search of a file that is long enough to sabotage. A quarter of the contents are
+/// trees, and only a few files are too short.
 const SABOTAGE_ATTEMPTS: u64 = 16;
 /// Maximum violations reported per kind.
 const MAX_REPORTED: usize = 5;
@@ -75,7 +76,7 @@ pub fn check_repaired(chaos: &ChaosRun) -> Result<(), String> {
     Ok(())
 }
 
-/// Returns the published chunks that lack a copy, whatever content they belong to.
+/// Returns the published chunks that have too few copies, whatever content they belong to.
 ///
 /// # Errors
 ///

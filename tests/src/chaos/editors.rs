@@ -1,7 +1,9 @@
-//! Editors that save into a two-way folder on three of the machines, in the ways of real programs.
+//! Simulates editors that save into a two-way folder on three of the machines, using the same system calls as real
+//! programs.
 //!
-//! Every save is a line of its own. An editor reads what it replaces through the same descriptor or rename, so the run
-//! knows exactly which lines a user has ended. All others must be in every folder at the end.
+//! Every save writes a unique line. An editor reads the content that it replaces through the same descriptor or rename,
+//! so the test knows exactly which lines were deliberately overwritten or deleted. All other lines must be in every
+//! folder at the end.
 
 use std::{
     collections::BTreeSet,
@@ -21,9 +23,10 @@ use crate::process::{two_way::files_in, utf8, wait::sleep_random, wait_until};
 const MACHINES: usize = 3;
 const NAME: &str = "edited";
 const PAUSE: Duration = Duration::from_millis(2500);
-/// How often a user looks at the folder's state.
+/// How often the simulated user checks the folder's sync state.
 const LOOK_INTERVAL: Duration = Duration::from_secs(10);
-/// Dropping the history now and then frees old chunks during the run, and bounds the time of a repair.
+/// The number of saves after which the folder's history is dropped. This frees old chunks during the run, and bounds
+/// the duration of a repair.
 const SAVES_PER_FORGET: u32 = 60;
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(300);
 
@@ -38,7 +41,8 @@ fn folder(chaos: &ChaosRun, node: usize) -> PathBuf {
     chaos.scratch.join(format!("{NAME}-{node}"))
 }
 
-/// Joins the folder if the machine has lost its data, answers its question, and returns its state.
+/// Acts as the user of `node`: sets up the folder again if the machine was wiped, and confirms any change that waits
+/// for approval. Returns the folder's state.
 fn attend(chaos: &ChaosRun, node: usize) -> Option<serde_json::Value> {
     let line = chaos.cluster.run(node, ["sync"]).filter(|output| output.code == 0)?.json_lines().pop();
     let option = match &line {
@@ -99,20 +103,20 @@ impl SavedLines {
                 self.overwrite(&path, line)?;
                 self.delete(folder, &beside)
             }
-            // gedit and LibreOffice rename a new file over it.
+            // gedit and LibreOffice rename a new file over the old file.
             6..9 => {
                 self.overwrite(&beside, line)?;
                 renameat_with(CWD, &beside, CWD, &path, RenameFlags::EXCHANGE)?;
                 self.delete(folder, &beside)
             }
-            // A logger holds it open.
+            // A logger keeps the file open and appends to it.
             9..15 => {
                 let file = OpenOptions::new().append(true).create(true).open(&path)?;
                 sleep_random(rng, PAUSE);
                 self.write(&file, line)
             }
             15..17 => self.delete(folder, &path),
-            // What is put aside is rarely touched again, and so is checked at the end.
+            // Renamed files and folders are rarely touched again, so their lines survive until the final check.
             17..19 => fs::rename(&path, folder.join(format!("kept-{line}"))),
             _ => fs::rename(&directory, folder.join(format!("moved-{line}"))),
         }
@@ -139,7 +143,7 @@ impl SavedLines {
         Ok(())
     }
 
-    /// Waits until the folders are equal, and checks that they have every line that was not ended.
+    /// Waits until the folders are equal, and checks that they contain every line that no editor overwrote or deleted.
     pub fn check(&self, chaos: &ChaosRun) {
         chaos.log.add("saves", self.saved.len() as u64);
         chaos.log.add("saves_owed", self.saved.difference(&self.ended).count() as u64);

@@ -38,7 +38,7 @@ struct FaultInjector<'a> {
     /// Time from which injection pauses until the repair is complete.
     pause_at: Option<Instant>,
     repair_started: Option<Instant>,
-    /// The chunks that have lacked a copy at every check since then.
+    /// The chunks that have had too few copies at every check since `repair_started`.
     short_chunks: Option<BTreeSet<String>>,
 }
 
@@ -113,7 +113,8 @@ impl FaultInjector<'_> {
         self.active.push(ActiveFault { at, nodes: vec![node], kind: FaultKind::Down });
     }
 
-    /// The model does not know the saves that an editor has made with few copies, while it was cut off.
+    /// Returns whether `node` may lose its copies. The model does not track saves that an editor made with too few
+    /// copies during a partition, so with a two-way folder the other nodes must also hold all of this node's chunks.
     fn may_damage(&self, node: usize) -> bool {
         let is_allowed = self.chaos.model().may_damage(node);
         is_allowed && (!self.chaos.config.two_way || checks::is_dispensable(self.chaos, node))
@@ -275,7 +276,8 @@ impl FaultInjector<'_> {
         }
     }
 
-    /// The model does not know the chunks of the editors' folder, and new ones are always on their way.
+    /// Checks that no chunk has had too few copies at every check of this repair. The model does not track the chunks
+    /// of the editors' folder, and at any moment some new chunks are still being replicated.
     fn check_folder_repaired(&mut self) -> Result<(), String> {
         if !self.chaos.config.two_way {
             return Ok(());

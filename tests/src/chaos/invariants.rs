@@ -214,7 +214,7 @@ mod tests {
             snapshot.catalogues.iter_mut().for_each(|entries| entries.extend([(chunk(3), "as it was".into())]));
         };
         assert_eq!(kinds(listed), ["left"]);
-        // The chunk is left over from an interrupted add.
+        // An orphaned chunk, as an interrupted add would leave behind.
         let orphan = |_: &mut ChaosModel, snapshot: &mut ClusterSnapshot| {
             drop(snapshot.stores[2].insert(chunk(9), "pending".into()))
         };

@@ -17,7 +17,7 @@ const MAX_FILE_BYTES: f64 = 6e6;
 /// Longest pause between an actor's operations.
 const PAUSE: Duration = Duration::from_millis(800);
 
-/// Name for messages, number for its random seed, and main function.
+/// A simulated client: its name in messages, the number from which its random seed is derived, and its main function.
 type Actor = (&'static str, u64, fn(&ChaosRun, StdRng));
 
 /// Returns all actors.
@@ -61,11 +61,11 @@ pub fn add(chaos: &ChaosRun, content: u64, node: usize, name: Option<String>) {
     let mut rng = chaos.rng(content << 8);
     let source = chaos.scratch.join(format!("source-{content}"));
     let write = |path: &std::path::Path, seed, length: u64| {
-        // Sabotage searches the disks for plain bytes.
+        // Sabotage searches the disks for a file's raw bytes, so it needs incompressible content.
         if content.is_multiple_of(3) || chaos.config.sabotage {
             return tree::write_random(path, seed, length);
         }
-        // The noise keeps even a short last chunk apart from all others.
+        // The random suffix makes even a short last chunk unique.
         let bytes = [tree::seeded_text(seed, length as usize), tree::seeded_bytes(seed, 16)];
         fs::write(path, bytes.concat()).expect("there is room for a file");
     };
@@ -195,13 +195,13 @@ fn remove(chaos: &ChaosRun, content: u64, node: usize) {
     let cid = chaos.model().content(content).and_then(|content| content.cid.clone());
     let Some(cid) = cid else { return };
     checks::record_missing_chunks(chaos, [&content]);
-    // The removal of unknown chunks could not be checked afterwards.
+    // Content whose chunks are unknown is not removed, because their deletion could not be checked afterwards.
     if chaos.model().content(content).is_none_or(|content| content.chunks.is_none()) {
         return;
     }
     let Some((command, peer)) = chaos.cluster.command(node, ["rm", &cid]) else { return };
     let Some(claim) = chaos.model().begin_removal(content, &peer) else { return };
-    // A wiped node that lacks its own entry would remove that of another node.
+    // On a wiped node that does not have its own catalogue entry yet, `rm` would remove another node's entry.
     let listed = chaos.cluster.command(node, ["ls"]).map(|(command, _)| CommandOutput::run(command).text());
     if !listed.is_some_and(|lines| lines.lines().any(|line| line.contains(&cid) && line.contains(&peer))) {
         return chaos.model().end_removal(&claim, OpOutcome::Refused);

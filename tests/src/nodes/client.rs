@@ -1,4 +1,4 @@
-//! Calls one node's fronts in the same process: the commands, the HTTP routes and the library.
+//! An in-process client for one node's frontends: the daemon's commands, the HTTP routes and the library API.
 
 use std::{
     collections::BTreeMap,
@@ -41,17 +41,17 @@ use tokio::sync::watch;
 
 use super::mounted::Mounted;
 
-/// The address in the requests. Nothing listens on it.
+/// The host address that requests name. No socket listens on it, because requests are passed directly to the router.
 pub const HOST: &str = "127.0.0.1:4280";
 
-/// The files of a folder: their contents by path. Every write has a content of its own.
+/// The contents of a folder's files, by path. Every write in a test has unique content.
 pub type Tree = BTreeMap<String, String>;
 
 /// Why a call failed.
 pub struct Failure {
-    /// Whether the front said that it changed nothing.
+    /// Whether the frontend reported that it changed nothing.
     pub is_refusal: bool,
-    /// The HTTP status, if it was a request.
+    /// The HTTP status, if the call was an HTTP request.
     pub status: Option<u16>,
     pub message: String,
 }
@@ -80,7 +80,7 @@ impl fmt::Debug for Failure {
 
 pub type Answer<T = ()> = Result<T, Failure>;
 
-/// Whose secret a request carries.
+/// The credential that a request is sent with.
 #[derive(Clone, Copy)]
 pub enum Login<'a> {
     Dashboard,
@@ -88,23 +88,24 @@ pub enum Login<'a> {
     Restic,
     /// The secret in a phone's cookie.
     Phone(&'a str),
-    /// A device's own password for the drive.
+    /// A device's own WebDAV password.
     App(&'a str),
-    /// Such a password, given by rclone.
+    /// A device's WebDAV password, sent by rclone.
     Rclone(&'a str),
     /// A device's password, sent with this `User-Agent`.
     Agent {
         password: &'a str,
         agent: &'a str,
     },
-    /// None.
+    /// No credential, as for a visitor who opens a share link.
     Friend,
 }
 
 #[derive(Clone)]
 pub struct Client {
     pub library: Node,
-    /// Building it costs more than starting the node, and most machines of a test get no request.
+    /// The router is built lazily, because that costs more than starting the node and most machines of a test get no
+    /// request.
     router: Arc<OnceLock<Router>>,
     access: DashboardAccess,
 }
@@ -126,12 +127,13 @@ impl Client {
         })
     }
 
-    /// Returns the machine's secrets as they are now.
+    /// Returns the machine's current dashboard credentials.
     pub fn access(&self) -> DashboardAccess {
         self.library.replaced_access().borrow().as_ref().unwrap_or(&self.access).clone()
     }
 
-    /// Returns the routes of the dashboard's listener. A router lists them only in its debug output.
+    /// Returns the paths of the dashboard's routes. They are parsed from the router's debug output, because axum has no
+    /// other way to list them.
     pub fn routes(&self) -> std::collections::BTreeSet<String> {
         let described = format!("{:?}", self.router());
         let quoted = described.split('"').filter(|text| text.starts_with('/') && !text.contains("__private__axum"));
@@ -145,12 +147,13 @@ impl Client {
         Ok(self.library.handle_command(request, call).await?.try_collect().await?)
     }
 
-    /// Sends a request such as `GET /path`, which may go on with the path for `Destination`.
+    /// Sends a request such as `GET /path`. A second path in `line` is sent as the `Destination` header.
     pub async fn http(&self, login: Login<'_>, line: &str, body: impl Into<Body>) -> Answer<String> {
         self.http_with(login, line, None, body.into()).await
     }
 
-    /// Returns the secrets of a new [`Login::Phone`] and a new [`Login::App`] with these limits.
+    /// Creates a [`Login::Phone`] and a [`Login::App`] that are restricted by `only` and `read_only`, and returns their
+    /// secrets.
     pub fn new_device(&self, only: &[&str], read_only: bool) -> (String, String) {
         let scope = LoginScope {
             only: only.iter().map(|name| (*name).to_owned()).collect(),
@@ -169,7 +172,7 @@ impl Client {
         (cookie, logins.new_password(salt, label.to_owned(), scope).expect("a writable data directory").0)
     }
 
-    /// Locks a file of the drive, and returns the token.
+    /// Locks a file through WebDAV, and returns the lock token.
     pub async fn lock(&self, file: &str) -> Answer<String> {
         let body = "<lockinfo xmlns='DAV:'><lockscope><exclusive/></lockscope><locktype><write/></locktype></lockinfo>";
         let answer = self.http(Login::Drive, &format!("LOCK /dav/{file}"), body).await?;
@@ -231,12 +234,12 @@ impl Client {
 
     pub async fn cat(&self, reference: &str) -> Answer<String> {
         let pieces = self.command::<CatRequest>(json!({ "reference": reference, "offset": 0 })).await?;
-        // A character can span two pieces.
+        // The pieces are joined before decoding, because a UTF-8 character can span two of them.
         let pieces: Vec<&[u8]> = pieces.iter().map(|piece| &piece.0[..]).collect();
         Ok(text(&pieces.concat()))
     }
 
-    /// Makes a link, and returns its path.
+    /// Creates a share link, and returns its URL path.
     pub async fn share(&self, reference: &str) -> Answer<String> {
         let url = self.command::<ShareRequest>(json!({ "reference": reference })).await?.remove(0).url;
         Ok(url.replace(&format!("http://{HOST}"), ""))
@@ -246,7 +249,8 @@ impl Client {
         self.http(Login::Friend, &format!("GET {link}?download=1"), "").await
     }
 
-    /// Reads a file in every way, and returns each reader's answer. The first two publish nothing.
+    /// Reads a file through every frontend, and returns each frontend's result. The first two readers do not cause
+    /// pending writes to be published.
     pub async fn read_everywhere(&self, file: &str) -> [(&'static str, Answer<String>); 6] {
         let library = async { Ok(self.library.read(file).await?.map_ok(|piece| text(&piece)).try_collect().await?) };
         [
@@ -263,7 +267,7 @@ impl Client {
         self.tree_with(reference, &mut BTreeMap::new()).await
     }
 
-    /// Reads a folder with `ls` and `cat`. `read` has the parts that need no second reading, by CID.
+    /// Reads a folder with `ls` and `cat`. `read` caches the subtrees that have already been read, by CID.
     pub async fn tree_with(&self, reference: &str, read: &mut BTreeMap<String, Tree>) -> Answer<Tree> {
         let mut tree = Tree::new();
         for line in self.command::<LsInsideRequest>(json!({ "reference": reference })).await? {
@@ -289,7 +293,8 @@ impl Client {
         self.command::<LsRequest>(json!({})).await.expect("the catalogue is local")
     }
 
-    /// As [`ls`](Self::ls), but returns `None` on a new or wiped machine whose first catch-up has broken off.
+    /// Like [`ls`](Self::ls), but returns `None` on a new or wiped machine whose first catalogue sync has not
+    /// completed.
     pub async fn ls_if_caught_up(&self) -> Option<Vec<CatalogueLine>> {
         match self.command::<LsRequest>(json!({})).await {
             Err(failure) if failure.message.contains("the whole list of folders") => None,

@@ -1,19 +1,21 @@
-//! Lets long periods pass on the paused clock at little cost.
+//! Advances tokio's paused clock through long periods with little CPU time.
 //!
-//! An idle node polls its state every few seconds, and those polls are most of what a simulated hour costs. When the
+//! An idle node polls its state every few seconds, and those polls are most of the cost of a simulated hour. When the
 //! clock jumps, each overdue timer fires only once, as in a process that was not scheduled for a while.
 
 use std::time::Duration;
 
 use tokio::time::{Instant, advance, sleep, sleep_until};
 
-/// The clock runs normally for so long at the start, while the work of the test's last action ends.
+/// How long the clock runs without jumps at the start of a period, so that the test's last action can finish.
 const LEAD_IN: Duration = Duration::from_secs(30);
-/// And for so long at the end, so that whatever the period's end sets off can take several steps.
+/// How long the clock runs without jumps at the end of a period, so that work triggered by its end can take several
+/// steps.
 const LEAD_OUT: Duration = Duration::from_secs(45);
-/// Together with [`WORK_TIME`] this stays below the two minutes after which a worker counts as hanging.
+/// The length of one jump. Together with [`WORK_TIME`] it stays below the two minutes after which a worker counts as
+/// hanging.
 const JUMP: Duration = Duration::from_secs(58);
-/// The time after a jump in which the requests that it has set off are answered.
+/// How long the clock runs after each jump, so that the requests triggered by the jump are answered.
 const WORK_TIME: Duration = Duration::from_secs(2);
 
 /// Waits for `duration`, mostly in jumps of a minute. A request that is in flight during a jump can time out, so use

@@ -1,4 +1,5 @@
-//! A person who does what a finding advises, and nothing else (law 21).
+//! Simulates a user who follows the remedy of a finding exactly and does nothing else. Tests use it to check that each
+//! remedy resolves its finding, and destroys only the data that its text names.
 
 use std::{
     ffi::OsString,
@@ -32,23 +33,24 @@ use super::{
 // All times are simulated.
 const TIMEOUT: Duration = Duration::from_secs(1200);
 const POLL_INTERVAL: Duration = Duration::from_secs(4);
-/// A finding must last so long before its remedy, and stay away so long after it.
+/// How long a finding must persist before its remedy is applied, and how long it must stay absent afterwards.
 const STEADY: Duration = Duration::from_secs(20);
-/// The time from one act to the next, in which machines meet.
+/// The pause between two steps of a remedy, which gives the machines time to connect.
 const PACE: Duration = Duration::from_secs(10);
-/// A paused clock jumps to the next timer while bytes are in a socket. A timer this near keeps the jumps short.
+/// The period of a timer that runs during commands. A paused clock jumps to the next timer even while bytes are in a
+/// socket, so a short timer keeps those jumps small.
 const TICK: Duration = Duration::from_millis(20);
 
 type Hands<'a> = Box<dyn FnMut(&Act) -> bool + 'a>;
 
-/// Returns what a machine's `status` sums up.
+/// Returns the findings that a machine's `status` summarises.
 pub async fn findings(client: &Client) -> Vec<Finding> {
     client.library.status().findings().await
 }
 
 pub struct Follower<'a> {
     machines: &'a mut Machines,
-    /// Where the advice is read.
+    /// The machine on which the user reads the findings.
     at: Machine,
     choice: String,
     blanks: Vec<(String, String)>,
@@ -72,47 +74,48 @@ impl<'a> Follower<'a> {
         }
     }
 
-    /// Takes the remedy whose text has these words, instead of the first.
+    /// Selects the remedy whose text contains `words`, instead of the first remedy.
     pub fn choosing(self, words: &str) -> Self {
         Self { choice: words.to_owned(), ..self }
     }
 
-    /// Types `value` for a blank such as `PATH`.
+    /// Substitutes `value` for a placeholder such as `PATH` in the advised commands.
     pub fn filling(mut self, blank: &str, value: impl ToString) -> Self {
         self.blanks.push((blank.to_owned(), value.to_string()));
         self
     }
 
-    /// Accepts the loss of the files with this in their path, if the remedy names a loss.
+    /// Accepts the loss of files whose path contains `path`, provided that the remedy warns of a loss.
     pub fn losing(mut self, path: &str) -> Self {
         self.given_up.push(path.to_owned());
         self
     }
 
-    /// Cannot switch this machine on.
+    /// Marks the machine `gone` as one that the user cannot switch on.
     pub fn without(mut self, gone: Machine) -> Self {
         self.gone.push(gone);
         self
     }
 
-    /// Offers each act to `hands` first, which returns whether it has done it. Only a test knows the user's own files.
+    /// Passes each step of a remedy to `hands` first, which returns whether it has performed the step. This is for
+    /// steps on the user's own files, which only the test knows.
     pub fn by_hand(self, hands: impl FnMut(&Act) -> bool + 'a) -> Self {
         Self { hands: Box::new(hands), ..self }
     }
 
-    /// Waits so long for a finding to begin, and to end.
+    /// Sets how long to wait for a finding to appear, and to be resolved.
     pub fn within(self, timeout: Duration) -> Self {
         Self { timeout, ..self }
     }
 
-    /// Waits for a finding of this kind, follows its remedy, and returns it. Panics unless all findings of the kind
-    /// then end, and all files are still there.
+    /// Waits for a finding of this kind, follows its remedy, and returns the finding. Panics unless all findings of the
+    /// kind are then resolved and no file has been lost.
     pub fn cure(&mut self, kind: FindingKind) -> LocalBoxFuture<'_, Finding> {
         async move {
             let (mut finding, mut remedy) = self.wait_for(kind).await;
             let before = Inventory::take(self.machines, &self.client()).await;
             if !matches!(remedy.acts[..], [Act::Wait(_)]) {
-                // What passes by itself would prove nothing about its remedy.
+                // A finding that disappears by itself would prove nothing about its remedy, so it must persist first.
                 sleep(STEADY).await;
                 (finding, remedy) = self.wait_for(kind).await;
             }
@@ -131,7 +134,7 @@ impl<'a> Follower<'a> {
         .boxed_local()
     }
 
-    /// Does the acts of a remedy in turn, and stops at one that fails.
+    /// Performs the steps of a remedy in order, and stops at the first step that fails.
     pub fn follow<'b>(&'b mut self, remedy: &'b Remedy) -> LocalBoxFuture<'b, Answer> {
         async move {
             for act in &remedy.acts {
@@ -155,7 +158,7 @@ impl<'a> Follower<'a> {
         .boxed_local()
     }
 
-    /// Returns what the command prints for a person.
+    /// Runs a command on a machine, and returns its human-readable output.
     pub fn run_for_text<'b>(&'b self, machine: Machine, arguments: &'b [&str]) -> LocalBoxFuture<'b, Answer<String>> {
         async move {
             if !self.machines.is_running(machine) {
@@ -184,7 +187,8 @@ impl<'a> Follower<'a> {
         .boxed_local()
     }
 
-    /// Returns the machine on which the advice is read, or another once that is off.
+    /// Returns a client of the machine on which the findings are read, or of another machine if that one is switched
+    /// off.
     fn client(&self) -> Client {
         let running = [self.at].into_iter().chain(self.machines.all()).find(|of| self.machines.is_running(*of));
         self.machines.client(running.expect("a machine runs"))
@@ -211,7 +215,7 @@ impl<'a> Follower<'a> {
         while last_seen.elapsed() < STEADY {
             sleep(POLL_INTERVAL).await;
             let all = findings(&self.client()).await;
-            // While nothing is known, a finding is absent and has not ended.
+            // While the safety level is unknown, the absence of the finding does not prove that it is resolved.
             let is_unknown = all.iter().all(|finding| finding.report.level <= SafetyLevel::Unknown)
                 && all.iter().any(|finding| finding.report.level == SafetyLevel::Unknown);
             if is_unknown || all.iter().any(|finding| finding.kind == kind) {
@@ -231,14 +235,15 @@ impl<'a> Follower<'a> {
             },
             Act::Wait(_) => sleep(REPAIR_DELAY).await,
             Act::SwitchOn(machines) => {
-                // A person switches on those that are left, before giving up on the others.
+                // A user would switch on the machines that still exist before giving up on the missing machines.
                 let found = Vec::from_iter(machines.iter().map(|machine| self.find(machine)));
                 self.connect(found.iter().flatten().copied().collect()).await;
                 found.into_iter().collect::<Answer<Vec<_>>>()?;
             }
             Act::Connect(_) => self.connect(self.machines.all().filter(|of| !self.gone.contains(of)).collect()).await,
             Act::SwitchOff(machine) => self.machines.kill(self.find(machine)?).await,
-            // A store starts with a sound disk.
+            // A restart also stands in for a disk replacement, because a simulated store always starts with a healthy
+            // disk.
             Act::Restart(machine) | Act::ReplaceDisk(machine) => self.restart(machine, |_| ()).await?,
             Act::AddMachine { .. } => {
                 if self.machines.all().len() == LABELS.len() {
@@ -272,7 +277,8 @@ impl<'a> Follower<'a> {
         }
     }
 
-    /// Each command without a blank must have a button on the dashboard. With `P2P_TEST_BUTTONS`, that is pressed.
+    /// Runs an advised command. Every command without a placeholder must have a button on the dashboard. If
+    /// `P2P_TEST_BUTTONS` is set, the button is used instead of the command line.
     async fn press_or_enter(&mut self, command: &AdvisedCommand) -> Answer {
         let machine = self.place_of(command)?;
         if !self.machines.is_running(machine) {
@@ -324,7 +330,7 @@ impl<'a> Follower<'a> {
         machine.ok_or_else(|| Failure::undecided(format!("{} is gone", named.label)))
     }
 
-    /// Lets these machines run within reach of the one on which the advice is read.
+    /// Starts these machines, and makes them reachable from the machine on which the findings are read.
     async fn connect(&mut self, machines: Vec<Machine>) {
         self.machines.move_to(self.at, 0);
         for machine in machines {
@@ -344,7 +350,7 @@ impl<'a> Follower<'a> {
     }
 }
 
-/// Moves the clock in small steps while a command runs, and returns when that has taken too long.
+/// Advances the clock in small steps while a command runs, and returns once `TIMEOUT` has passed.
 async fn tick() {
     for _ in 0..TIMEOUT.as_millis() / TICK.as_millis() {
         sleep(TICK).await;

@@ -1,4 +1,4 @@
-//! The files that a network has at one moment, so that a test can later tell whether one was lost.
+//! Records the files that a network holds at one moment, so that a test can later detect whether any was lost.
 
 use std::{
     collections::{BTreeMap, HashSet},
@@ -79,7 +79,7 @@ impl Inventory {
                 && !path.starts_with(folder.join(".p2p-sync"))
                 && let Ok(content) = fs::read(&path)
             {
-                // As `Client::cat` reads it.
+                // The content is decoded lossily, as in `Client::cat`, so that the hashes are comparable.
                 let content = String::from_utf8_lossy(&content);
                 self.0.insert(path.display().to_string(), blake3::hash(content.as_bytes()));
             }

@@ -1,4 +1,4 @@
-//! Whole nodes on the simulated network: the nodes, their disks and the links between them.
+//! Simulates a set of machines: complete nodes, their disks, and the network links between them.
 
 use std::{
     fs,
@@ -19,18 +19,19 @@ use p2p_protocol::{Label, admission::Admission};
 
 use super::{client::Client, clock::fast_forward};
 
-/// An index into [`LABELS`], or beyond them in a larger network.
+/// The index of a machine. It is an index into [`LABELS`], except in networks with more machines than labels.
 pub type Machine = usize;
 
 pub const LABELS: [&str; 4] = ["nas", "desk", "pi", "laptop"];
 /// The only machine that may lose its capacity, so that three remain for three copies.
 pub const LAPTOP: Machine = 3;
 
-/// The periods are short, because idle machines cost processor time too, but far longer than any step.
+/// The repair delay. It and the periods below are short, because simulating idle machines also costs processor time,
+/// but they are far longer than any single step of a test.
 pub const REPAIR_DELAY: Duration = Duration::from_secs(120);
 pub const GRACE: Duration = Duration::from_secs(300);
 pub const TRASH_PERIOD: Duration = Duration::from_secs(3600);
-/// Simulated time.
+/// The time limit for the machines to settle, in simulated time.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(600);
 pub const CAPACITY_BYTES: u64 = 1 << 30;
 
@@ -38,7 +39,7 @@ pub fn label(machine: Machine) -> String {
     LABELS.get(machine).map_or_else(|| format!("m{machine}"), ToString::to_string)
 }
 
-/// A machine's disk, apart from its identity.
+/// A copy of a machine's disk, excluding its identity key.
 #[derive(Clone, Default)]
 pub struct DiskImage {
     store: StoreImage,
@@ -50,11 +51,11 @@ struct Host {
     settings: Settings,
     peer: PeerId,
     running: Option<(Client, Store)>,
-    /// The store as the last kill left it.
+    /// The state of the store when the machine was last killed.
     stopped: StoreImage,
     is_ephemeral: bool,
     is_full: bool,
-    /// Machines reach each other if they are on the same side.
+    /// The side of the network partition that the machine is on. Only machines on the same side can reach each other.
     side: usize,
 }
 
@@ -63,9 +64,9 @@ pub struct Machines {
     network: SimulatedNetwork,
     link: LinkProfile,
     hosts: Vec<Host>,
-    /// For the next start of any machine.
+    /// The options that each machine is given at its next start.
     pub options: NodeOptions,
-    /// Decides the identities, while `seed` changes with each start.
+    /// The seed from which the machines' identities are derived. Unlike `seed`, it does not change with each start.
     first_seed: u64,
     seed: u64,
 }
@@ -83,7 +84,8 @@ impl Machines {
         Self::found_over(NEAR, root, seed, count, configure).await
     }
 
-    /// As [`found_with`](Self::found_with), with this `link` between any two.
+    /// Like [`found_with`](Self::found_with), but every pair of machines is connected by a link with the profile
+    /// `link`.
     pub async fn found_over(
         link: LinkProfile,
         root: &Path,
@@ -120,7 +122,7 @@ impl Machines {
         self.start(machine).await;
     }
 
-    /// Starts the next machine as an ephemeral one, with the periods of the `inviter`.
+    /// Starts the next machine as an ephemeral node, with the same time settings as the `inviter`.
     pub async fn add_ephemeral(&mut self, inviter: Machine) -> Machine {
         let like = self.hosts[inviter].settings.clone();
         let machine = self.set_up(Some(inviter), |settings| {
@@ -132,7 +134,7 @@ impl Machines {
         machine
     }
 
-    /// Applies to its next start.
+    /// Makes a machine ephemeral from its next start.
     pub fn make_ephemeral(&mut self, machine: Machine) {
         self.hosts[machine].is_ephemeral = true;
     }
@@ -160,7 +162,8 @@ impl Machines {
         machine
     }
 
-    /// Starts a new machine with the label of one that is gone, beside the `inviter`. Each can be replaced once.
+    /// Replaces `machine` with a new machine that has the same label and joins through the `inviter`. Each machine can
+    /// be replaced only once.
     pub async fn replace_machine(&mut self, machine: Machine, inviter: Machine) {
         self.kill(machine).await;
         let old = &self.hosts[machine].settings;
@@ -186,7 +189,8 @@ impl Machines {
         self.move_to(machine, self.hosts[inviter].side);
     }
 
-    /// Returns where the first machine has written the recovery code. It outlasts that machine, as a printout would.
+    /// Returns the file to which the first machine wrote the recovery code. The file survives the loss of that machine,
+    /// as a printout would.
     pub fn recovery_file(&self) -> PathBuf {
         self.root.join(LABELS[0]).join("data/recovery.txt")
     }
@@ -199,7 +203,7 @@ impl Machines {
         self.hosts.iter().position(|host| host.peer.to_string() == peer_id)
     }
 
-    /// Returns a path among the files of a machine's user.
+    /// Returns a path in the home directory of a machine's user.
     pub fn home(&self, machine: Machine, path: &str) -> PathBuf {
         self.root.join(label(machine)).join("home").join(path)
     }
@@ -212,7 +216,7 @@ impl Machines {
         self.hosts[machine].running.is_some()
     }
 
-    /// Returns the machines that this one would dial however long they are away.
+    /// Returns the machines that `machine` keeps dialling however long they are offline.
     pub fn dialled_by(&self, machine: Machine) -> Vec<Machine> {
         let peers = self.network.kept_dialled(self.hosts[machine].peer);
         (0..self.hosts.len()).filter(|other| peers.contains(&self.hosts[*other].peer)).collect()
@@ -222,7 +226,7 @@ impl Machines {
         self.hosts[machine].is_full
     }
 
-    /// Returns what is on a machine's disk, whether or not it runs.
+    /// Returns a machine's chunk store, whether or not the machine is running.
     pub fn store(&self, machine: Machine) -> Store {
         let host = &self.hosts[machine];
         match &host.running {
@@ -231,13 +235,14 @@ impl Machines {
         }
     }
 
-    /// Returns the running machines, in groups that reach each other.
+    /// Returns the running machines, grouped by their side of the network partition.
     pub fn groups(&self) -> Vec<Vec<Machine>> {
         let on_side = |side| (0..LABELS.len()).filter(move |at| self.is_running(*at) && self.hosts[*at].side == side);
         (0..=LABELS.len()).map(|side| on_side(side).collect()).collect()
     }
 
-    /// Returns the machines that reach each other and can write, if at most one is missing.
+    /// Returns the machines that can reach each other and whose disks are not full, provided that this excludes at most
+    /// one machine.
     pub fn quorum(&self) -> Vec<Machine> {
         let mut groups = self.groups();
         groups.iter_mut().for_each(|group| group.retain(|machine| !self.is_full(*machine)));
@@ -258,12 +263,12 @@ impl Machines {
         crate::settled::check_settled(&Vec::from_iter(running.map(|(client, _)| client.library.status().report())))
     }
 
-    /// Starts a machine, unless it runs.
+    /// Starts a machine, unless it is already running.
     pub async fn start(&mut self, machine: Machine) {
         self.try_start(machine).await.expect("the node starts");
     }
 
-    /// Like [`start`](Self::start), but returns why the node refuses.
+    /// Like [`start`](Self::start), but returns the error if the node refuses to start.
     pub async fn try_start(&mut self, machine: Machine) -> Result<(), String> {
         let host = &mut self.hosts[machine];
         if host.running.is_some() {
@@ -289,11 +294,12 @@ impl Machines {
         Ok(())
     }
 
-    /// Kills a machine, if it runs. What its node writes while it stops is thrown away.
+    /// Kills a machine if it is running. Anything that its node writes while shutting down is discarded.
     pub async fn kill(&mut self, machine: Machine) {
         let host = &mut self.hosts[machine];
         let Some((client, store)) = host.running.take() else { return };
-        // The node runs on until it has stopped, and must not note in a folder a commit that the image lacks.
+        // The node keeps running during its shutdown. Marking the disk as full keeps it from recording, in a synced
+        // folder, a commit that is missing from the disk image.
         store.set_disk_full(true);
         host.stopped = store.image().expect("the store is open");
         store.set_disk_hanging(false);
@@ -302,7 +308,7 @@ impl Machines {
         let _thrown_away = client.library.stop().await;
     }
 
-    /// Stops a machine in good order, and throws its disk away.
+    /// Shuts a machine down gracefully, and discards its disk.
     pub async fn end(&mut self, machine: Machine) {
         let host = &mut self.hosts[machine];
         let (client, _) = host.running.take().expect("the machine runs");
@@ -310,7 +316,7 @@ impl Machines {
         self.network.kill(host.peer);
     }
 
-    /// Moves a machine to a side of the network. Side 0 is the main one.
+    /// Moves a machine to one side of a network partition. Side 0 is the main side.
     pub fn move_to(&mut self, machine: Machine, side: usize) {
         self.hosts[machine].side = side;
         let peer = self.hosts[machine].peer;
@@ -322,7 +328,7 @@ impl Machines {
         }
     }
 
-    /// Keeps a machine connected until it is killed, while it answers nothing.
+    /// Makes a machine stop responding, while its connections stay open until it is killed.
     pub fn freeze(&self, machine: Machine) {
         self.network.freeze(self.hosts[machine].peer);
     }
@@ -332,7 +338,8 @@ impl Machines {
         self.network.set_link(link);
     }
 
-    /// Lets time pass, as quickly as the link between the machines allows.
+    /// Advances the simulated time by `duration`. The clock jumps only if the links are fast, because a jump could time
+    /// out a slow transfer.
     pub async fn wait(&self, duration: Duration) {
         if self.link.bytes_per_second < NEAR.bytes_per_second {
             tokio::time::sleep(duration).await;
@@ -387,7 +394,8 @@ impl Machines {
     }
 }
 
-/// Writes a pending identity, which a node takes at its start. Identities decide where chunks go.
+/// Writes a pending identity key, which the node adopts when it starts. The key is derived from `seed` because peer ids
+/// determine chunk placement.
 fn give_identity(data_dir: &Path, seed: u64) -> PeerId {
     let key = simulated::keypair(seed);
     fs::create_dir_all(data_dir).expect("a writable directory");

@@ -1,4 +1,5 @@
-//! A mount without a kernel: paths are looked up as that would, over connections in memory.
+//! Drives the mount's file system without FUSE. Paths are resolved as the kernel would resolve them, and the daemon is
+//! reached over in-memory connections.
 
 use std::sync::{Arc, Mutex};
 
@@ -40,7 +41,8 @@ impl Mounted {
         mounted
     }
 
-    /// Lets go of a node that is about to be killed, or takes the one that has started.
+    /// Connects the mount to a node that has just started, or with `None` disconnects it from a node that is about to
+    /// be killed.
     pub fn connect_to(&self, client: Option<&Client>) {
         *self.server.lock().expect("no panic") =
             client.map(|client| MountServer::new(LocalNode::clone(&client.library)));
@@ -59,7 +61,7 @@ impl Mounted {
         Ok((self.find(above).await?, name))
     }
 
-    /// Opens a file, which for a writer is made if it is missing.
+    /// Opens a file. If it is opened for writing and does not exist, it is created.
     pub async fn open(&self, path: &str, mode: OpenMode) -> MountResult<InodeId> {
         let attempt = async || {
             let (parent, name) = self.parent(path).await?;
@@ -87,7 +89,8 @@ impl Mounted {
         self.tree.close_file(file, false).await.and(text)
     }
 
-    /// Gives an open file another content, its end first, and closes it.
+    /// Replaces the content of an open file and closes it. The end is written before the start, to test out-of-order
+    /// writes.
     pub async fn rewrite(&self, file: InodeId, content: &str) -> MountResult {
         let size = Some(content.len() as u64);
         self.tree.write(file, 1, content[1..].to_owned().into()).await?;

@@ -81,7 +81,7 @@ fn flood_publications(fixture: &AttackFixture) -> Vec<EvilPeer> {
     attackers
 }
 
-/// Opens sessions of each protocol that send a greeting and then only an occasional byte.
+/// Opens sessions of each protocol that send a handshake and then only an occasional byte.
 fn hold_sessions(fixture: &AttackFixture) -> Vec<EvilPeer> {
     let attackers = fixture.start_attackers(Tactic::RequestOnly, keys());
     for (attacker, node) in pairs(&attackers, fixture) {

@@ -3,7 +3,7 @@
 use super::{Daemon, DaemonOptions, Program, TIMEOUT, wait_until};
 use crate::settled::check_settled;
 
-/// Waits until these daemons know each other and no other storing one, and have [settled](crate::settled).
+/// Waits until these daemons know each other and no other storing peer, and have [settled](crate::settled).
 #[track_caller]
 pub fn settled<'a>(nodes: impl IntoIterator<Item = &'a Daemon>) {
     let nodes = Vec::from_iter(nodes);

@@ -463,7 +463,7 @@ impl Drop for Daemon {
             let tail = log.char_indices().rev().nth(LOG_TAIL_CHARS).map_or(log.as_str(), |(start, _)| &log[start..]);
             eprintln!("--- log of {} on {} ({state}):\n{tail}", self.peer_id, self.data_dir.display());
         } else if let Some(line) = own_panic(&self.log()) {
-            // A daemon survives the panic of a task, so a broken invariant shows only here.
+            // A daemon survives the panic of a task, so the log is the only place where a failed assertion shows.
             panic!("{} has panicked: {line}", self.peer_id);
         }
     }

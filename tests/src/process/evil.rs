@@ -43,7 +43,8 @@ use super::{
 pub enum Tactic {
     /// Serves its own chunks correctly, but accepts none.
     Serve,
-    /// Acknowledges every offer and put and claims to hold everything, also in audits and catch-up, but stores nothing.
+    /// Acknowledges every offer and put and claims to hold everything, also in audits and catalogue sync, but stores
+    /// nothing.
     Acknowledge,
     /// Only sends requests. It serves nothing and is not a storing peer.
     RequestOnly,
@@ -59,13 +60,13 @@ pub enum Tactic {
     Silence,
     /// Sends a thousand unsolicited responses.
     Flood,
-    /// Serves chunks correctly, but answers catch-up with random bytes.
+    /// Serves chunks correctly, but answers catalogue sync requests with random bytes.
     CatalogueGarbage,
-    /// Answers catch-up with a header that claims 4 GiB.
+    /// Answers catalogue sync requests with a header that claims 4 GiB.
     CatalogueHuge,
-    /// Closes the catch-up stream in the middle of a frame.
+    /// Closes the catalogue sync stream in the middle of a frame.
     CatalogueTruncate,
-    /// Never answers catch-up requests.
+    /// Never answers catalogue sync requests.
     CatalogueSilence,
 }
 
@@ -75,8 +76,8 @@ impl Tactic {
         matches!(self, Self::Serve) || self.targets_catch_up()
     }
 
-    /// Returns whether the tactic targets catch-up. Tactics that target chunks do not offer that protocol, so a ban can
-    /// only be due to the chunks.
+    /// Returns whether the tactic targets catalogue sync. Tactics that target chunks do not offer that protocol, so a
+    /// ban can only be due to the chunks.
     fn targets_catch_up(self) -> bool {
         use Tactic::{CatalogueGarbage, CatalogueHuge, CatalogueSilence, CatalogueTruncate};
         matches!(self, CatalogueGarbage | CatalogueHuge | CatalogueTruncate | CatalogueSilence)

@@ -75,7 +75,8 @@ impl FormatFixture {
     }
 }
 
-/// Unpacks the fixture `name`, which was in use, into `parent`. Returns the lines that each command printed then.
+/// Unpacks the fixture `name`, a data directory that an earlier version has used, into `parent`. Returns the output
+/// lines that were recorded for each command.
 ///
 /// # Panics
 /// If there is no such fixture.
@@ -92,8 +93,8 @@ pub fn unpack_used(name: &str, parent: &Path) -> BTreeMap<String, Vec<String>> {
     sections.collect()
 }
 
-/// Copies an empty restic repository, `red` or `blue`, to `target`. Its password is `secret`, and opens it at once. With
-/// a repository that the daemon or restic has created, every command spends half a second on scrypt.
+/// Copies an empty restic repository, `red` or `blue`, to `target`. Its password is `secret`, and its key derivation is
+/// fast. With a repository created by the daemon or by restic, every command spends half a second on scrypt.
 ///
 /// # Panics
 /// If `target` cannot be written.
@@ -107,7 +108,7 @@ pub fn copy_quick_repository(colour: &str, target: &Path) {
     }
 }
 
-/// Compares only the recorded fields, because later versions may add more.
+/// Asserts that `lines` match `recorded`. Only the recorded fields are compared, because later versions may add more.
 ///
 /// # Panics
 /// If they differ.

@@ -1,11 +1,11 @@
-//! A user's home directory, in which shell commands and the commands of a daemon are typed.
+//! Provides a simulated user's home directory, in which a test runs shell scripts and `p2p-node` commands.
 
 use std::path::PathBuf;
 
 use super::{CommandOutput, Daemon, ScratchDir};
 use crate::drive::local_command;
 
-/// A daemon and the directory of its user.
+/// A daemon, and the home directory of its user.
 pub struct UserHome {
     /// The daemon.
     pub node: Daemon,
@@ -13,7 +13,7 @@ pub struct UserHome {
 }
 
 impl UserHome {
-    /// Makes the directory, and runs the shell script `setup` in it.
+    /// Creates the home directory, and runs the shell script `setup` in it.
     #[track_caller]
     pub fn new(node: Daemon, setup: &str) -> Self {
         let home = Self { node, directory: ScratchDir::new("home") };
@@ -21,7 +21,7 @@ impl UserHome {
         home
     }
 
-    /// Returns the absolute path of a file in it.
+    /// Returns the absolute path of `file` in the home directory.
     pub fn path(&self, file: &str) -> PathBuf {
         self.directory.join(file)
     }
@@ -34,12 +34,12 @@ impl UserHome {
         CommandOutput::run(shell).ok().text().trim_end().to_owned()
     }
 
-    /// Runs a command of the daemon, whose arguments have no spaces.
+    /// Runs a `p2p-node` command against the daemon. `line` is split at spaces, so no argument may contain a space.
     pub fn run(&self, line: &str) -> CommandOutput {
         self.run_words(&Vec::from_iter(line.split(' ')))
     }
 
-    /// Runs a command of the daemon.
+    /// Runs a `p2p-node` command against the daemon, with the home directory as the working directory.
     pub fn run_words(&self, arguments: &[&str]) -> CommandOutput {
         let mut command = self.node.command(arguments);
         command.current_dir(self.directory.path());

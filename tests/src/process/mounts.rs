@@ -46,8 +46,8 @@ impl SmallDisk {
         Self::fuse(mount, file).map_err(|reason| format!("{reason}; NTFS also needs ntfs-3g"))
     }
 
-    /// Pools two tmpfs with mergerfs and its default policy. They are mounted as `large` and `small` in the empty
-    /// directory `branches`, where the script `setup` runs before the pool exists.
+    /// Pools two tmpfs file systems with mergerfs and its default policy. They are mounted as `large` and `small` in
+    /// the empty directory `branches`, and the script `setup` runs there before the pool is mounted.
     pub fn mergerfs(branches: &Path, setup: &str) -> Result<Self, String> {
         let mount = format!(
             r#"(cd "$1" && mkdir large small && mount -t tmpfs -o size=64m none large && mount -t tmpfs -o size=32m none small &&

@@ -158,7 +158,8 @@ impl Lan {
         sent_bytes_in(&self.machines[index], device)
     }
 
-    /// Limits what a machine receives to a rate such as `8mbit`, with the queue of a home's router. Needs `tc`.
+    /// Limits a machine's download rate to a value such as `8mbit`, with a queue like that of a home router. Needs
+    /// `tc`.
     ///
     /// # Panics
     /// If the kernel has no token bucket filter.
@@ -168,14 +169,15 @@ impl Lan {
         run_ip(&[&device[..], &["root", "tbf", "rate", rate, "burst", "32k", "latency", "100ms"]].concat());
     }
 
-    /// As [`limit`](Self::limit), for what the machine sends.
+    /// Like [`limit`](Self::limit), but limits the machine's upload rate.
     #[track_caller]
     pub fn limit_upload(&self, index: usize, rate: &str) {
         let device = ["netns", "exec", &self.machines[index], "tc", "qdisc", "replace", "dev", "eth0"];
         run_ip(&[&device[..], &["root", "tbf", "rate", rate, "burst", "32k", "latency", "100ms"]].concat());
     }
 
-    /// Joins two machines by a cable of their own, called `device` on both, with these addresses.
+    /// Connects two machines by a direct link. The interface is called `device` on both, and `ends` gives each
+    /// machine's index and address.
     #[track_caller]
     pub fn add_cable(&self, device: &str, ends: [(usize, &str); 2]) {
         let [one, other] = ends.map(|(index, _)| &*self.machines[index]);

@@ -1,27 +1,28 @@
-//! A machine on which p2p-node has never run, and whose daemon only `open` starts.
+//! Simulates a machine on which p2p-node has never run. Its daemon is started only by `p2p-node open`.
 
 use std::{env, fs, os::unix::fs::PermissionsExt as _, path::PathBuf, process::Command};
 
 use super::{CommandOutput, Program, ScratchDir, reaper, spare_port};
 
-/// Notes its calls, and runs the unit's command at a restart.
+/// A fake `systemctl` script. It logs its calls, and on `restart` runs the unit's `ExecStart` command.
 const SYSTEMCTL: &str = r#"echo "$2" >>"$HOME/.systemctl"
 [ "$2" = restart ] || exit 0
 eval "setsid --fork $(sed -n 's/^ExecStart=://p' "$HOME/.config/systemd/user/p2p-node.service")" >/dev/null 2>&1"#;
 
-/// A user's home directory. Dropping it ends what `open` has started.
+/// A new user's home directory. Dropping it stops the processes that `open` has started.
 pub struct Newcomer {
     program: Program,
     home: ScratchDir,
-    /// Those that the reaper knows.
+    /// The ids of the background processes that are registered with the reaper.
     processes: Vec<u32>,
 }
 
 impl Newcomer {
-    /// Its settings only keep it on the loopback, and apart from other tests.
+    /// Creates the home directory. Its settings file only restricts the daemon to the loopback interface and isolates
+    /// it from other tests.
     ///
     /// # Panics
-    /// If its home cannot be written.
+    /// If the home directory cannot be written.
     pub fn new(program: Program, label: &str) -> Self {
         let new = Self { program, home: ScratchDir::new(label), processes: Vec::new() };
         let settings = format!(
@@ -37,15 +38,15 @@ impl Newcomer {
         new
     }
 
-    /// Returns a path in its home. The data directory is `.data`.
+    /// Returns the path of `file` in the home directory. The data directory is `.data`.
     pub fn path(&self, file: &str) -> PathBuf {
         self.home.join(file)
     }
 
-    /// Writes a file there.
+    /// Writes a file in the home directory, and returns its path.
     ///
     /// # Panics
-    /// If that fails.
+    /// If the file cannot be written.
     pub fn write(&self, file: &str, content: &str) -> PathBuf {
         let path = self.path(file);
         fs::create_dir_all(path.parent().expect("it is inside")).expect("a writable home");
@@ -53,12 +54,12 @@ impl Newcomer {
         path
     }
 
-    /// Returns the text of a file there, which is empty if there is none.
+    /// Returns the text of a file in the home directory, or an empty string if the file does not exist.
     pub fn read(&self, file: &str) -> String {
         fs::read_to_string(self.path(file)).unwrap_or_default()
     }
 
-    /// Prepares a command of its user, who has no display.
+    /// Builds a `p2p-node` command for this user, who has no graphical display.
     pub fn command(&self, line: &str) -> Command {
         let mut command = self.program.command(line.split(' '));
         command.env("HOME", self.home.path()).env("P2P_NODE_DATA_DIR", self.path(".data"));
@@ -69,20 +70,21 @@ impl Newcomer {
         command
     }
 
-    /// Runs one.
+    /// Runs a `p2p-node` command as this user.
     pub fn run(&mut self, line: &str) -> CommandOutput {
         let output = CommandOutput::run(self.command(line));
         self.count_processes();
         output
     }
 
-    /// Runs `open`, and returns the link.
+    /// Runs `open`, and returns the dashboard link that it prints.
     #[track_caller]
     pub fn open(&mut self) -> String {
         self.run("open").ok().text().trim().to_owned()
     }
 
-    /// Counts its background processes, and has the reaper end them if the test is killed.
+    /// Returns the number of this user's background processes, and registers them with the reaper in case the test is
+    /// killed.
     pub fn count_processes(&mut self) -> usize {
         self.processes.drain(..).for_each(reaper::unregister_process);
         let directory = self.path(".data").display().to_string();

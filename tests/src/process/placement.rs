@@ -106,12 +106,12 @@ pub fn chunks_by_node(nodes: &[Daemon]) -> Vec<BTreeSet<String>> {
 /// period has expired, and each of the file's holders has collected garbage.
 #[track_caller]
 pub fn wait_for_gc_cycle<'a>(nodes: impl IntoIterator<Item = &'a Daemon>, seed: u64) {
-    // The timeout covers a grace period, a catch-up and a range scan in sequence.
+    // The timeout covers a grace period, a catalogue sync and a range scan in sequence.
     const TIMEOUT: Duration = Duration::from_secs(400);
     let (nodes, work) = (Vec::from_iter(nodes), ScratchDir::new("decoy"));
     let file = work.join("decoy");
     tree::write_random(&file, seed, 3 << 15);
-    // Several chunks reach more holders than one.
+    // The file is split into several chunks so that it reaches more nodes than a single chunk would.
     let root = nodes[0].add_best_effort(&file, &["--chunker", "size-32768"]);
     let removed = BTreeSet::from_iter(chunks(nodes[0], &root));
     let output = nodes[0].run(["rm", &root]);

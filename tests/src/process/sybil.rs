@@ -87,13 +87,13 @@ const PUT: u8 = 0x31;
 const KEPT: u8 = 0x32;
 const RENEW: u8 = 0x36;
 const RENEWED: u8 = 0x37;
-/// Frame kinds for set comparison, in audits and catch-up.
+/// Frame kinds for set comparison, in audits and catalogue sync.
 const COMPARE: u8 = 0x10;
 const COMPARED: u8 = 0x11;
 /// Frame kinds of the audit protocol.
 const PROVE: u8 = 0x20;
 const PROOFS: u8 = 0x21;
-/// Frame kinds for requesting and pushing entries in catch-up.
+/// Frame kinds for requesting and pushing entries in catalogue sync.
 const WANT_ENTRIES: u8 = 0x20;
 const ENTRIES: u8 = 0x21;
 const PUSH: u8 = 0x30;

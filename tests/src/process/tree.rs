@@ -26,7 +26,7 @@ pub fn incompressible_text(seed: &str, length: usize) -> String {
     let mut random = StdRng::from_seed(blake3::hash(seed.as_bytes()).into());
     let mut text = String::with_capacity(length);
     while text.len() < length {
-        // Each of the 174 first bytes is as likely as the others, and as each byte that follows one.
+        // The ranges are weighted so that all 174 lead bytes, and all continuation bytes, are equally frequent.
         let character = match random.random_range(0..174) {
             ..128 => random.random_range('\0'..='\x7f'),
             128..158 => random.random_range('\u{80}'..='\u{7ff}'),
@@ -39,7 +39,7 @@ pub fn incompressible_text(seed: &str, length: usize) -> String {
     text
 }
 
-/// Returns the lines of an SQL dump that `seed` determines. They compress to about a quarter.
+/// Returns lines of an SQL dump, generated from `seed`. They compress to about a quarter of their size.
 pub fn seeded_text(seed: u64, length: usize) -> Vec<u8> {
     const WORDS: [&str; 8] = ["paid", "open", "sent by post", "returned", "gift", "in stock", "reminded", "collected"];
     let mut random = StdRng::seed_from_u64(seed);

@@ -1,11 +1,11 @@
-//! Reads the files of two-way folders, and waits for them.
+//! Reads the files of two-way folders, and waits until they have an expected state.
 
 use std::{collections::BTreeMap, fs, path::Path};
 
 use super::{TIMEOUT, UserHome, wait::check, wait_until};
 
-/// Returns the text of each file and link below `folder` by its path, without the folder's record. An empty directory
-/// has a final `/`. What vanishes meanwhile is left out.
+/// Returns the text of each file and link below `folder`, by path, excluding the `.p2p-sync` metadata. An empty
+/// directory has a trailing `/`. Entries that are deleted during the walk are skipped.
 pub fn files_in(folder: &Path) -> BTreeMap<String, String> {
     let mut files = BTreeMap::new();
     for entry in fs::read_dir(folder).into_iter().flatten().flatten().filter(|entry| entry.file_name() != ".p2p-sync") {
@@ -23,7 +23,7 @@ pub fn files_in(folder: &Path) -> BTreeMap<String, String> {
     files
 }
 
-/// Formats files as `d/f=1 e/= f(desk)=2`, where the last is a conflict copy from that machine.
+/// Formats files as in `d/f=1 e/= f(desk)=2`, where `f(desk)` is a conflict copy of `f` from the machine `desk`.
 pub fn summary(files: &BTreeMap<String, String>) -> String {
     let short = |path: &str| {
         let (stem, rest) = path.split_once(" (conflict, ")?;
@@ -44,7 +44,7 @@ impl UserHome {
         });
     }
 
-    /// Waits until a shell's `condition` holds.
+    /// Waits until the shell command `condition` succeeds.
     #[track_caller]
     pub fn wait_for(&self, condition: &str) {
         wait_until(condition, TIMEOUT, || {

@@ -37,7 +37,7 @@ pub fn poll_until<T, E: Display>(
     poll_with_pauses(what, timeout, |_| interval, poll)
 }
 
-/// `pause` maps the time waited so far to the next pause.
+/// Calls `poll` until it returns `Ok`. `pause` maps the time waited so far to the next pause.
 #[track_caller]
 fn poll_with_pauses<T, E: Display>(
     what: &str,

@@ -1,4 +1,5 @@
-//! A tree that is added again costs what changed, and is whole whatever happened to its chunks in between.
+//! Tests adding a tree that is already stored. The cost must depend only on what changed, and the new version must be
+//! complete even if chunks were lost in the meantime.
 
 use std::{
     collections::BTreeSet,
@@ -12,7 +13,7 @@ use serde_json::Value;
 use super::NODE;
 
 const FILES: u64 = 200;
-/// Small enough to be sent without an offer when it is new.
+/// A file size small enough that a new file is sent directly, without being offered first.
 const FILE_BYTES: u64 = 15_000;
 const TREE_BYTES: u64 = FILES * FILE_BYTES;
 
@@ -85,7 +86,7 @@ fn unchanged_files_are_not_read() {
         let read = read_by_add(&[]);
         check(read < TREE_BYTES / 10, read)
     });
-    // Only the time of change reveals this edit.
+    // The size and mtime stay the same, so only the ctime reveals this edit.
     let modified = fs::metadata(root.join("0/0")).and_then(|file| file.modified()).expect("a time");
     write(&root, 0, 1000);
     fs::File::open(root.join("0/0")).and_then(|file| file.set_modified(modified)).expect("the old time");
@@ -112,7 +113,7 @@ fn nothing_is_sent_that_is_there() {
     write(&root, 0, 1000);
     assert!(sent_by_add(&cluster[0], &root, &[]) < TREE_BYTES / 30);
     assert_holds_all(&cluster[2], &cluster[0]);
-    // Files that are read are offered, also by a machine that has no record of them.
+    // Chunks of re-read files are offered rather than sent, even by a machine that has not added them before.
     assert!(sent_by_add(&cluster[0], &root, &["--reread"]) < TREE_BYTES / 50);
     assert!(sent_by_add(&cluster[1], &root, &[]) < TREE_BYTES / 50);
 }
@@ -124,7 +125,8 @@ fn a_machine_that_stores_nothing_sends_only_what_changed() {
     laptop.wait_for_peers(3);
     let root = make_tree(&work, "docs");
     add(&laptop, &root, &["--encrypt"]);
-    // A restart ends the trust in recent acknowledgements. A loaded machine may miss the timeout of the comparison.
+    // After a restart the node no longer trusts recent acknowledgements, and compares its chunks with the peers'. The
+    // add is retried, because on a loaded machine that comparison can time out.
     wait_until("the baseline is used after a restart", TIMEOUT, || {
         laptop.terminate();
         laptop.restart();
@@ -144,7 +146,7 @@ fn chunks_that_were_freed_since_the_last_add_are_sent_again() {
     let (mut cluster, work) = (NODE.fast_cluster(3, "8s"), ScratchDir::new("freed"));
     let root = make_tree(&work, "docs");
     add(&cluster[0], &root, &[]);
-    // A copy of the data directory knows the version as acknowledged, and nothing of its removal.
+    // A backup of the data directory records the version as acknowledged, and does not know that it is removed later.
     let (data, backup) = (cluster[0].data_dir().to_owned(), work.join("backup"));
     cluster[0].keep_addresses();
     cluster[0].terminate();
@@ -172,7 +174,7 @@ fn chunks_that_were_freed_since_the_last_add_are_sent_again() {
 
 #[test]
 fn an_unchanged_add_makes_the_copies_that_are_missing() {
-    // Repair is too slow to make these copies.
+    // The repair rate is so low that only the add can make the missing copies.
     let slow = ["--repair-rate", "1KiB"];
     let (mut cluster, work) =
         (Cluster::start_with(NODE, 3, |_, node| node.arguments(slow)), ScratchDir::new("missing"));
@@ -185,7 +187,7 @@ fn an_unchanged_add_makes_the_copies_that_are_missing() {
     cluster[2].terminate();
     ["segments", "index"].iter().for_each(|part| fs::remove_dir_all(cluster[2].data_dir().join(part)).expect("wipe"));
     cluster[2].restart();
-    // At this rate they would take hours to settle.
+    // At this repair rate the cluster would take hours to settle, so the test waits only for the connections.
     cluster[0].wait_for_peers(2);
     cluster[2].wait_for_peers(2);
     assert_eq!(add(&cluster[0], &root, &[])["replicas"]["min"], 3);
@@ -200,7 +202,7 @@ fn dropping_a_version_reuses_the_difference_to_its_successor() {
     let (node, work) = (&cluster[1], ScratchDir::new("reused"));
     let root = make_tree(&work, "docs");
     let mut versions = Vec::new();
-    // The first versions are flat if a greeting is late.
+    // If a peer's handshake arrives late, the first versions get a flat manifest instead of a difference.
     wait_until("a difference is reused", TIMEOUT, || {
         write(&root, 0, 1000 + versions.len() as u64);
         add(&cluster[0], &root, &["--keep", "2"]);
@@ -218,13 +220,13 @@ fn rows_follow_many_versions_also_on_a_machine_that_slept_through_them() {
     let mut next_version = |node: &Daemon, keep: usize| {
         let number = versions.len() as u64;
         write(&root, 0, 1000 + number);
-        // This file returns to an earlier content.
+        // This file cycles through four contents, so it reuses chunks of earlier versions.
         write(&root, 1, 2000 + number % 4);
         let cid = node.add_best_effort(&root, &["--name", "docs", "--keep", &keep.to_string()]);
         versions.push(placement::chunks(node, &cid));
         versions[versions.len().saturating_sub(keep)..].to_vec()
     };
-    // A row has room for 16 references.
+    // A row of the reference table holds 16 references, so keeping 18 versions overflows it.
     let kept = (0..20).fold(Vec::new(), |_, _| next_version(&cluster[0], 18));
     cluster.nodes.iter().for_each(|node| wait_for_references(node, &kept));
 

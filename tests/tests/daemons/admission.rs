@@ -1,4 +1,5 @@
-//! Admission: a non-member receives no bytes. The tests open raw TCP and QUIC connections and send invalid handshakes.
+//! Tests that a non-member receives no data from a daemon. The tests open raw TCP and QUIC connections and send invalid
+//! admission handshakes.
 
 use std::{
     sync::{
@@ -44,8 +45,8 @@ fn invalid_handshake_gets_no_response_and_is_disconnected() {
                 }
             })
         };
-        // The handshake limit may refuse an attempt before it can send. A flooded daemon gives handshakes only spare
-        // processor time, so on a busy machine that happens to most.
+        // The handshake limit may refuse an attempt before it can send its payload. On a busy machine that happens to
+        // most attempts, because a flooded daemon gives handshakes only spare processor time.
         let mut cut = 0;
         wait_until("enough attempts have sent their payload", 4 * TIMEOUT, || {
             let attempts = stream::iter(0..ATTEMPTS).map(invalid_attempt).buffer_unordered(CONCURRENCY);

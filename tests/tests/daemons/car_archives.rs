@@ -1,4 +1,4 @@
-//! `import` and `export` of CAR archives, including those of other programs.
+//! Tests `import` and `export` of CAR archives, including archives written by other programs.
 
 use std::fs;
 

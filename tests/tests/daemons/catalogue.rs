@@ -1,4 +1,4 @@
-//! Removal, versions and updates of the catalogue, with real processes.
+//! Tests removals, versions and catalogue updates with real daemons.
 
 use std::{fs, path::Path, thread};
 

@@ -1,4 +1,4 @@
-//! Several daemons as one store: placement, node loss, missing copies and the catalogue.
+//! Tests several daemons acting as one store: placement, node loss, missing copies and the catalogue.
 //!
 //! These are black-box tests. They check exit codes, JSON, files on disk and independently computed placement.
 
@@ -170,7 +170,7 @@ fn content_survives_loss_of_the_adding_node() {
 fn missing_copies_are_made_as_peers_join() {
     // Short intervals make audits detect missing copies, and repair replace a lost node, quickly.
     let audited = ["--audit-interval", "2s", "--repair-delay", "2s"];
-    // Two machines are warned of the missing third copy only if it is asked for explicitly.
+    // A network of two machines warns of the missing third copy only if three copies are requested explicitly.
     let mut cluster =
         Cluster::start_with(NODE, 2, |_, options| options.arguments(audited).arguments(["--replicas", "3"]));
     let work = ScratchDir::new("few");
@@ -262,7 +262,7 @@ fn under_replicated_add_exits_5() {
     // Without --wait, a copy on each of the three nodes is enough although five are wanted.
     let output = cluster[0].run_json(["add", utf8(&file), "--replicas", "5"]).ok();
     assert_eq!(add_result(&output)["replicas"]["min"], 3);
-    // Waiting for more copies than --replicas makes fails, even with enough nodes.
+    // The add fails if `--wait` exceeds `--replicas`, even with enough nodes.
     let output = cluster[0].run_json(["add", utf8(&file), "--replicas", "2", "--wait", "3"]);
     assert_eq!(add_result(&output)["replicas"], serde_json::json!({"wanted": 2, "min": 2}));
     let message = output.failure(5, "under_replicated");

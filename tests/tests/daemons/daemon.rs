@@ -1,4 +1,4 @@
-//! The daemon's start-up, shutdown, identity, files and choice of peers.
+//! Tests the daemon's start-up, shutdown, identity, files and choice of peers.
 
 use std::{
     io,
@@ -119,7 +119,7 @@ fn unmounted_data_directory_is_not_treated_as_a_first_start() {
     assert_eq!(node.peer_id(), peer);
 }
 
-/// `restic unlock` sends SIGHUP to a daemon that is writing a backup.
+/// A daemon must survive other SIGHUPs, because `restic unlock` sends that signal to a daemon that is writing a backup.
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs util-linux")]
 fn sighup_stops_a_daemon_only_if_its_terminal_has_closed() {

@@ -1,5 +1,5 @@
-//! Data directories restored from a backup or cloned to another machine: no acknowledged add is lost, and a duplicate
-//! identity is detected.
+//! Tests data directories that are restored from a backup or cloned to another machine. No acknowledged add may be
+//! lost, and a duplicate identity must be detected.
 
 use std::{fs, path::Path, process::Command};
 
@@ -166,7 +166,7 @@ fn cloned_directory_is_detected_and_new_identity_resolves_it() {
     assert_eq!(node.run(["cat", "own"]).ok().text(), "own");
     wait_until("the duplicate identity warning clears", TIMEOUT, || check(identity(&node).is_null(), node.status()));
     add(&node, &work, "three");
-    // The new identity has not published the name too, which would make it ambiguous.
+    // The name still resolves. If the new identity had also published it, the name would be ambiguous.
     assert_eq!(node.run(["cat", "diary"]).ok().text(), "three");
 }
 

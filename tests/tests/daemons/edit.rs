@@ -1,4 +1,4 @@
-//! `add --into`, `rm`, `mv` and `mkdir` change a named folder in place, from any machine.
+//! Tests that `add --into`, `rm`, `mv` and `mkdir` change a stored folder in place, from any machine.
 
 use std::{fs, path::Path, thread};
 
@@ -61,7 +61,7 @@ fn edits_from_every_machine_equal_a_fresh_add_and_cost_what_changed() {
     fs::remove_file(docs.join("twin")).and_then(|()| fs::remove_dir_all(docs.join("Zu\u{308}rich"))).expect("remove");
     assert_equals(&cluster[0], &docs);
 
-    // This machine stores nothing, so all that it reads travels.
+    // This machine stores nothing, so everything that it reads shows in its network traffic.
     let traffic = || {
         let totals = &cluster[2].status()["transfers"];
         ["sent_bytes", "received_bytes"].iter().map(|way| totals[way].as_u64().expect("a number")).sum::<u64>()
@@ -151,7 +151,8 @@ fn an_encrypted_name_is_edited_with_its_key_until_a_rotation() {
     add();
     write(&docs, ["new/a", "file"]);
     node.json_lines(["add", utf8(&new), utf8(&file), "--into", "docs"]);
-    // The client reads a file descriptor itself, as a guest reads all files.
+    // The client reads a `/dev/fd` path itself and streams it to the daemon, as it does for all files of another Unix
+    // user.
     let mut guest = std::process::Command::new("sh");
     guest
         .args(["-c", r#""$0" --data-dir "$1" add /dev/fd/7 --into docs 7<"$2""#, NODE.0])

@@ -1,4 +1,5 @@
-//! `add --encrypt`: holders cannot read the content, and with the key it behaves like any other content.
+//! Tests `add --encrypt`. Peers that store the chunks cannot read the content, and with the key it behaves like any
+//! other content.
 
 use std::{fs, path::Path, process::Stdio};
 

@@ -1,5 +1,5 @@
-//! Networks with fewer machines than wanted copies. The missing copies create no backlog, so the cost of an add does
-//! not grow with the stored content.
+//! Tests networks that have fewer machines than the wanted number of copies. The missing copies must not create a
+//! backlog, so that the cost of an add does not grow with the stored content.
 
 use std::{fs, path::Path};
 
@@ -83,7 +83,7 @@ fn add_traffic_does_not_grow_with_stored_chunks() {
         (4..=8).contains(&first) && later <= first,
         "{later} chunks in requests, against {first} with an empty store"
     );
-    // The total covers four files and their framing, and may include an extra greeting.
+    // The total covers four files and their framing, and may include an extra handshake.
     assert!(
         first_bytes > 4 * SMALL_FILE_BYTES as u64 && later_bytes <= first_bytes + 1000,
         "{later_bytes} bytes transferred, against {first_bytes} with an empty store"

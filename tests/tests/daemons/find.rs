@@ -1,4 +1,4 @@
-//! `find` searches the names inside all current folders.
+//! Tests `find`, which searches file names in the current versions of all stored folders.
 
 use std::process::Command;
 

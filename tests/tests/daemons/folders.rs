@@ -1,4 +1,4 @@
-//! What `sync`, `add` and `get` make of the folders on a disk. Tests that need root or other programs are in
+//! Tests how `sync`, `add` and `get` handle folders on the local disk. Tests that need root or other programs are in
 //! `machines/folders.rs`.
 
 use std::{fs, io::Write as _};

@@ -1,4 +1,4 @@
-//! Forged offers cannot change a chunk's number of copies, which depends only on the publications.
+//! Tests that forged chunk offers cannot change a chunk's number of copies, which depends only on the publications.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Data directories of earlier formats open with all their content.
+//! Tests that data directories in earlier on-disk formats open with all their content.
 
 use std::{fs, path::Path, process::Stdio, time::Duration};
 
@@ -86,7 +86,7 @@ async fn fixtures_have_both_forms_of_manifest() {
         let work = ScratchDir::new("manifest-forms");
         let store = Store::open(&FormatFixture(format).unpack(work.path()), None).expect("open");
         let form_of_tree = |value: &[u8]| {
-            // Position, event and network precede the publication.
+            // The publication follows 17 bytes that hold the log position, event kind and network id.
             let (publication, _) = SignedPublication::decode_trusted(&value[17..]).expect("valid").into_parts();
             Some(publication.listing.manifest().filter(|_| publication.name.as_deref() == Some("tree"))?.0)
         };

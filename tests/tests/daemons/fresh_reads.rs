@@ -1,4 +1,5 @@
-//! Fresh reads with real processes: a node that missed an update returns the newest version or exits with 4.
+//! Tests `--fresh` reads with real daemons. A node that missed an update must return the newest version or exit with
+//! code 4.
 
 use std::{fs, path::Path};
 
@@ -7,8 +8,8 @@ use rustix::process::Signal;
 
 use super::NODE;
 
-/// Returns options for a daemon in an open network, which its first node founds. With a join code it would wait for its
-/// inviter.
+/// Returns options for a daemon in an open network, which its first node founds. With a join code, the daemon would
+/// wait for the machine that issued the code.
 fn open_daemon() -> DaemonOptions {
     NODE.daemon().network("fresh")
 }

@@ -1,4 +1,5 @@
-//! A `get` onto what an earlier one wrote costs what differs, and never loses a change made by hand.
+//! Tests `get` into a directory that an earlier `get` wrote. It must fetch only what differs, and never lose a change
+//! that the user made there.
 
 use std::{
     collections::BTreeMap,
@@ -13,7 +14,8 @@ use serde_json::Value;
 use super::NODE;
 
 const MIB: u64 = 1 << 20;
-/// More than the changed directories and small files of a test, and less than the listing of `still`.
+/// A traffic limit that allows for a test's changed directories and small files, but not for the listing of the
+/// unchanged directory `still`.
 const SMALL_BYTES: u64 = 3000;
 
 fn write(path: &Path, content: impl AsRef<[u8]>) {
@@ -41,7 +43,7 @@ fn fetched(got: &Value) -> u64 {
     got["from"].as_object().expect("an object").values().filter_map(Value::as_u64).sum()
 }
 
-/// Returns the inode and the time of change of the entries that no test changes.
+/// Returns the inode number and ctime of the entries that no test changes.
 fn inodes(root: &Path) -> BTreeMap<PathBuf, (u64, i64, i64)> {
     let paths = (0..80).map(|number| format!("still/{number}")).chain(["still".into(), "a/same".into()]);
     let inode = |path: PathBuf| path.metadata().map(|found| (path, (found.ino(), found.ctime(), found.ctime_nsec())));
@@ -162,7 +164,7 @@ fn merge_fetches_only_what_differs_with_or_without_a_record() {
         add(&node, name, &out, options);
         write(&out.join("a/mine"), "mine");
         let (expected, before) = (tree::snapshot(&out), inodes(&out));
-        // Without a record all listings are fetched.
+        // In the first round there is no record of an earlier `get`, so all directory listings are fetched.
         for listing_bytes in [20_000, SMALL_BYTES] {
             patch(&out.join("large"), 2 * MIB);
             write(&out.join("a/edited"), "by hand");

@@ -1,4 +1,4 @@
-//! Malicious peers and malicious input.
+//! Tests daemons against malicious peers and malicious input.
 //!
 //! Honest daemons must keep serving correct bytes with bounded memory. A `get` that cannot succeed must report an error
 //! and leave nothing at its output path.
@@ -263,7 +263,7 @@ fn unknown_frames_are_answered_with_bounded_memory_and_no_ban() {
     assert!(!log.contains("violated the"), "{log}");
 }
 
-/// Strangers get only a share of the chunk bytes in flight, however slowly they send.
+/// Unknown peers may use only a share of the budget for chunk bytes in flight, however slowly they send.
 #[test]
 fn slow_puts_from_unknown_peers_do_not_block_known_peers() {
     const MIB: usize = 1 << 20;
@@ -331,7 +331,7 @@ fn unsigned_gossip_is_neither_stored_nor_forwarded() {
     assert_healthy(&mut cluster.nodes, &root, &file);
     drop(evil);
 
-    // Bad data is also harmless in the catch-up that starts each connection.
+    // Bad data is also harmless in the catalogue sync that starts each connection.
     for (index, tactic) in
         [Tactic::CatalogueGarbage, Tactic::CatalogueHuge, Tactic::CatalogueTruncate, Tactic::CatalogueSilence]
             .into_iter()

@@ -1,4 +1,5 @@
-//! The laws of the file system (`docs/dev/file-system.md`), where two ways of writing meet.
+//! Tests the invariants of the file system (`docs/dev/file-system.md`) in cases where two different writers change the
+//! same name.
 
 mod behind;
 mod claims;
@@ -24,7 +25,7 @@ fn write(path: &Path, content: &str) {
     fs::write(path, content).expect("write file");
 }
 
-/// Puts a file with this content at `reference`, with `add --into`.
+/// Stores a file with this content at `reference`, using `add --into`.
 #[track_caller]
 fn put(node: &Daemon, reference: &str, content: &str) -> CommandOutput {
     let (work, (folder, file)) = (ScratchDir::new("put"), reference.rsplit_once('/').expect("a path"));

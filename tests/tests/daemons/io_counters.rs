@@ -76,8 +76,8 @@ fn transfer_uses_few_syscalls_and_writes_once() {
         assert!(written_bytes <= 1_100_000, "{written_bytes} bytes were written for each MiB");
         assert!(disk_bytes <= 1_150_000, "{disk_bytes} bytes went to the disk for each MiB");
     }
-    // Each node allocates for the chunk and its TLS records, the holder twice. Buffers that could not be reused add up
-    // to 0.9. One more buffer per chunk exceeds these limits.
+    // Each node allocates memory for the chunk and its TLS records, and the holder does so twice. Buffers that could
+    // not be reused add up to 0.9 times the file size. One more buffer per chunk would exceed these limits.
     for (node, path, limit) in [(&mut reader, &counted[1], 2.5), (&mut holder, &counted[0], 3.5)] {
         assert!(node.terminate().0.success());
         let bytes: u64 = fs::read_to_string(path).expect("read").parse().expect("a number");

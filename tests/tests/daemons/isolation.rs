@@ -1,4 +1,4 @@
-//! A machine that has reached no peer reports this, with the cause.
+//! Tests that a machine that cannot reach any peer reports that fact and its cause.
 
 use p2p_tests::process::{Daemon, DaemonOptions, TIMEOUT, text, utf8, wait::check, wait_until};
 

@@ -1,4 +1,4 @@
-//! The operator's log: one line per change, with its priority, and nothing else.
+//! Tests the daemon's log. It must have one line per change, with the right priority, and nothing else.
 
 use std::{fs, time::Duration};
 

@@ -1,4 +1,4 @@
-//! Catalogues that are full, flooded or large, with real processes.
+//! Tests full, flooded and large catalogues with real daemons.
 
 use std::{fs, time::Duration};
 
@@ -14,7 +14,7 @@ use p2p_tests::process::{
 
 use super::NODE;
 
-/// Longer than any flood takes on a busy machine.
+/// A timeout longer than any flood takes on a busy machine.
 const LONG_TIMEOUT: Duration = Duration::from_secs(300);
 
 fn history(node: &Daemon, name: &str) -> usize {
@@ -26,7 +26,8 @@ fn flood_of_new_publishers_does_not_evict_known_publishers() {
     // The flood must overfill the catalogue, or nothing is evicted.
     const ENTRIES: u64 = 1024;
     const FLOOD: u64 = 2 * ENTRIES;
-    /// The honest versions take the rest.
+    /// The number of entries listed when the catalogue is full. Older versions of the honest names take the other six
+    /// slots.
     const FULL: u64 = ENTRIES - 6;
     let cluster =
         Cluster::start_with(NODE, 3, |_, options| options.arguments(["--catalogue-entries", &ENTRIES.to_string()]));

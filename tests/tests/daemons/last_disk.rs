@@ -1,4 +1,5 @@
-//! A data directory that has lost files says so, frees nothing, and gives advice that works.
+//! Tests a data directory from which files are missing. The daemon must report the loss, delete no chunks, and give
+//! advice that works.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! The text that people read: short lists, summaries, and the output on a terminal.
+//! Tests the human-readable output: short lists, summaries, and the output on a terminal.
 
 use std::{
     fs::{self, File},
@@ -112,7 +112,7 @@ fn terminal_gets_colour_suggestions_and_a_question_about_a_typo() {
     assert!(!screen("NO_COLOR=1 \"$PROGRAM\" status").contains(ESCAPE));
     assert!(!node.run(["status"]).text().contains(ESCAPE));
 
-    // The end of the input answers no.
+    // End of input counts as answering "no" to the prompt.
     let question = screen("\"$PROGRAM\" sync Documnets --two-way");
     assert!(question.contains("Documnets does not exist, but Documents does"), "{question}");
     assert!(!work.join("Documnets").exists());

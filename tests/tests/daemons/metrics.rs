@@ -1,4 +1,4 @@
-//! Prometheus metrics and their documentation.
+//! Tests the Prometheus metrics and checks that all of them are documented.
 
 use std::{collections::BTreeSet, fs, path::Path};
 

@@ -1,4 +1,4 @@
-//! Moving a machine with content to another network: the refusal, and `--keep-content`.
+//! Tests moving a machine that has content to another network. The move is refused unless `--keep-content` is given.
 
 use std::fs;
 
@@ -282,7 +282,7 @@ fn trash_of_another_writer_moves_along() {
     }
     settled([&laptop, &nas]);
     laptop.json(["network", "create", "lab", "--keep-content"]);
-    // These adds merge the adopted tree into the own one.
+    // These adds merge the tree that was adopted from the other writer into this machine's own tree.
     fs::write(work.join("later"), "later").expect("a writable directory");
     for round in 0..12 {
         fs::write(work.join("counter"), round.to_string()).expect("a writable directory");

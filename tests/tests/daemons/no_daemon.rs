@@ -1,4 +1,4 @@
-//! Commands that need no daemon: usage errors, settings, `--only-hash`, completions and output streams.
+//! Tests the commands that need no daemon: usage errors, settings, `--only-hash`, completions and output streams.
 
 use std::{
     fs,

@@ -1,4 +1,5 @@
-//! `open` without a browser: what it starts, what ends that, and what it refuses.
+//! Tests `p2p-node open` without a browser: which processes it starts, how they are stopped, and which requests are
+//! refused.
 
 use std::{
     fs,
@@ -14,7 +15,8 @@ use p2p_tests::{
 
 use crate::NODE;
 
-/// Asks for a new network with these header lines, in which `ADDRESS` and `TOKEN` are the link's. Returns the status.
+/// Sends the first-run request that creates a network, and returns the response's status. In `headers`, `ADDRESS` and
+/// `TOKEN` are replaced by the values from `link`.
 fn answer(link: &str, headers: &str, start_at_login: bool) -> String {
     let (address, token) = link.trim_start_matches("http://").split_once("/login?token=").expect("a link");
     let headers = headers.replace("ADDRESS", address).replace("TOKEN", token);
@@ -29,7 +31,8 @@ fn answer(link: &str, headers: &str, start_at_login: bool) -> String {
 
 const OWN: &str = "Host: ADDRESS\nAuthorization: Bearer TOKEN\nContent-Type: application/json";
 
-/// Runs `command` as a menu entry would, and checks that the browser gets a link without the token that works once.
+/// Runs `command` as a desktop menu entry would, and checks that the browser is given a single-use link that does not
+/// contain the token.
 fn check_browser_link(machine: &mut Newcomer, command: &str, lasting_link: &str) {
     let (origin, token) = lasting_link.split_once("/login?token=").expect("a link");
     machine.write(".opened", "");

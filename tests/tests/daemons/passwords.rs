@@ -1,4 +1,5 @@
-//! A password opens one front: the drive's opens files, restic's opens repositories, and the token opens everything.
+//! Tests that each password grants access to only one frontend. The drive password grants access to files, the restic
+//! password to repositories, and the dashboard token to everything.
 
 use std::{
     fs,
@@ -46,7 +47,8 @@ fn init(client: &DriveClient, name: &str) {
     }
 }
 
-/// Returns whether the secret opens the drive, restic, the commands, the join code and the login.
+/// Returns whether the client's secret grants access to each of: the drive, restic, the commands, the join code and the
+/// login.
 fn opens(client: &DriveClient) -> [bool; 5] {
     let bearer = format!("Bearer {}", client.password);
     let cookie = format!("p2p-node-{}={}", client.address.port(), client.password);
@@ -80,7 +82,8 @@ fn each_secret_opens_its_part_until_the_token_is_replaced() {
     assert_eq!(&status, b"HTTP/1.1 200");
 
     let link = node.run(["web", "--new-token"]).ok().text();
-    // Updates come every second, so a stream that stays open reaches the limit.
+    // The live stream must have been closed. It sends an update every second, so a stream that stayed open would reach
+    // the byte limit.
     assert!(live.take(1 << 16).read_to_end(&mut Vec::new()).is_ok_and(|bytes| bytes < 1 << 16));
     for _ in 0..2 {
         let new = clients(&node);
@@ -117,7 +120,7 @@ fn restic_opens_no_other_name() {
     restic(&client, "GET from-disk/config", 200);
     node.run(["mkdir", "prepared"]).ok();
     init(&client, "prepared");
-    // A name in the trash is free, and its versions stay there.
+    // A name in the trash can be used for a new repository, and its old versions stay in the trash.
     node.run(["rm", "docs"]).ok();
     init(&client, "docs");
     restic(&client, "POST docs/snapshots/ID", 200);
@@ -144,7 +147,7 @@ fn the_drive_changes_no_repository() {
     restic(&backup, "GET backup/config", 200);
     owner.dav("DELETE backup", &[], "", 204);
 
-    // A repository that is copied onto the drive can be completed there.
+    // While a repository is being copied onto the drive, the drive may still add its remaining files.
     drive.dav("MKCOL copied", &[], "", 201);
     drive.dav("MKCOL copied/keys", &[], "", 201);
     drive.dav(&format!("PUT copied/keys/{ID}"), &[], "x", 201);

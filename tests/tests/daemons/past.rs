@@ -1,15 +1,17 @@
-//! One file's past from the command line: `history`, `diff`, `restore`, deleted paths, dates and paths on disk.
+//! Tests the commands for a file's history: `history`, `diff` and `restore`, including deleted paths, dates and local
+//! paths as arguments.
 
 use p2p_tests::process::{CommandOutput, Daemon, UserHome, utf8};
 
 use super::{NODE, sync::alone};
 
-/// Saves three versions of `docs` with `save`: the second changes and deletes, and the third moves and adds.
+/// Stores three versions of `docs` with the command `save`. The second version changes and deletes files, and the third
+/// moves and adds files.
 fn three_versions(save: &str) -> UserHome {
     three_versions_on(alone(), save)
 }
 
-/// Starts a machine that knows that there is no older program in its network.
+/// Starts a machine that founds its own network, and therefore knows that no peer runs an older release.
 pub fn founder() -> Daemon {
     NODE.daemon().environment("P2P_NODE_JOIN", "").arguments(["--replicas", "1"]).start()
 }

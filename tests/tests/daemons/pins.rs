@@ -1,5 +1,5 @@
-//! Pins: a whole local copy that survives the loss of all peers, kills, new versions and removals, until it is
-//! unpinned.
+//! Tests pins. A pin is a complete local copy that survives the loss of all peers, kills, new versions and removals
+//! until it is unpinned.
 
 use std::{collections::BTreeSet, path::Path, time::Duration};
 

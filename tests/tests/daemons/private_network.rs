@@ -1,4 +1,4 @@
-//! Private networks: created on first start, joined with a code, and closed to non-members.
+//! Tests private networks, which are created on first start, joined with a code, and closed to non-members.
 
 use std::{fs, os::unix::fs::PermissionsExt as _, path::Path, process::Command};
 

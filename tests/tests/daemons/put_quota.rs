@@ -1,5 +1,5 @@
-//! Unreferenced chunks that a peer puts can fill only that peer's quota, and renewals cannot keep removed content for
-//! ever.
+//! Tests that the unreferenced chunks that a peer uploads can fill only that peer's quota, and that renewals cannot
+//! keep removed content for ever.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use p2p_tests::process::{
 use super::NODE;
 
 const LONG_TIMEOUT: Duration = Duration::from_secs(400);
-/// The members of a private network have no quotas.
+/// The name of the test network. It is an open network, because members of a private network have no quotas.
 const OPEN_NETWORK: &str = "open-quotas";
 const MIB: u64 = 1 << 20;
 const OFFER: u8 = 0x30;

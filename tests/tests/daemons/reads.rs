@@ -1,4 +1,4 @@
-//! Memory use of reads through the daemon's socket.
+//! Tests the memory use of reads through the daemon's socket.
 
 use std::{fs, io::Read as _, process::Stdio};
 

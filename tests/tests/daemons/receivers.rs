@@ -1,4 +1,4 @@
-//! Alerts reach a program, an address and the desktop.
+//! Tests that alerts are delivered to a program, a URL and the desktop.
 
 use std::{fs, os::unix::fs::PermissionsExt as _};
 

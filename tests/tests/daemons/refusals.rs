@@ -1,4 +1,5 @@
-//! Requests beyond the stated limits, and wrong addresses: each is refused at once, and its client learns why.
+//! Tests requests that exceed the documented limits or use a wrong address. Each must be refused immediately, with the
+//! reason.
 
 use std::{
     io::{Read as _, Write as _},
@@ -96,7 +97,7 @@ fn long_names_paths_and_references_are_refused_everywhere() {
             assert!(response.status == 400 && response.text().contains(cause), "{:.200}", response.text());
         }
     }
-    // Work that grows with the square of this length would outlast the client's patience.
+    // If the daemon's work were quadratic in the length of the reference, these requests would time out.
     for piece in ["a", "#z", "\u{301}\u{316}"] {
         let body = format!(r#"{{"references":["{}"]}}"#, piece.repeat(900_000));
         let response = request(client.address, "POST", "/api/v1/rm", &headers, body.as_bytes());

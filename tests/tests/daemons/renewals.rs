@@ -1,4 +1,5 @@
-//! Adds and unpublished writes that outlast the grace period of unreferenced chunks, and adds that never finish.
+//! Tests adds and unpublished writes that last longer than the grace period of unreferenced chunks, and adds that never
+//! finish.
 
 use std::{
     collections::BTreeSet,
@@ -23,7 +24,7 @@ use serde_json::Value;
 use super::NODE;
 
 const K: usize = 3;
-/// Long enough for a grace period, a catch-up and a range scan in sequence.
+/// Long enough for a grace period, a catalogue sync and a range scan in sequence.
 const LONG_TIMEOUT: Duration = Duration::from_secs(400);
 
 /// Spawns `add -` with its standard input piped from the test.
@@ -89,7 +90,7 @@ fn add_over_several_grace_periods_with_a_paused_peer_loses_no_chunks() {
     let mut child = spawn_add(&cluster[0]);
     write(&mut child, first);
     wait_for_copies(&cluster.nodes, 8);
-    // After this all nodes have caught up, so only renewals protect the chunks already sent.
+    // After this cycle all nodes have synced their catalogues, so only renewals protect the chunks already sent.
     wait_for_gc_cycle([1, 2, 3, 4, 0].map(|index| &cluster[index]), 86);
     let running = [0, 1, 2, 3].map(|index| &cluster[index]);
     let held =

@@ -1,4 +1,5 @@
-//! Automatic repair and garbage collection after machines are lost, wiped or restarted and files are removed.
+//! Tests automatic repair and garbage collection after machines are lost, wiped or restarted and after files are
+//! removed.
 
 use std::{collections::BTreeSet, fs, path::Path, time::Duration};
 

@@ -1,4 +1,4 @@
-//! Reading content back: names, paths, ranges, outputs, resumption, metadata and chunkers.
+//! Tests reading content back: names, paths, ranges, outputs, resumption, metadata and chunkers.
 
 use std::{
     fs,
@@ -54,7 +54,8 @@ fn named_entries_are_versioned_and_unnamed_entries_coexist() {
     assert!(output.stderr.contains(cluster[0].peer_id()) && output.stderr.contains(cluster[1].peer_id()), "{output}");
     assert_eq!(cluster[2].run(["cat", &format!("{}/docs", cluster[1].peer_id())]).ok().text(), "other");
 
-    // Labels are not names.
+    // An unnamed add only gets the file name as a label, so a second file with the same label does not replace the
+    // first.
     for (index, content) in [(0, "mine"), (0, "yours")] {
         let report = work.join(format!("{content}/report.txt"));
         fs::create_dir(work.join(content)).expect("create dir");

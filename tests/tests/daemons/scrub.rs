@@ -1,4 +1,4 @@
-//! Scrub and `verify`: damaged chunks are detected, never served, and repaired from peers.
+//! Tests the scrub and `verify`. Damaged chunks must be detected, never served, and repaired from peers.
 
 use std::{
     collections::BTreeSet,
@@ -78,7 +78,7 @@ fn verify_finds_damage_and_repairs_it_from_peers() {
     cluster[2].assert_serves(&root, &file);
 }
 
-/// An index rebuild does not take the overwritten records for damage.
+/// A later index rebuild must not mistake the overwritten records for damage.
 #[test]
 fn scrub_overwrites_freed_chunks_in_live_segments() {
     let settings = ["--scrub-period", "0", "--gc-grace", "1s"];
@@ -169,7 +169,8 @@ fn background_scrub_finds_and_repairs_damage() {
             let (log, status) = (cluster[1].log(), cluster[1].status());
             let detected = log.matches("a chunk is damaged and was quarantined").count();
             let whole = status["damaged"] == 0 && status["replication"]["missing"] == 0;
-            // A pass logs its count at its end. A needless further round would race with the segment's compaction.
+            // A pass logs its damage count when it ends, so wait for that. An unnecessary extra round would race with
+            // the segment's compaction.
             let has_ended = log.rfind("finished checking all stored data") > log.rfind("a chunk is damaged");
             check(detected >= 2 * round && whole && has_ended, format!("{status}\n{log}"))
         });

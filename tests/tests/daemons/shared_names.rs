@@ -1,4 +1,5 @@
-//! One name for all machines of a private network.
+//! Tests that all machines of a private network share one namespace, so that any of them can publish the next version
+//! of a name.
 
 use std::{fs, path::Path, process::Command};
 
@@ -10,7 +11,7 @@ use super::NODE;
 
 const LABELS: [&str; 3] = ["laptop", "nas", "server"];
 
-/// Starts a laptop, a NAS and a server, or fewer.
+/// Starts the first `count` of three machines: a laptop, a NAS and a server.
 pub(super) fn machines(count: usize, arguments: &[&str]) -> Cluster {
     let mut cluster = Cluster::start_with(NODE, count, |index, options| {
         options.arguments(["--label", LABELS[index]]).arguments(arguments.iter().copied())
@@ -19,7 +20,7 @@ pub(super) fn machines(count: usize, arguments: &[&str]) -> Cluster {
     cluster
 }
 
-/// Runs a command that changes something, which a machine that is off cannot confirm.
+/// Runs a command that changes a name. It may report that an offline machine did not confirm the change.
 #[track_caller]
 pub(super) fn change(node: &Daemon, arguments: &[&str]) -> CommandOutput {
     let output = node.run(arguments);
@@ -59,7 +60,7 @@ pub(super) fn versions(node: &Daemon, name: &str) -> Vec<u64> {
     history.iter().filter(|line| line["removed"] != true).filter_map(|line| line["version"].as_u64()).collect()
 }
 
-/// Each step runs while the machine `away` is off, unless it is that machine's turn.
+/// Runs a sequence of changes. The machine `away` is offline during every step, except for the steps that run on it.
 fn scenario(away: usize) {
     let (mut cluster, work) = (machines(3, &[]), ScratchDir::new("story"));
     let step = |cluster: &mut Cluster, on: usize, action: &dyn Fn(&Daemon)| {

@@ -1,4 +1,4 @@
-//! Garbage collection, draining a machine, and machine labels.
+//! Tests garbage collection, draining a machine, and machine labels.
 
 use std::{collections::BTreeSet, fs, time::Duration};
 

@@ -1,4 +1,4 @@
-//! A command waits for a daemon that is starting, and for no other.
+//! Tests that a command waits for a daemon that is starting, but not for a daemon that is not running.
 
 use std::{
     fs,
@@ -17,7 +17,7 @@ fn command_waits_as_long_as_the_start_takes() {
     node.terminate();
     let mark = node.data_dir().join("starting");
     assert!(!mark.exists());
-    // The start stands still while it reads this file from a pipe.
+    // The `format` file is replaced by a named pipe, so the daemon's start blocks when it reads that file.
     let format = node.data_dir().join("format");
     let number = fs::read(&format).expect("read file");
     let aside = node.data_dir().join("aside");

@@ -1,4 +1,4 @@
-//! The verdict of `status` while machines join, fill, leave and restart.
+//! Tests the safety verdict of `status` while machines join, fill up, leave and restart.
 
 use p2p_tests::process::{Cluster, Daemon, ScratchDir, TIMEOUT, text, utf8, wait::check, wait_until};
 

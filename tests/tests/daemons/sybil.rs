@@ -1,5 +1,5 @@
-//! Sybil peers join nearest to a chunk and acknowledge it without storing it. Their claims must never cause an honest
-//! copy to be deleted.
+//! Tests Sybil peers, which join nearest to a chunk and acknowledge it without storing it. Their claims must never
+//! cause an honest copy to be deleted.
 
 use std::{path::Path, time::Duration};
 

@@ -1,4 +1,5 @@
-//! Folders that are kept by themselves. The rules that need mounts or a wrong clock are in `machines/sync.rs`.
+//! Tests one-way folders, whose changes are saved automatically. Tests that need mounts or a wrong clock are in
+//! `machines/sync.rs`.
 
 use std::{
     fs,
@@ -19,7 +20,7 @@ use super::{
     shared_names::{change, machines, versions},
 };
 
-/// The folder `docs`, in which each file begins with its path as its content.
+/// A local folder `docs`. Each file initially contains its own path.
 struct LocalFolder {
     path: PathBuf,
     work: ScratchDir,
@@ -148,7 +149,7 @@ fn unusual_deletions_wait_while_other_changes_are_saved() {
     };
     remove(0..15);
     assert_eq!(folder.sync(&node, &[], 0)["state"], "in_step");
-    // The deletions of one hour are added up.
+    // Deletions within one hour count together towards the threshold for confirmation.
     remove(15..25);
     folder.write("text", "changed");
     node.wait_for_file("docs/text", Some("changed"));

@@ -1,4 +1,4 @@
-//! The trash: what a removal keeps, and when each machine frees it.
+//! Tests the trash: which data is kept after a removal, and when each machine frees it.
 
 use std::{collections::BTreeSet, time::Duration};
 

@@ -1,5 +1,5 @@
-//! A rolling upgrade of a network that is in use. A test whose name begins with `older_` needs a release before the
-//! last, and runs only with `scripts/upgrade.sh --all`.
+//! Tests a rolling upgrade of a network that is in use. Tests whose names begin with `older_` need a release older than
+//! the previous one, and run only with `scripts/upgrade.sh --all`.
 
 use std::{env, fs, ops::Range, os::unix::fs::MetadataExt as _, path::Path, thread::sleep, time::Duration};
 
@@ -34,12 +34,12 @@ fn last_release() -> Program {
     earlier_program("P2P_NODE_BEFORE")
 }
 
-/// Returns the last version without two-way folders and stored attributes.
+/// Returns the last release that had neither two-way folders nor stored attributes.
 fn one_way_release() -> Program {
     earlier_program("P2P_NODE_ONE_WAY")
 }
 
-/// Returns the last version without prefix trees, sync and drives.
+/// Returns the last release that had no prefix trees, synced folders or drives.
 fn format_2_release() -> Program {
     earlier_program("P2P_NODE_FORMAT_2")
 }
@@ -122,7 +122,8 @@ fn older_machine_delays_the_pruning_of_departed_machines_versions_until_its_upgr
     }
 }
 
-/// Writes five names in the five ways, on `node`. Each name starts with `side`, and each round adds a file to it.
+/// Writes five names on `node`, each through a different kind of writer. Each name starts with `side`, and each round
+/// adds a file to it.
 fn write_in_every_way(node: &Daemon, side: &str, round: usize, work: &ScratchDir) {
     let (file, content) = (format!("{round}"), format!("{side} {round}"));
     let (synced, added) = (work.join(format!("{side}-synced")), work.join(format!("{side}-added")));
@@ -214,8 +215,8 @@ fn both_releases_write_in_every_way_and_read_each_other() {
     sides.iter().for_each(|side| wait_for_every_way(&cluster.nodes[2..], side, 0..4));
 }
 
-/// Runs `work`, and returns the names of the files in the `folders` that any process has read meanwhile. A process's
-/// count of bytes would include what its store reads for repairs.
+/// Runs `work`, and returns the names of the files in `folders` that any process read meanwhile. It uses inotify,
+/// because a daemon's count of bytes read would include its store's reads for repairs.
 fn files_read(folders: [&str; 2], work: impl FnOnce()) -> Vec<String> {
     let watcher = inotify::init(inotify::CreateFlags::NONBLOCK).expect("a watcher");
     for folder in folders {
@@ -243,8 +244,8 @@ fn older_machines_keep_attributes_and_an_upgrade_reads_no_folder_again() {
     fs::create_dir(&folder).expect("create dir");
     tree::write_random(&work.join("docs/film"), 1, 16 * MIB);
     fs::hard_link(work.join("docs/film"), work.join("docs/same")).expect("link file");
-    // A record trusts no file that is younger than two seconds, and rounds its own time down to a second. So each
-    // command runs twice.
+    // The scan cache does not trust files that are less than two seconds old, and its own timestamp is rounded down to
+    // a second. Each command therefore runs again after a pause.
     let (sync, get) = (["sync", &folder], ["get", "docs", "-o", &copy]);
     for pause in [0, 3100] {
         sleep(Duration::from_millis(pause));
@@ -359,7 +360,7 @@ async fn older_machine_that_slept_through_the_switch_loses_nothing() {
     add_with_manifest(&cluster[0], &work.join("flat"), 1);
     for node in &mut cluster.nodes[..2] {
         node.terminate();
-        // After 30 days the sleeper would be forgotten in the same way.
+        // Make this node forget the offline machine, as it would by itself after 30 days.
         let store = Store::open(node.data_dir(), None).expect("open");
         store.remove_records(b"fresh/member/").await.expect("remove records");
         peer_cache::clear(&store).expect("clear");
@@ -370,12 +371,13 @@ async fn older_machine_that_slept_through_the_switch_loses_nothing() {
     cluster[2].terminate();
     cluster.nodes[..2].iter_mut().for_each(|node| node.restart_with_program(NODE));
     cluster[0].wait_for_peers(1);
-    // The sleeper's chunks pass from a publication that it can read to one that it cannot.
+    // The offline machine's chunks were referenced by a publication that it can parse, and are now referenced only by a
+    // publication in the new format.
     add_with_manifest(&cluster[0], &work.join("tree"), 1);
     assert_eq!(format_of(&cluster[0]), "4");
     cluster[0].run(["rm", "flat"]).ok();
     wait_for_gc_cycle(&cluster.nodes[..2], 3);
-    // Gossip repeats recent messages to a new connection, which a restart prevents.
+    // Gossip would replay recent messages over a new connection. Restarting all nodes clears those messages.
     cluster.nodes.iter_mut().for_each(Daemon::kill);
     cluster.nodes.iter_mut().for_each(Daemon::restart);
 
@@ -414,7 +416,7 @@ fn older_machine_goes_on_reading_names_that_others_share() {
     nas.get("documents", &work.join("nas"));
     save(nas, "documents", &work.join("nas"), "second");
     wait_for_text([laptop], "documents", "second");
-    // The older program has always needed the publisher of a name that two machines added.
+    // The older release needs the publisher's id to resolve a name that two machines have published.
     wait_for_text([old], &format!("{}/documents", nas.peer_id()), "second");
     laptop.run(["rm", "--now", "documents"]).ok();
     old.run(["verify"]).ok();
@@ -565,7 +567,8 @@ fn both_releases_share_a_repository_and_a_database_and_stay_quiet() {
         assert_eq!(new.fields("history docs", &["version"]), versions);
     }
 
-    // The record of the last release shows this one that nothing has changed.
+    // The new release must accept the folder record of the previous release, and conclude from it that nothing has
+    // changed.
     let versions = new.fields("history docs", &["version"]);
     old.run("sync --stop docs").ok();
     new.run("sync --stop docs").ok();
@@ -586,7 +589,7 @@ fn older_cuts_make_no_conflict_and_an_upgrade_sends_nothing_again() {
     let sync = |home: &UserHome| home.fields("sync --two-way docs", &["state", "conflicts"]).concat();
     assert_eq!([&old, &new].map(sync), ["in_step 0"; 2]);
 
-    // Each release writes the same file, in its own cuts and without contact.
+    // While disconnected, each release writes the same file and splits it at its own chunk boundaries.
     old.node.terminate();
     new.shell("seq 3 300000 >docs/same; seq 4 300000 >docs/new; seq 600 >docs/small");
     new.run("sync --two-way docs");

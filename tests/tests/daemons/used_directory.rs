@@ -1,5 +1,6 @@
-//! A data directory of format 3 that was in use when its daemon was killed: with a synced folder and its snapshots, a
-//! restic repository, an overflowed row, and a write that is only in the journal (`tests/fixtures/README.md`).
+//! Tests opening a format 3 data directory that was in use when its daemon was killed. It has a synced folder with
+//! snapshots, a restic repository, an overflowed row in the reference table, and a write that is only in the journal
+//! (`tests/fixtures/README.md`).
 
 use std::collections::BTreeMap;
 
@@ -40,7 +41,7 @@ impl UsedDirectory {
         self.answers[command].iter().map(|line| serde_json::from_str(line).expect("JSON")).collect()
     }
 
-    /// Compares the answer to `command` with the recorded one, but for the lines that are `later`.
+    /// Compares the output of `command` with the recorded output, ignoring the lines for which `later` returns true.
     #[track_caller]
     fn assert_answer(&self, command: &str, later: impl Fn(&Value) -> bool) {
         let (mut lines, mut recorded) = (self.node.json_lines(command.split(' ')), self.recorded(command));
@@ -58,7 +59,7 @@ async fn names_versions_snapshots_and_the_journal_are_all_there() {
     let mut used = UsedDirectory::start();
     used.node.wait_for_file("drive/journal.txt", Some("in the journal one\n"));
     wait_until("the journal is published", TIMEOUT, || check(used.node.run(["ls", "drive@3"]).code == 0, "not yet"));
-    // Whatever the rebuilt table missed would be freed now.
+    // A garbage collection now would delete any chunk that the rebuilt reference table has missed.
     wait_for_gc_cycle([&used.node], 1);
     used.node.restart();
     used.assert_answer("ls", |line| line["name"] == "drive");
@@ -82,7 +83,7 @@ async fn names_versions_snapshots_and_the_journal_are_all_there() {
     used.node.terminate();
     let store = Store::open(used.node.data_dir(), None).expect("open");
     let snapshot_of = |value: &[u8]| {
-        // Position, event and network precede the publication.
+        // The publication follows 17 bytes that hold the log position, event kind and network id.
         let (publication, _) = SignedPublication::decode_trusted(&value[17..]).expect("valid").into_parts();
         publication.lineage.snapshot_of.filter(|_| publication.name.is_some_and(|name| name.starts_with("Documents@")))
     };

@@ -1,4 +1,4 @@
-//! Realistic home directories, and protection against losing data by mistake.
+//! Tests `add` and `get` with realistic home directories, and the safeguards against losing data by mistake.
 
 use std::{
     fs,
@@ -242,7 +242,7 @@ fn dry_run_has_the_same_exit_code_as_add() {
     node.run(["add", utf8(work.path())]).expect_code(7);
 }
 
-/// Other systems refuse such names.
+/// This test runs only on Linux, because other systems refuse file names that are not UTF-8.
 #[cfg(target_os = "linux")]
 #[test]
 fn a_name_that_is_not_utf8_is_skipped_or_excluded() {
@@ -259,7 +259,7 @@ fn a_name_that_is_not_utf8_is_skipped_or_excluded() {
 #[test]
 fn keep_going_does_not_reuse_differently_encrypted_files() {
     let node = NODE.daemon().start();
-    // An encrypted name keeps its key for the next add, so that add can take files over.
+    // An encrypted name keeps its key for the next add, so that add can reuse files from the previous version.
     for (name, first, second, same_key) in [
         ("a", "-q", "--encrypt", false),
         ("b", "--encrypt", "-q", true),

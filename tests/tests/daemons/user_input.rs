@@ -1,4 +1,4 @@
-//! Tolerance for typed and pasted input, and machine labels in messages.
+//! Tests that commands tolerate typed and pasted input, and that messages identify machines by their labels.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! Peers connected by emulated WAN links.
+//! Tests transfers between peers that are connected by emulated WAN links.
 
 use std::time::Duration;
 
@@ -41,7 +41,8 @@ fn a_file_is_read_from_all_its_holders_at_once() {
 #[test]
 fn a_slow_holder_is_asked_for_little() {
     let (shares, _) = read_over_links(NODE, [BYTES_PER_SECOND, BYTES_PER_SECOND, BYTES_PER_SECOND / 50]);
-    // Its link has a hundredth of the speed of all three. Equal turns would give it a third.
+    // The slow holder's link has a hundredth of the total bandwidth. Round-robin scheduling would give it a third of
+    // the file.
     assert!(shares[2] < 0.15, "{shares:?}");
 }
 

@@ -1,4 +1,4 @@
-//! The dashboard's HTTP server, which serves only clients that have the token.
+//! Tests the dashboard's HTTP server, which serves only clients that have the token.
 
 mod access;
 mod files;
@@ -45,7 +45,7 @@ impl DashboardClient {
         response
     }
 
-    /// Uploads one file or folder, and returns the line of the response.
+    /// Uploads one file or folder, and returns the first JSON line of the response.
     #[track_caller]
     fn upload(&self, query: &str, path: &str, content: &str) -> Value {
         let sent = archive(&[(path, content.as_bytes())]);
@@ -350,7 +350,7 @@ fn endless_uploads_fill_neither_memory_nor_scratch_directory() {
     assert!(refused.status == 403 && refused.text().contains("Too many uploads"), "{}", refused.text());
     let (before, piece) = (node.resident_memory(), vec![0; UPLOAD_BYTES]);
     let taken = held.iter_mut().filter_map(|stream| stream.write_all(&piece).ok()).count();
-    // What the refused uploads still send is discarded.
+    // Data that the refused uploads continue to send is discarded.
     assert!(taken >= 8 && scratch() == 0, "{taken} were taken");
     let grown = node.resident_memory().saturating_sub(before);
     assert!(

@@ -1,5 +1,6 @@
-//! WebDAV, request by request. A link above a test leads to a recording of that client, whose order of requests the test
-//! follows. Recordings have few headers, so most are as RFC 4918 requires them.
+//! Tests the WebDAV frontend with individual requests. Where a test's comment has a link, it leads to a trace of the
+//! real client, whose sequence of requests the test follows. The traces show few headers, so most headers are taken
+//! from RFC 4918.
 
 use std::collections::HashMap;
 
@@ -34,7 +35,7 @@ fn lock(client: &DriveClient, path: &str, status: u16) -> (String, String) {
     (response.header("lock-token").to_owned(), format!("({})", response.header("lock-token")))
 }
 
-/// Waits until a file in `docs` has this content, and checks that no version has it empty.
+/// Waits until a file in `docs` has this content, and checks that the file is not empty in any version.
 #[track_caller]
 fn assert_never_empty(node: &Daemon, file: &str, content: &str) {
     node.wait_for_file(&format!("docs/{file}"), Some(content));
@@ -44,8 +45,9 @@ fn assert_never_empty(node: &Daemon, file: &str, content: &str) {
     }
 }
 
-/// Sends requests such as `MOVE from to = 201` for files in `docs`, as a client does that remembers its locks. The third
-/// word of a `PUT` is its content. Like Explorer, it gives a lock no depth.
+/// Sends requests for files in `docs`, written like `MOVE from to = 201`, and supplies the tokens of earlier locks as a
+/// real client would. The third word of a `PUT` is its content. Like Windows Explorer, it sends `LOCK` without a
+/// `Depth` header.
 #[track_caller]
 fn replay(client: &DriveClient, requests: &str) {
     let mut tokens = HashMap::<&str, String>::new();
@@ -74,7 +76,8 @@ fn replay(client: &DriveClient, requests: &str) {
     }
 }
 
-/// <https://github.com/owncloud/core/issues/24753> and <https://github.com/pydio/pydio-core/issues/581>
+/// Follows the traces of Finder in <https://github.com/owncloud/core/issues/24753> and
+/// <https://github.com/pydio/pydio-core/issues/581>.
 #[test]
 fn finder_writes_attributes_into_a_file_beside() {
     let (node, client) = drive();
@@ -93,7 +96,7 @@ fn finder_puts_an_empty_file_first_which_makes_no_version() {
     assert_eq!(client.dav("OPTIONS ", &[], "", 200).header("dav"), "1, 2");
     let quota = r#"<D:propfind xmlns:D="DAV:"><D:prop><D:quota-available-bytes/><D:quota/></D:prop></D:propfind>"#;
     assert!(client.dav("PROPFIND ", &[DEPTH_0], quota, 207).text().contains("quota-available-bytes>"));
-    // Finder decomposes accents.
+    // Finder sends accented letters in decomposed form (NFD).
     let path = "docs/Re%CC%81sume%CC%81.txt";
     client.dav(&format!("PROPFIND {path}"), &[DEPTH_0], "", 404);
     client.dav(&format!("PUT {path}"), &[("Content-Length", "0")], "", 201);
@@ -108,7 +111,8 @@ fn finder_puts_an_empty_file_first_which_makes_no_version() {
     assert_never_empty(&node, "Résumé.txt", "content");
 }
 
-/// <https://github.com/mar10/wsgidav/issues/112>, and for the second file <https://github.com/haiwen/seafdav/pull/99>
+/// Follows the trace of Windows Explorer in <https://github.com/mar10/wsgidav/issues/112>, and for the second file the
+/// trace in <https://github.com/haiwen/seafdav/pull/99>.
 #[test]
 fn explorer_sets_the_times_of_what_it_copies() {
     let (node, client) = drive();
@@ -124,7 +128,8 @@ fn explorer_sets_the_times_of_what_it_copies() {
     assert!(client.dav("PROPFIND docs", &[("Depth", "1")], "", 207).text().contains("03 May 2020 10:00:00"));
 }
 
-/// <https://github.com/nextcloud/server/issues/9790>, as far as the last lock; the moves complete the save.
+/// Follows the trace of Excel in <https://github.com/nextcloud/server/issues/9790> up to the last lock. The moves after
+/// that were added to complete the save.
 #[test]
 fn excel_locks_every_file_that_it_writes_or_moves() {
     let (node, client) = drive();
@@ -196,7 +201,7 @@ fn unpublished_writes_are_applied_once_after_a_kill() {
     }
 }
 
-/// Sets properties of a file, and returns all that rclone asks about it.
+/// Sets properties of a file with `PROPPATCH`, and then returns the properties that rclone would query.
 #[track_caller]
 fn patch(client: &DriveClient, path: &str, properties: &str) -> String {
     let spaces = r#"xmlns="DAV:" xmlns:o="http://owncloud.org/ns""#;
@@ -243,7 +248,8 @@ fn dates_before_1970_are_shown_set_and_compared() {
 #[test]
 fn a_proxy_may_put_the_drive_below_a_prefix() {
     let (_node, client) = drive();
-    // The top as the client sees it, as the daemon does, and the header that the proxy adds.
+    // Each case has the drive's root path as the client sees it, the same path as the daemon sees it, and the header
+    // that the proxy adds.
     for (outside, inside, added) in [
         ("/my%20store/dav", "/dav", ("X-Forwarded-Prefix", "/my%20store/")),
         ("/a/b/dav", "/dav", ("X-Forwarded-Prefix", "/a, /b")),

@@ -1,4 +1,4 @@
-//! The command-line interface: help, usage errors, output streams, exit codes and completions.
+//! Tests the command-line interface: help, usage errors, output streams, exit codes and completions.
 
 use std::{
     fs,

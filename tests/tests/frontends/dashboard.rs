@@ -1,4 +1,4 @@
-//! The requests of the dashboard's page, and of a friend's browser.
+//! Tests the HTTP requests that the dashboard makes, and those of a browser that opens a share link.
 
 use p2p_tests::{drive::DriveClient, http::request};
 

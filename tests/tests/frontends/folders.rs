@@ -1,4 +1,4 @@
-//! Synced folders, one way and both ways.
+//! Tests one-way and two-way synced folders end to end.
 
 use p2p_tests::process::{TIMEOUT, wait::check, wait_until};
 

@@ -1,4 +1,4 @@
-//! The public, read-only IPFS gateway, as third-party clients use it.
+//! Tests the public, read-only IPFS gateway as third-party clients use it.
 
 use std::{fs, net::SocketAddr};
 

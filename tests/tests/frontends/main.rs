@@ -1,5 +1,6 @@
-//! A few stories with real daemons for each front. They need neither root nor another program. The library's story is
-//! `node/examples/embed.rs`, and the suites `daemons` and `machines` have all the rest.
+//! Runs a few end-to-end tests of each frontend with real daemons. They need neither root nor other programs. The
+//! library API is covered by `node/examples/embed.rs`, and the detailed tests are in the `daemons` and `machines`
+//! suites.
 
 use p2p_tests::process::{Cluster, Program, UserHome};
 

@@ -1,4 +1,5 @@
-//! The mount, where the user may use FUSE. The model's stories run it without a kernel.
+//! Tests the mount end to end, if the current user may use FUSE. The model test's scenarios exercise the mount without
+//! FUSE.
 
 use std::fs::File;
 
@@ -9,7 +10,7 @@ use crate::laptop_and_nas;
 fn mount(home: &UserHome) -> Option<Mount> {
     if missing_program(&["fusermount3"]).is_some() || File::options().write(true).open("/dev/fuse").is_err() {
         assert!(p2p_tests::may_skip(), "the mount needs FUSE");
-        // Unlike `eprintln!`, this is not captured. The gate fails on such a line.
+        // Unlike `eprintln!`, a direct write is not captured by the test harness. CI fails if it sees a "skipped" line.
         std::io::Write::write_all(&mut std::io::stderr(), b"skipped: the mount needs FUSE\n").expect("an open stream");
         return None;
     }

@@ -1,4 +1,4 @@
-//! The requests of restic's REST protocol.
+//! Tests the restic frontend with the requests of restic's REST protocol.
 
 use p2p_tests::{drive::DriveClient, process::UserHome};
 use sha2::{Digest as _, Sha256};

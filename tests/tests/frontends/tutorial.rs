@@ -1,4 +1,5 @@
-//! Types the tutorial and "A new laptop" on four machines, and compares what they print with the pages.
+//! Runs the commands of the tutorial and of the page "A new laptop" on four machines, and compares their output with
+//! the pages.
 
 use std::{
     collections::BTreeMap,
@@ -15,7 +16,7 @@ use p2p_tests::{
 
 use crate::NODE;
 
-/// A reader repeats these until the machines have caught up.
+/// Read-only commands. They are retried until their output matches, because the machines need time to sync.
 const LOOKS: [&str; 3] = ["p2p-node status", "p2p-node cat", "cat"];
 
 struct Background(Child);
@@ -35,7 +36,7 @@ struct Reader {
     work: ScratchDir,
 }
 
-/// Returns whether `text` is `pattern`, in which `…` stands for anything. All white space is alike.
+/// Returns whether `text` matches `pattern`, in which `…` matches anything. Differences in white space are ignored.
 fn matches(pattern: &str, text: &str) -> bool {
     let [pattern, text] = [pattern, text].map(|of| format!("^{}$", Vec::from_iter(of.split_whitespace()).join(" ")));
     pattern.split('…').try_fold(&*text, |rest, part| Some(rest.split_once(part.trim())?.1)).is_some()
@@ -49,13 +50,14 @@ impl Reader {
         let mut shell = local_command("sh", &home);
         shell.env("P2P_NODE_DATA_DIR", home.join(".local/share/p2p-node"));
         shell.env("P2P_NODE_LISTEN", "/ip4/127.0.0.1/tcp/0").env("P2P_NODE_NO_MDNS", "1").env("P2P_NODE_HTTP", "off");
-        // The reader enters these at a `read`.
+        // These variables hold the values that a person following the page would enter at a `read` prompt.
         shell.env("CODE", &self.code).env("ALERT_URL", format!("http://{}/topic", self.phone.address));
         shell.args(["-ec", &format!("PATH=$HOME/..:$PATH; {line}")]);
         shell
     }
 
-    /// Runs the blocks whose fence names a machine, as in `sh nas`. A `text` block after one is its last line's output.
+    /// Runs the code blocks whose fence names a machine, as in `sh nas`. A `text` block that follows such a block holds
+    /// the expected output of its last line.
     fn follow(&mut self, page: &str) {
         let blocks = Vec::from_iter(page.split("```").skip(1).step_by(2));
         for (number, block) in blocks.iter().enumerate() {
@@ -117,7 +119,7 @@ fn household_follows_the_manual_and_replaces_a_lost_laptop() {
     reader.enter("new", "p2p-node status --exit-code", "Safe on 2 machines … air locked out …");
     let messages =
         reader.phone.messages().into_iter().map(|of| ["event", "kind", "label"].map(|key| text(&of[key])).join(" "));
-    // Those reminders are sent only if they last for 15 seconds.
+    // `setup` reminders are ignored, because they are sent only if their cause happens to last for 15 seconds.
     let messages = messages.filter(|message| !message.contains(" setup "));
     assert_eq!(Vec::from_iter(messages), ["raised test nas", "raised folder air", "cleared folder air"]);
 }

@@ -1,4 +1,4 @@
-//! The drive, as a file manager uses it.
+//! Tests the WebDAV frontend as a file manager uses it.
 
 use p2p_tests::drive::DriveClient;
 

@@ -1,4 +1,4 @@
-//! Discovery with machines that have many or frequently changing addresses.
+//! Tests discovery with machines that have many or frequently changing addresses.
 //!
 //! Needs root and iproute2. Without them every test is reported as ignored, with the reason.
 

@@ -1,4 +1,4 @@
-//! The packaged alert rules, run by a real Prometheus: each fires while its fault lasts and then resolves.
+//! Tests the packaged alert rules with a real Prometheus. Each alert must fire while its fault lasts, and then resolve.
 //!
 //! Without Prometheus every test is reported as ignored. `promtool` checks the rules' durations on hours of synthetic
 //! samples. The other tests cause real faults and count an alert as soon as it is pending.
@@ -87,7 +87,8 @@ fn lost_machine() {
     let work = ScratchDir::new("goes");
     let file = work.join("file");
     tree::write_random(&file, 901, 2 * MIB);
-    // The adder keeps a surplus copy, so as few as a quarter of the chunks are left with two. Among 128, some are.
+    // The adding node keeps a surplus copy, so losing a node may leave only a quarter of the chunks with two copies.
+    // With 128 chunks, some are sure to be affected.
     let root = text(&cluster[0].json(["add", "--chunker", "size-16384", utf8(&file)])["cid"]);
     prometheus.wait_for_alerts("no alert is active", &[]);
     cluster.nodes[3].kill();

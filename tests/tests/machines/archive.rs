@@ -1,4 +1,5 @@
-//! A machine at a relative's: it outlasts the house, delays no save, and is reached over a VPN.
+//! Tests an off-site archive machine. It must preserve the data when all other machines are lost, must not delay saves,
+//! and must be reachable over a VPN.
 
 use std::collections::BTreeMap;
 
@@ -32,7 +33,7 @@ pub fn trials() -> Vec<Trial> {
     ]
 }
 
-/// Waits until `node` says that the archive has all that it knows of.
+/// Waits until `node` reports that the archive holds all the data that `node` knows of.
 #[track_caller]
 fn wait_for_archive(node: &Daemon) {
     wait_until("the archive is complete", TIMEOUT, || {
@@ -41,7 +42,7 @@ fn wait_for_archive(node: &Daemon) {
     });
 }
 
-/// Writes through every front, each on a machine of its own. `work` has the source of restic's backup.
+/// Writes data through every frontend, each on a different machine. `work` holds the source files of restic's backup.
 fn write_everywhere(homes: &[UserHome], work: &ScratchDir) {
     let [desk, laptop, nas, phone, backup] = homes else { panic!("five machines") };
     tree::generate(&desk.path("photos"), 1, 200);
@@ -91,7 +92,7 @@ fn write_everywhere(homes: &[UserHome], work: &ScratchDir) {
     }
 }
 
-/// Returns the files of every version of everything, by reference.
+/// Returns the files of every version of every name, keyed by reference.
 fn read_all(node: &Daemon) -> BTreeMap<String, impl PartialEq + use<>> {
     let mut references = vec!["photos@1/deleted".to_owned()];
     for line in node.json_lines(["ls"]) {
@@ -152,7 +153,8 @@ fn fire() -> Result<(), String> {
     Ok(())
 }
 
-/// At the far machine's rate the file takes nine minutes, which is far more than any wait here allows.
+/// Checks that a slow machine does not delay a save. At that machine's rate the file would take nine minutes, far
+/// longer than any timeout in this test.
 fn slow_machine() {
     let lan = Lan::new(3, IpVersion::V4);
     let options = |index| lan.on(index, NODE.daemon().listen::<String>([]));
@@ -190,7 +192,7 @@ fn slow_machine() {
     });
 }
 
-/// The NAS shares the home's network with the desktop, and a VPN with the far machine.
+/// Tests a NAS that is on the home network with the desktop, and on a VPN with the remote machine.
 fn vpn() {
     let lan = Lan::new(3, IpVersion::V4);
     lan.unplug(2);

@@ -1,4 +1,5 @@
-//! Backups outside the network. restic is the judge of each: it checks the repository, and restores what `get` gives.
+//! Tests backups to restic repositories outside the network. The real restic verifies each backup: it checks the
+//! repository, and its restore must equal the output of `get`.
 
 mod fault_table;
 mod faults;
@@ -24,7 +25,8 @@ use crate::{NODE, trial_with};
 
 const MIB: u64 = 1 << 20;
 
-/// Everything that a version can say of a file. `tree` has the bytes of an empty tree, whose id restic gives both.
+/// A script that creates files with every kind of metadata that a version can store. The file `tree` contains the bytes
+/// of an empty restic tree, so that restic gives the file's blob and that tree the same id.
 const SAMPLE: &str = r#"
     mkdir -p files/{a,empty,z/deep,%percent}
     cd files
@@ -39,7 +41,8 @@ const SAMPLE: &str = r#"
     cd ..
     echo secret >password"#;
 
-/// Defines `describe DIRECTORY`, which prints all that a restore must keep. Older restics give a link no time.
+/// Defines the shell function `describe DIRECTORY`, which prints everything that a restore must preserve. It omits the
+/// times of symbolic links, which older versions of restic do not restore.
 const DESCRIBE: &str = r#"describe() { (
     cd "$1"
     find . ! -type l -printf '%p %y %m %U:%G %n %T@\n' | sort; find . -type l -printf '%p %l\n' | sort
@@ -74,7 +77,7 @@ fn trial(name: &str, body: fn() -> Result<(), String>) -> Trial {
     trial_with(&format!("backup::{name}"), &["restic", "python3"], body)
 }
 
-/// Returns the options of a machine that makes a network of its own, and so knows all its names.
+/// Returns the options of a machine that founds its own network, and therefore knows that its catalogue is complete.
 pub fn founder() -> DaemonOptions {
     NODE.daemon().environment("P2P_NODE_JOIN", "")
 }
@@ -87,7 +90,7 @@ fn with_sample(options: DaemonOptions) -> UserHome {
     home
 }
 
-/// Makes an empty repository at `place`, which the file `password` opens at once.
+/// Creates an empty repository with fast key derivation at `place`, and writes its password to the file `password`.
 fn quick_repository(home: &UserHome, place: &str) {
     copy_quick_repository("red", &home.path(place));
     std::fs::write(home.path("password"), "secret\n").expect("write file");
@@ -105,11 +108,12 @@ fn restic(home: &UserHome, repository: &str, arguments: &str) -> String {
     home.shell(&format!("restic --no-cache -p password -r '{repository}' {arguments} 2>&1"))
 }
 
-/// Has restic check all of a repository, and restore the latest snapshot of `files` as `get` gives that name.
+/// Has restic check the whole repository and restore the latest snapshot of `files`, and asserts that the result equals
+/// the output of `get files`.
 #[track_caller]
 fn judge(home: &UserHome, repository: &str) {
     home.shell("rm -rf got restored");
-    // The daemon may be checking it too.
+    // `--no-lock` is needed because the daemon may be checking the repository at the same time.
     assert!(restic(home, repository, "check --no-lock --read-data").contains("no errors were found"));
     restic(home, repository, "restore --no-lock latest --path /files --target restored");
     home.run("get files -o got").ok();
@@ -156,7 +160,7 @@ fn as_get() -> Result<(), String> {
         restic(&home, "usb", &format!("restore {} --target all", snapshot["id"]));
     }
     assert_eq!(home.shell("cat all/plain/file all/letter all/*/unnamed all/e"), "plain\nletter\nunnamed\nhidden");
-    // A file without a time of its own has that of its version.
+    // A file that was stored without an mtime gets the time of its version.
     assert_eq!(home.shell("find all/plain/file -mmin -60"), "all/plain/file");
     assert_eq!(all.iter().filter(|snapshot| snapshot["tags"].to_string().contains("encrypted")).count(), 1);
     assert_eq!(home.shell("grep -rlE 'hidden|letter' usb || true"), "");
@@ -173,19 +177,19 @@ fn changes() -> Result<(), String> {
     back_up(&home, "usb");
     let run = || home.fields("backup run usb", &["snapshots", "read_files"]);
     assert_eq!(run(), ["0 0"]);
-    // Neither its size nor its time shows the change.
+    // The file's content changes while its size and mtime stay the same.
     home.shell("touch -r 'files/z/a b' time; echo 'A B' >'files/z/a b'; touch -r time 'files/z/a b'");
     home.run("add --name files files").ok();
     assert_eq!(run(), ["1 1"]);
     judge(&home, "usb");
 
-    // An attribute changes no directory's CID.
+    // Changing an extended attribute does not change any directory's CID, but must still produce a snapshot.
     home.shell(r#"python3 -c 'import os; os.setxattr("files/z/a-b", "user.mood", b"fine")'"#);
     home.run("add --name files files").ok();
     assert_eq!(run(), ["1 0"]);
     judge(&home, "usb");
 
-    // What other programs and other names have stays until a prune, and the former for good.
+    // The snapshots of a removed name stay until the next prune. Snapshots made by other programs are never pruned.
     restic(&home, "usb", "backup password");
     tree::write_random(&home.path("gone"), 2, 4 * MIB);
     home.run("add --name gone gone").ok();
@@ -314,7 +318,7 @@ fn repaired_by_restic() -> Result<(), String> {
     home.run("backup verify usb").ok();
     home.shell("rm $(ls -S usb/data/*/* | head -1)");
     restic(&home, "usb", "rebuild-index");
-    // restic has it from 0.16 on. The gate's part `clients` runs such a version.
+    // restic has the `repair` command from version 0.16. The CI part `clients` runs such a version.
     if restic(&home, "usb", "help").contains("  repair ") {
         restic(&home, "usb", "repair snapshots --forget");
     }

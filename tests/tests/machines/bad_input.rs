@@ -1,5 +1,5 @@
-//! Invalid input: the error names it, the exit code is right, and nothing is published. Also covers use of a node by
-//! other Unix users.
+//! Tests invalid input. The error must name the input, the exit code must be right, and nothing may be published. The
+//! submodules cover the use of a node by other Unix users.
 //!
 //! Tests that lack root or a required tool are reported as ignored, with the reason.
 

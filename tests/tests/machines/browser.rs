@@ -68,7 +68,7 @@ fn save_screenshot(browser: &Browser, name: &str) {
     }
 }
 
-/// Puts a daemon into a network with the name that users get, for the pictures.
+/// Puts a daemon into a network called `home`, the default name, so that screenshots show what users see.
 fn at_home(options: DaemonOptions) -> DaemonOptions {
     let code = JoinCode::new(default_join_code().secret().clone(), "home", &[]).expect("a valid name");
     options.environment("P2P_NODE_JOIN", code.to_text().as_str())
@@ -127,7 +127,7 @@ fn login_from_elsewhere() {
     browser.open(link.split("login").next().expect("an origin"));
     browser.wait_for_text("h1", "You are not logged in");
     browser.assert_accessible("logged out");
-    // To a browser, these two names of the loopback are different sites.
+    // A browser treats `localhost` and `127.0.0.1` as different sites, so this is a cross-site navigation.
     browser.open(link.replace("127.0.0.1", "localhost").split("login").next().expect("an origin"));
     browser.run(&format!("location = '{link}'"));
     browser.wait_for_text("nav a", "Files");
@@ -325,7 +325,7 @@ const LARGE_CATALOGUE_SCRIPT: &str = "
             const slow = window.frames_ms.hand.length < HAND;
             window.frames_ms[slow ? 'hand' : 'jumps'].push(now - last);
             last = now;
-            // In so tall a list, rounding can keep the last position short of `scrollHeight`.
+            // In a very tall list, rounding can keep the last scroll position short of `scrollHeight`.
             const before = list.scrollTop;
             list.scrollTop += slow ? 150 : 20000;
             if (list.scrollTop > before) requestAnimationFrame(step);

@@ -1,4 +1,4 @@
-//! The script that tells `scripts/repeat.sh` which tests are new or changed.
+//! Tests the script that tells `scripts/repeat.sh` which tests are new or changed.
 
 use std::{fs, process::Command};
 
@@ -9,7 +9,8 @@ use crate::trial_with;
 
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../scripts/changed-tests.sh");
 
-/// Each `@` is a place that a case may change. The bars keep the script from taking these tests for this file's.
+/// Sample source code, in which each `@` marks a place that a test case may change. The leading bars keep the script
+/// from mistaking the sample's tests for tests of this file.
 const SOURCE: &str = "|//! A comment @comment
     |use std::{
     |    @import

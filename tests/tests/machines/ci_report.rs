@@ -1,4 +1,4 @@
-//! The end of the gate's output, which is read from what the installed nextest prints.
+//! Tests the summary at the end of the CI script's output, which is parsed from the output of the installed nextest.
 
 use std::{env, fs, process::Command};
 
@@ -25,7 +25,7 @@ fn names_causes() -> Result<(), String> {
     let shell = |line: &str| {
         let mut command = Command::new("bash");
         command.args(["-euo", "pipefail", "-c", &format!("source \"$0\"; {line}"), SCRIPT]).current_dir(work.path());
-        // These are the settings of the run that has started this test.
+        // Remove the variables that the outer nextest run has set, so that they do not affect the inner run.
         for (name, _) in env::vars_os().filter(|(name, _)| name.to_string_lossy().contains("NEXTEST")) {
             command.env_remove(name);
         }

@@ -1,4 +1,4 @@
-//! Other people's programs against the restic and WebDAV fronts.
+//! Tests the restic and WebDAV frontends with third-party client programs.
 
 use std::{fs, os::unix::fs::MetadataExt as _, path::Path, process::Command, thread};
 
@@ -63,7 +63,7 @@ fn restic() -> Result<(), String> {
     restic(&reader, &["restore", "latest", "--target", "restored"]);
     tree::assert_same(&work.join("second"), &work.join("restored/second"));
 
-    // The name is a repository without the daemon too.
+    // The stored folder is also a valid restic repository when it is read without the daemon.
     cluster[1].get("backup", &work.join("local"));
     let mut local = local_command("restic", work.path());
     local.env("RESTIC_PASSWORD", "test").args(["--no-cache", "-r", "./local", "check", "--read-data"]);
@@ -79,7 +79,7 @@ fn append_only() -> Result<(), String> {
     succeed(client.restic("backup", work.path(), &["backup", "files"]));
     let list = |kind: &str| client.request("GET", &format!("/restic/backup/{kind}/"), &[], b"").json_lines().remove(0);
     assert_eq!(list("locks"), serde_json::json!([]));
-    // restic would retry a refused deletion for minutes.
+    // The requests are sent directly, because restic would retry a refused deletion for minutes.
     for kind in ["snapshots", "data", "index", "keys"] {
         let path = format!("/restic/backup/{kind}/{}", text(&list(kind)[0]));
         let statuses = ["DELETE", "POST"].map(|method| client.request(method, &path, &[], b"other content").status);
@@ -145,7 +145,7 @@ fn rclone() -> Result<(), String> {
     Ok(())
 }
 
-/// Clones, builds and commits on a mounted drive, then reads the middle of a film.
+/// A script that clones, builds and commits on a mounted WebDAV drive, and then reads from the middle of a large file.
 const MOUNT_SCRIPT: &str = r#"set -e
     git init -q origin && cd origin && git config --global user.name test && git config --global user.email test@example.org
     echo 'int main(void) { return 0; }' >main.c && git add . && git commit -qm first && cd .. && mkdir mount
@@ -167,7 +167,7 @@ fn mount() -> Result<(), String> {
     let client = DriveClient::new(&node);
     make_folder(&work, "files", 1, 5 * MIB);
     succeed(client.rclone(work.path(), &["copy", "files", "drive:docs"]));
-    // The mount and rclone end with their namespaces.
+    // The script runs in its own mount and PID namespaces, so the mount and rclone are cleaned up when it exits.
     let (mut shell, rclone) = (local_command("unshare", work.path()), client.rclone(work.path(), &[]));
     shell.envs(rclone.get_envs().filter_map(|(name, value)| Some((name, value?))));
     shell.args(["--mount", "--pid", "--mount-proc", "--kill-child", "sh", "-c", MOUNT_SCRIPT]);

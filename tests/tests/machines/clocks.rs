@@ -1,4 +1,4 @@
-//! Machines whose wall clock is wrong by years, simulated with libfaketime.
+//! Tests machines whose wall clock is wrong by years, simulated with libfaketime.
 
 use std::process::Command;
 

@@ -1,4 +1,4 @@
-//! Disks that become read-only, are filled by other programs, or are replaced.
+//! Tests disks that become read-only, are filled by other programs, or are replaced.
 //!
 //! Tests that lack root, a loop device or `mkfs.ext4` are reported as ignored, with the reason.
 

@@ -1,7 +1,7 @@
-//! Runs the `sh` blocks of the README and of the users' pages as they are written, each page against its own daemons.
+//! Runs the `sh` blocks of the README and the user documentation verbatim, each page against its own daemons.
 //!
-//! A page is one script for `bash -e`. Only the dashboard's port, the date, a disk and printed placeholders are
-//! filled in.
+//! Each page becomes one script for `bash -e`. Only the dashboard's port, the date, a disk path and printed
+//! placeholders are substituted.
 
 use std::{fs, os::unix::fs::symlink, path::Path};
 
@@ -13,26 +13,28 @@ use p2p_tests::{
 
 use crate::{NODE, trial_with};
 
-/// The starts of the lines that are not run. The command line's own tests parse those of `p2p-node`.
+/// Prefixes of the lines that are not run. The command line's own tests check that the `p2p-node` lines among them
+/// parse.
 const NOT_RUN: [&str; 11] = [
-    // They build and test the project.
+    // These commands build and test the project.
     "cargo ",
     "scripts/",
-    // The harness starts the daemons, on the loopback.
+    // The harness starts the daemons itself, on the loopback interface.
     "p2p-node daemon",
     "p2p-node service",
-    // They run until they are stopped.
+    // These commands run until they are stopped.
     "p2p-node mount",
     "p2p-node watch",
     "rclone mount",
-    // They need a browser, spare machines, or a person who enters a code.
+    // These commands need a browser, spare machines, or a person who enters a code.
     "p2p-node open",
     "read ",
     "p2p-node drain",
     "p2p-node network rotate",
 ];
 
-/// The files in the reader's home, and the helpers of the stories.
+/// A script that creates the files in the reader's home directory, and defines helper functions for the pages'
+/// scenarios.
 const HOME: &str = r#"
     for file in holiday/{2024/a.jpg,notes.txt} {Documents/,}taxes/2025.ods Music/song scans/beach.pdf a.pdf b.jpg; do
         mkdir -p "$(dirname $file)" && echo $file >$file
@@ -43,7 +45,8 @@ const HOME: &str = r#"
         p2p-node() { if [ $1 = get ]; then (cd other; P2P_NODE_DATA_DIR=$OTHER command p2p-node "$@"); else command p2p-node "$@"; fi; }
     }"#;
 
-/// Leaves a disk with a damaged photo and an empty network file. This page starts its own daemon.
+/// A setup script that leaves a data directory with a damaged photo and an empty `network.toml`. The page that uses it
+/// starts its own daemon.
 const LAST_DISK: &str = r#"
     start_daemon() {
         rm -f ready
@@ -60,7 +63,8 @@ const LAST_DISK: &str = r#"
     : >disk/data/network.toml
     LC_ALL=C sed -i s/sector-is-fine/sector-is-gone/ disk/data/segments/*.seg"#;
 
-/// Starts a NAS. `lose_nas NAME` leaves a new one, which knows that name from a laptop and has none of its files.
+/// A setup script that starts a NAS. `lose_nas NAME` replaces it with a new machine, which learns of that name from a
+/// laptop but has none of its files.
 const MORTAL_NAS: &str = r#"
     export P2P_NODE_LISTEN=/ip4/127.0.0.1/tcp/0 P2P_NODE_NO_MDNS=true P2P_NODE_HTTP=off P2P_NODE_REPLICAS=1
     start() {
@@ -78,7 +82,8 @@ const MORTAL_NAS: &str = r#"
     mkdir -p media/usb
     start nas"#;
 
-/// Keeps the printed password. The first restore follows the loss of the NAS, and the second that of all machines.
+/// A setup script for the disaster recovery page. It saves the printed backup password, and simulates the loss of the
+/// NAS before the first restore and of all machines before the second.
 const FIRE: &str = r#"
     p2p-node() {
         case "$1 $2 $#" in
@@ -95,7 +100,8 @@ const DEAD_DISK: &str = r#"
     p2p-node backup add usb media/usb/backup --password-file password.txt; p2p-node backup run usb
     lose_nas Photos"#;
 
-/// A lab of which one machine has died. Each line runs on the machine that the comment above it names.
+/// A setup script for a lab network in which one machine has died. Each line of the page runs on the machine that is
+/// named in the comment above that line.
 const LAB: &str = r#"
     export P2P_NODE_LISTEN=/ip4/127.0.0.1/tcp/0 P2P_NODE_NO_MDNS=true P2P_NODE_HTTP=off P2P_NODE_REPLICAS=1
     on() { export P2P_NODE_DATA_DIR=~/$1; }
@@ -112,7 +118,8 @@ const LAB: &str = r#"
     [ $refusal = 6 ]
     on lab-03; lab stop"#;
 
-/// Returns what a page takes for granted, and a check of what it has done. A new page needs neither.
+/// Returns a script that sets up what `page` assumes, and a script that checks its results. Both are empty for a page
+/// that is not listed here.
 fn scenario(page: &str) -> (&'static str, &'static str) {
     match page {
         "README" => ("get_on_other_machine", "diff -r holiday other/holiday; p2p-node stat Documents"),
@@ -190,7 +197,7 @@ fn script_of(page: &str) -> String {
     let lines = blocks.flat_map(str::lines).filter(|line| !NOT_RUN.iter().any(|start| line.starts_with(start)));
     let as_typed = |line: &str| match line.split_once("# prints PASSWORD") {
         Some((command, _)) => format!("PASSWORD=$({command})\n"),
-        // A line of a crontab begins with its times.
+        // Strip the schedule from a crontab line, leaving only its command.
         None => line.trim_start_matches("0 3 * * * ").replace("=PASSWORD", "=$PASSWORD") + "\n",
     };
     lines.filter(|line| !line.is_empty()).map(as_typed).collect::<String>().replace("2026-05-03", "$(date +%F)")
@@ -198,7 +205,8 @@ fn script_of(page: &str) -> String {
 
 fn run(page: &str, script: &str) -> Result<(), String> {
     let (before, after) = scenario(page);
-    // A machine that has joined forgets nothing before it knows the programs of the others.
+    // `forget` needs a second machine, because a machine that joined a network drops no versions until it knows which
+    // releases its peers run.
     let cluster =
         NODE.cluster(if before.contains("other_machine") || script.contains("p2p-node forget") { 2 } else { 1 });
     let work = ScratchDir::new("docs");

@@ -1,4 +1,4 @@
-//! Accidental faults: processes killed at any moment, damaged files and full disks.
+//! Tests accidental faults: processes killed at any moment, damaged files and full disks.
 //!
 //! Tests that lack root or a required tool are reported as ignored, with the reason.
 
@@ -46,7 +46,7 @@ fn trial(name: &str, body: fn()) -> Trial {
     })
 }
 
-// --- Killing.
+// --- Tests that kill daemons.
 
 fn killed_at_any_moment() {
     let seed = rand::random::<u64>();
@@ -95,7 +95,7 @@ fn killed_at_any_moment() {
     }
 }
 
-// --- Damage.
+// --- Tests that damage the data directory.
 
 /// Returns the size and path of every file under `directory`, largest first.
 fn files(directory: &Path) -> Vec<(u64, PathBuf)> {
@@ -279,7 +279,7 @@ fn torn_tail() {
     }
 }
 
-// --- Out of space.
+// --- Tests that run out of disk space.
 
 fn full_disk() -> Result<Completion, Failed> {
     // The store leaves 64 MiB free, so only about half of the large file fits.

@@ -1,4 +1,4 @@
-//! `get` and `export` onto small or non-ext4 disks: real exFAT and NTFS, and a tmpfs.
+//! Tests `get` and `export` onto small or non-ext4 disks: real exFAT and NTFS, and a tmpfs.
 //!
 //! Tests that lack root or the file system's tools are reported as ignored, with the reason.
 

@@ -1,4 +1,5 @@
-//! Folders come back as they were: with owners and attributes, and sound while other programs write them.
+//! Tests that stored folders are restored faithfully, with their owners and attributes, and that versions are
+//! consistent even if other programs write to the folder meanwhile.
 
 mod attributes;
 mod patterns;

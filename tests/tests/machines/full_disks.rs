@@ -1,5 +1,5 @@
-//! Full disks: a full node refuses chunks before their bytes are sent, the next nearest node holds the copies
-//! meanwhile, and nothing that does not fit is acknowledged.
+//! Tests full disks. A full node must refuse chunks before their bytes are sent, the next nearest node must hold the
+//! copies meanwhile, and nothing that does not fit may be acknowledged.
 //!
 //! Tests that need root are reported as ignored without it, with the reason.
 
@@ -100,12 +100,12 @@ fn full_machine() {
     assert_eq!(added["replicas"]["min"], 3, "{added}");
     let root = text(&added["cid"]);
     let bytes = |node: &Daemon| node.status()["bytes"].as_u64().expect("a number");
-    // The node fetches what still fits of its assignment itself.
+    // The small node fetches its assigned chunks by itself until it is full.
     wait_until("the small node is full", LONG_TIMEOUT, || {
         let used = bytes(&cluster[FULL]);
         check(used > 7 * MIB, format!("{used} bytes"))
     });
-    // Its own fetches that are still under way must not count as sent by the next add.
+    // Wait for the small node's own fetches to end, so that they are not counted as traffic of the next add.
     let mut received = 0;
     poll_until("the small node has stopped fetching", LONG_TIMEOUT, Duration::from_secs(2), || {
         let earlier = std::mem::replace(&mut received, received_bytes(&cluster[FULL]));

@@ -1,4 +1,4 @@
-//! Guests that sync with `nextcloudcmd` and rclone.
+//! Tests guests (limited logins) that sync with `nextcloudcmd` and rclone.
 
 mod android;
 mod random;
@@ -33,7 +33,7 @@ pub fn trials() -> Vec<Trial> {
     ]
 }
 
-/// A machine that syncs `docs` both ways, and a guest whose copy is `guest/docs` in the same home.
+/// A machine that syncs `docs` as a two-way folder, and a guest whose copy is `guest/docs` in the same home directory.
 struct GuestBench {
     home: UserHome,
     server: String,
@@ -54,7 +54,7 @@ impl GuestBench {
     fn client(&self, options: &[&str]) -> Command {
         let mut command = local_command("nextcloudcmd", &self.home.path(""));
         command.env("OWNCLOUD_CHUNK_SIZE", "1000000").env("OWNCLOUD_MAX_CHUNK_SIZE", "1000000");
-        // It would leave a file out for a while after a failure.
+        // By default the client skips a file for a while after a failure.
         command.env("OWNCLOUD_BLACKLIST_TIME_MIN", "1").env("OWNCLOUD_BLACKLIST_TIME_MAX", "1");
         command.args(["--trust", "--non-interactive", "-h", "-u", "any one", "-p", &self.password]).args(options);
         command.args([utf8(&self.home.path("guest")), &self.server]);
@@ -74,7 +74,7 @@ impl GuestBench {
         self.home.run("sync docs").ok();
     }
 
-    /// Syncs until both have the same files.
+    /// Runs the client until the guest and the machine have the same files.
     #[track_caller]
     fn converge(&self) {
         wait_until("the guest and the member agree", 2 * TIMEOUT, || {
@@ -100,7 +100,7 @@ const ODD_NAMES: &str = r#"'50% & more #1.txt' 'Grüße 日本 🙂' "it's <b>;+
 fn both_ways() {
     let mut bench = GuestBench::new(NODE.daemon());
     let home = &bench.home;
-    // Over TLS, version 3.7 now and then crashes as it exits. So only the files count here.
+    // Over TLS, `nextcloudcmd` 3.7 occasionally crashes on exit, so only the resulting files are checked here.
     bench.server = bench.server.replace("http:", "https:");
     bench.sync();
     bench.server = bench.server.replace("https:", "http:");
@@ -116,7 +116,7 @@ fn both_ways() {
     bench.converge();
     home.wait_for_docs("a.txt=10 again/b=2");
 
-    // Only a checksum tells these two apart.
+    // The two files have the same size and mtime, so only a checksum shows that they differ.
     home.shell("echo own >docs/a.txt; echo not >guest/docs/a.txt; touch -d 2026-05-03 {,guest/}docs/a.txt");
     bench.wait_until_stored();
     bench.converge();
@@ -221,7 +221,7 @@ fn read_only_folders() {
         if let Some(file) = existing {
             bench.home.shell(&format!("{place}; chmod u+w {file}; echo 'an unsent edit' >{file}"));
         }
-        // The second run acts on what the first has recorded.
+        // The client runs twice, because its second run acts on the state that the first run has recorded.
         bench.sync();
         bench.sync();
         let kept = bench.home.shell(&format!("{place}; cat new album/photo; grep -rh 'unsent edit' . || true"));
@@ -241,7 +241,7 @@ fn restored() {
     };
     bench.home.shell("echo 3 >docs/gone");
     bench.converge();
-    // A restart is no restore, so this deletion stands.
+    // A restart must not be mistaken for a restore from backup, so this deletion must persist.
     bench.home.shell("rm docs/gone");
     bench.wait_until_stored();
     while_off(&mut bench, &format!("cp -a {data} saved; cp -a docs saved-docs"));

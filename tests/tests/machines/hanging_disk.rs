@@ -1,4 +1,5 @@
-//! A disk whose syncs never return is reported as failing, by its own machine and by the others.
+//! Tests that a disk on which `fsync` never returns is reported as failing, by its own machine and by the other
+//! machines.
 
 use std::{fs, process::Stdio};
 

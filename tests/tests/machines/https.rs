@@ -1,4 +1,4 @@
-//! HTTPS with a machine's own certificate and with files, as other programs see it.
+//! Tests HTTPS with third-party clients, using both a machine's self-issued certificate and certificates from files.
 
 use std::{io::Write as _, net::TcpStream};
 
@@ -27,7 +27,8 @@ pub fn trials() -> Vec<Trial> {
     ]
 }
 
-/// `issue NAME [WRAPPER…]` makes `NAME.pem` and `NAME.key`, as an authority on the internet would.
+/// Defines the shell function `issue NAME [WRAPPER…]`, which creates `NAME.pem` and `NAME.key` as a public certificate
+/// authority would.
 const ISSUER: &str = r#"
     exec 2>openssl.log
     new="req -x509 -nodes -days 90 -newkey ec -pkeyopt ec_paramgen_curve:P-256"
@@ -45,7 +46,7 @@ fn with_docs(options: DaemonOptions) -> UserHome {
     home
 }
 
-/// Starts a machine with its own certificate, whose authority is `authority.crt`.
+/// Starts a machine that issues its own certificate, and copies its CA certificate to `authority.crt`.
 fn with_own(options: DaemonOptions) -> UserHome {
     let home = with_docs(options.arguments(["--https"]));
     home.shell(&format!("cp {} authority.crt", home.fields("web --certificate", &["authority"])[0]));

@@ -1,5 +1,5 @@
-//! Traffic of an idle network and of a restart, and detection of a vanished machine. `cargo benchmark idle` measures the
-//! first two at realistic size and duration.
+//! Tests the traffic of an idle network and of a restart, and the detection of a vanished machine. `cargo benchmark
+//! idle` measures that traffic at realistic size and duration.
 //!
 //! Needs root and iproute2. Without them every test is reported as ignored, with the reason.
 
@@ -42,7 +42,7 @@ fn idle_traffic() {
         nodes.push(options.start());
     }
     nodes.iter().for_each(|node| node.wait_for_peers(NODES - 1));
-    // Catch-up and all but one of the initial discovery rounds finish within this time.
+    // Catalogue sync and all but one of the initial discovery rounds finish within this time.
     sleep(Duration::from_secs(15));
 
     let window = Duration::from_secs(30);

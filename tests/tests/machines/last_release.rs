@@ -1,4 +1,5 @@
-//! Two machines of an earlier release that were killed in use go on where they were (`tests/fixtures/README.md`).
+//! Tests that this release resumes from the data directories of two machines that were killed while running an earlier
+//! release (`tests/fixtures/README.md`).
 
 use std::{fs, os::unix::fs::MetadataExt as _, path::Path};
 
@@ -25,13 +26,13 @@ pub fn trials() -> Vec<Trial> {
     ]
 }
 
-/// The text files of a fixture all end in the same `word`.
+/// Checks that `fixture` opens with all its data. All text files of the fixture end in `word`.
 fn opens_whole(fixture: &str, word: &str) -> Result<(), String> {
     let work = ScratchDir::new("last-release");
     let root = work.join("fixture");
     fs::create_dir(&root).expect("create dir");
     let answers = unpack_used(fixture, &root);
-    // The daemons know their folders by path, so they get a /srv of their own.
+    // The daemons record their synced folders by absolute path, so they run in a mount namespace with a private `/srv`.
     let namespace = SmallDisk::new(1)?;
     assert!(namespace.shell(&format!("mount --bind '{}' /srv", work.path().display())).0);
     let machine = |label: &str| {
@@ -43,7 +44,8 @@ fn opens_whole(fixture: &str, word: &str) -> Result<(), String> {
     for (command, lines) in answers {
         let mut recorded: Vec<Value> = lines.iter().map(|line| serde_json::from_str(line).expect("JSON")).collect();
         let mut answered = nas.json_lines(command.split(' '));
-        // Unpacking has given the hard link another inode, which the backup stores as a version with the same files.
+        // Unpacking gave the hard link a new inode, which the daemon stores as a new version of `Backup` with the same
+        // files.
         if command == "history Backup" {
             answered.retain(|line| line["version"] == 1);
         }
@@ -52,7 +54,7 @@ fn opens_whole(fixture: &str, word: &str) -> Result<(), String> {
                 .expect("an object")
                 .retain(|field, _| !["version", "updated", "current"].contains(&&**field));
         }
-        // These follow from today's date.
+        // These fields depend on today's date, so they are not compared.
         if command == "backup" || command == "ls --removed" {
             let dated = ["complete_as_of", "checked", "state", "behind_from", "until"];
             recorded[0].as_object_mut().expect("an object").retain(|field, _| !dated.contains(&&**field));
@@ -73,7 +75,8 @@ fn opens_whole(fixture: &str, word: &str) -> Result<(), String> {
         let text = fs::read_to_string(root.join("nas-Work/dir/in")).unwrap_or_default();
         check(text == content("unsent"), text)
     });
-    // By the time that this is freed, so is all that has lost its reference. An archive frees it only with `--now`.
+    // Once this decoy has been freed, so has every other unreferenced chunk. An archive frees it only if it is removed
+    // with `--now`.
     let decoy = nas.add_random(&work.join("decoy"), 1, 1000);
     nas.run(["rm", "--now", &decoy]).ok();
     wait_until("garbage is collected", TIMEOUT, || check(!stored_chunks(&nas).contains(&decoy), "not yet"));

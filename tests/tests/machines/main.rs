@@ -1,5 +1,6 @@
-//! Tests that need root or another program: namespaces, real file systems, other users, clients and a browser. A test
-//! that lacks what it needs is reported as ignored, with the reason. Under nextest it fails.
+//! Tests that need root or other programs: namespaces, real file systems, other users, third-party clients and a
+//! browser. If a requirement is missing, the test is reported as ignored with the reason, except under nextest, where
+//! it fails.
 
 mod addresses;
 mod alerts;
@@ -40,7 +41,8 @@ use p2p_tests::{drive::missing_program, process::Program};
 
 const NODE: Program = Program(env!("CARGO_BIN_EXE_p2p-node-tested"));
 
-/// Creates a test that is ignored if one of `programs` is missing, or if `body` returns another reason.
+/// Creates a test that is ignored if one of `programs` is missing, or if `body` returns an `Err` with another reason to
+/// skip it.
 fn trial_with(
     name: &str,
     programs: &'static [&'static str],
@@ -57,7 +59,7 @@ fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     }
     let mut arguments = Arguments::from_args();
-    // The standard harness reads this variable by itself.
+    // The standard test harness honours `RUST_TEST_THREADS`, so this custom harness does too.
     let threads = std::env::var("RUST_TEST_THREADS").ok().and_then(|threads| threads.parse().ok());
     arguments.test_threads = arguments.test_threads.or(threads);
     // The slowest tests start first.

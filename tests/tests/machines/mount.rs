@@ -1,8 +1,8 @@
-//! `p2p-node mount` with real daemons and the kernel's FUSE (docs/reference/mount.md).
-//! Each home has its mount in `Store`.
+//! Tests `p2p-node mount` with real daemons and the kernel's FUSE (docs/reference/mount.md). Each home directory has
+//! its mount at `Store`.
 //!
-//! Only child processes open mounted files. A descriptor of this process would be closed, and so its file saved, by
-//! every program that another test starts.
+//! Only child processes open mounted files. A descriptor of the test process would be inherited and closed by every
+//! program that another test starts, and each close would save the file.
 
 mod command;
 mod databases;

@@ -1,4 +1,4 @@
-//! Zero-configuration discovery and partitions: daemons with mDNS in bridged network namespaces.
+//! Tests zero-configuration discovery and network partitions, using daemons with mDNS in bridged network namespaces.
 //!
 //! Needs root and iproute2. Without them every test is reported as ignored, with the reason.
 
@@ -75,7 +75,7 @@ fn unplug_and_catch_up() {
     let lines = output.expect_code(5).json_lines();
     let added = lines.iter().find(|line| line.get("cid").is_some()).expect("a line with the CID").clone();
     let cid = added["cid"].as_str().expect("a root").to_owned();
-    // Unanswered requests mark the unplugged node as offline. That node notices too, when it attempts a catch-up.
+    // Unanswered requests mark the unplugged node as offline. That node notices too, when it attempts a catalogue sync.
     nodes[0].wait_for_peers(1);
     nodes[2].wait_for_peers(0);
 
@@ -191,7 +191,7 @@ fn partition_and_heal() {
     let moved: u64 = received() - received_before;
     println!("two_halves: missing={missing} moved={moved}");
     assert!(missing > 0, "the partition must leave some copies missing");
-    // The margin covers greetings, requests and offers.
+    // The margin covers handshakes, requests and offers.
     assert!(moved < missing + missing / 20 + 200_000, "{moved} bytes for {missing} that were missing");
     for node in &nodes {
         node.assert_serves(&common, &before);

@@ -1,4 +1,4 @@
-//! NAT traversal: daemons in network namespaces behind nftables routers.
+//! Tests NAT traversal, using daemons in network namespaces behind nftables routers.
 //!
 //! Needs root, iproute2 and nftables. Without them every test is reported as ignored, with the reason.
 //! docs/reference/guarantees.md lists the expected path for each pair.
@@ -139,7 +139,8 @@ fn port_mapping(nat: Nat) {
     println!("forwarded={nat:?} met_seconds={:.2}", connect_time.as_secs_f64());
 }
 
-/// A dial races TCP and QUIC. Here each machine has another winner.
+/// Tests two machines whose connections use different transports. A dial races TCP against QUIC, and here a different
+/// transport wins on each machine.
 fn mixed_transports() {
     let mut internet = Internet::new();
     let server = internet.add_server(AddressFamily::DualStack);
@@ -214,8 +215,8 @@ fn new_address_via_member() {
     internet.renumber(&mut home);
     laptop.restart();
     wait_for_home(&laptop);
-    // The address now changes while the laptop is connected. Only traffic reveals a dead connection, and four copies
-    // use all of them.
+    // The address now changes while the laptop is connected. Only traffic reveals a dead connection, and an add with
+    // four copies uses every connection.
     internet.renumber(&mut home);
     wait_for_replicated_add(&laptop, 4);
     wait_for_home(&laptop);

@@ -1,4 +1,4 @@
-//! HEIC, AVIF, TIFF and videos: their thumbnails and dates, and the programs that decode them.
+//! Tests the thumbnails and dates of HEIC, AVIF, TIFF and video files, and the external programs that decode them.
 
 mod pages;
 
@@ -38,7 +38,7 @@ pub fn trials() -> Vec<Trial> {
     ]
 }
 
-/// Runs a program in `folder`. No argument has a space.
+/// Runs a program in `folder`. `line` is split at spaces, so no argument may contain a space.
 #[track_caller]
 fn run(folder: &Path, line: &str) {
     fs::create_dir_all(folder).expect("create dir");
@@ -47,7 +47,7 @@ fn run(folder: &Path, line: &str) {
     assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
 }
 
-/// Writes a HEIC or AVIF photo that was taken at noon. heif-enc puts the Exif block behind the pixels.
+/// Writes a HEIC or AVIF photo that was taken at noon on `day`. heif-enc puts the Exif block after the pixel data.
 fn write_photo(folder: &Path, name: &str, orientation: u16, day: &str) {
     run(folder, &format!("ffmpeg {MARKED} -frames:v 1 model.jpg"));
     let model = folder.join("model.jpg");
@@ -58,12 +58,13 @@ fn write_photo(folder: &Path, name: &str, orientation: u16, day: &str) {
     fs::remove_file(model).expect("remove file");
 }
 
-/// Gives a HEIC the rotation that a phone writes beside the Exif orientation, and that an older heif-enc leaves out.
+/// Adds an `irot` rotation property to a HEIC file. Phones write it in addition to the Exif orientation, but older
+/// versions of heif-enc omit it.
 fn turn_right(path: &Path) {
     let mut photo = fs::read(path).expect("read file");
     let find = |kind: &[u8]| photo.windows(4).position(|bytes| bytes == kind);
     if find(b"irot").is_none() {
-        // It takes the place of an optional property, and counts quarter turns to the left.
+        // `irot` overwrites the optional `pixi` property. Its value counts anticlockwise quarter turns.
         let at = find(b"pixi").expect("the property");
         photo[at..at + 5].copy_from_slice(b"irot\x03");
         fs::write(path, photo).expect("write file");
@@ -74,7 +75,8 @@ fn write_video(folder: &Path, name: &str, options: &str, day: &str) {
     run(folder, &format!("ffmpeg {MARKED} {options} -metadata creation_time={day}T12:00:00Z {name}"));
 }
 
-/// Stores `Phone`: a Live Photo, a long video with the number of a photo, an older folder, and litter.
+/// Stores the folder `Phone`, which has a Live Photo, a long video with the same number as a photo, an older subfolder,
+/// and junk files.
 fn add_phone(node: &Daemon, work: &ScratchDir) {
     let phone = work.join("Phone");
     write_photo(&phone, "IMG_1.HEIC", 1, "2024-07-20");
@@ -116,7 +118,7 @@ impl MediaClient {
         request(self.address, "GET", path, &[("Authorization", &self.bearer)], b"")
     }
 
-    /// Returns the answer of `browse` or `photos` once all dates are read.
+    /// Returns the response of `browse` or `photos` once the daemon has read all dates.
     fn settled(&self, query: &str) -> Value {
         wait_until("the dates are read", TIMEOUT, || {
             let page = self.get(&format!("/api/v1/{query}")).json_lines().remove(0);
@@ -129,7 +131,7 @@ fn column(page: &Value, field: &str) -> Value {
     page["entries"].as_array().expect("rows").iter().map(|row| row[field].clone()).collect()
 }
 
-/// Describes the thumbnail of [`MARKED`].
+/// Describes the orientation of a thumbnail of the [`MARKED`] picture.
 #[track_caller]
 fn pose(thumbnail: &Response) -> &'static str {
     assert_eq!(thumbnail.status, 200, "{}", thumbnail.text());
@@ -156,7 +158,7 @@ fn formats() {
     write_video(folder, "turned.mp4", "-t 1", day);
     run(folder, "exiftool -overwrite_original -Rotation=90 turned.mp4");
     write_video(folder, "narrow-pixels.mkv", "-t 1 -vf scale=64:64", day);
-    // These have 80 MiB, which is more than the daemon reads of any file.
+    // These videos are 80 MiB each, which is more than the daemon reads of any file.
     let long = "-t 16 -s 1024x512 -c:v rawvideo -pix_fmt uyvy422";
     write_video(folder, "index-last.mov", long, day);
     write_video(folder, "index-first.mov", &format!("{long} -movflags faststart"), day);
@@ -240,7 +242,7 @@ fn preparation() {
     let light = daemon().arguments(["--role", "light"]).bootstrap(&full).start();
     light.wait_for_peers(1);
     write_photo(work.path(), "a.heic", 1, "2024-07-20");
-    // A small folder is not prepared.
+    // Thumbnails are not prepared in the background for a small folder, so this file enlarges it.
     fs::write(work.join("ballast"), tree::seeded_bytes(1, 9 << 20)).expect("write file");
     full.json(["add", "--name", "Phone", utf8(work.path())]);
     wait_until("the photos are prepared", 3 * TIMEOUT, || {
@@ -251,7 +253,8 @@ fn preparation() {
     assert!(!light.data_dir().join("thumbnails").exists());
 }
 
-/// Puts a script in ffmpeg's place, whose exit code tells the first thing that it should not have been able to do.
+/// Checks that converters are sandboxed. ffmpeg is replaced by a script whose exit code identifies the first forbidden
+/// operation that succeeded.
 #[cfg(target_os = "linux")]
 fn confinement() -> Result<(), String> {
     use std::{net::TcpListener, os::unix::fs::PermissionsExt as _};
@@ -264,7 +267,7 @@ fn confinement() -> Result<(), String> {
     let listener = TcpListener::bind("127.0.0.1:0").expect("bind");
     let port = listener.local_addr().expect("an address").port();
     let folder = utf8(work.path());
-    // The title tells this video from those of other tests.
+    // The title makes this video differ from those of other tests.
     write_video(work.path(), "a.mp4", &format!("-t 1 -metadata title={port}"), "2024-07-20");
     let script = format!(
         "#!/bin/bash

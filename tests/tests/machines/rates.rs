@@ -1,4 +1,4 @@
-//! `--upload-rate` and `--download-rate`, between two namespaces with public addresses.
+//! Tests `--upload-rate` and `--download-rate` between two network namespaces with public addresses.
 
 use std::time::Instant;
 
@@ -22,7 +22,8 @@ pub fn trials() -> Vec<Trial> {
     ]
 }
 
-/// Machine 0 sends a file to machine 1. A busy processor can only lower the rate, so it is bounded only from above.
+/// Checks the rate at which machine 0 sends a file to machine 1. Only an upper bound is asserted, because a busy
+/// processor can lower the rate.
 fn limit(limited: usize, option: &str, transport: &str) {
     let lan = Lan::new(2, IpVersion::V4);
     let options = |index: usize| {

@@ -1,4 +1,4 @@
-//! The packaged service's system call filter, under which the daemons of all suites run.
+//! Tests the packaged service's system call filter, under which the daemons of all suites run.
 
 use std::{os::unix::process::ExitStatusExt as _, process::Command};
 

@@ -1,4 +1,4 @@
-//! Synced folders on disks that come and go, without watches, and under a wrong clock.
+//! Tests one-way folders on disks that are mounted and unmounted, with too few inotify watches, and with a wrong clock.
 
 use std::{fs, process::Command};
 
@@ -35,14 +35,14 @@ fn mounts() -> Result<(), String> {
     assert!(skipped.contains("is not mounted") && skipped.contains("mounted over it"), "{skipped}");
     node.wait_for_file("docs/new", Some("new"));
     assert_kept();
-    // A desktop removes the mount point too.
+    // Desktop environments also remove the mount point when they unmount a disk.
     shell("cd docs && rmdir usb && umount plain");
     sync(&[]).expect_code(7);
     assert_kept();
     sync(&["--confirm"]).ok();
     node.wait_for_file("docs/usb/file", None);
 
-    // A bind mount has the device of the folder around it.
+    // A bind mount has the same device number as the folder that contains it.
     shell("cd docs && mkdir bound && mount --bind plain bound");
     sync(&[]).ok();
     shell("umount docs/bound");
@@ -57,7 +57,7 @@ fn mounts() -> Result<(), String> {
 }
 
 fn too_few_watches() -> Result<(), String> {
-    // The limit belongs to the new user namespace.
+    // The limit on inotify watches applies only inside the new user namespace.
     let prefix = ["unshare", "-Ur", "sh", "-c", r#"echo 3 >/proc/sys/user/max_inotify_watches && exec "$@""#, "sh"];
     if !Command::new(prefix[0]).args(&prefix[1..]).arg("true").output().is_ok_and(|run| run.status.success()) {
         return Err("limiting the watches needs user namespaces".into());
@@ -70,8 +70,8 @@ fn too_few_watches() -> Result<(), String> {
     Ok(())
 }
 
-/// Versions are dropped by running time, so a clock that jumps by decades loses neither the first version nor a
-/// snapshot.
+/// Versions expire by the daemon's running time rather than by the date, so a clock that jumps by decades loses neither
+/// the first version nor a snapshot.
 fn wrong_clocks() -> Result<(), String> {
     let library = Command::new("faketime").args(["-m", "now", "printenv", "LD_PRELOAD"]).output();
     let library = String::from_utf8_lossy(&library.map_err(|why| why.to_string())?.stdout).trim().to_owned();

@@ -1,4 +1,5 @@
-//! Two-way folders with real daemons, watchers, disks and programs. `desk` and `lap` each have the folder `docs`.
+//! Tests two-way folders with real daemons, file watchers, disks and programs. The machines `desk` and `lap` each sync
+//! the folder `docs`.
 
 mod disks;
 mod file_systems;
@@ -43,7 +44,7 @@ pub fn trials() -> Vec<Trial> {
     ]
 }
 
-/// Starts both machines, and syncs what `setup` makes in the folder of `desk`.
+/// Starts both machines, and syncs the files that the script `setup` creates in the folder of `desk`.
 fn start(setup: &str, lap: impl Fn(DaemonOptions) -> DaemonOptions) -> [UserHome; 2] {
     let mut cluster = Cluster::start_with(NODE, 2, |index, options| match index {
         0 => options.arguments(["--label", "desk"]),
@@ -92,7 +93,7 @@ fn watched() -> Result<(), String> {
 }
 
 fn groups() -> Result<(), String> {
-    // The program ends without closing the database, which leaves its log.
+    // The program exits without closing the database, which leaves its write-ahead log behind.
     let work = |who: &str| {
         format!(
             "echo {who} >{who}; git add {who}; git -c user.name=a -c user.email=a@example.org commit -qm {who}
@@ -150,7 +151,8 @@ for statement in '{statements}'.split(';'): rows = db.execute(statement).fetchal
 print(rows, flush=True); {end}\"\n"
         )
     };
-    // The log starts over, so old frames follow the new ones. The database grows and shrinks, or ends in half a commit.
+    // The write-ahead log is restarted, so stale frames follow the new frames. One database grows and then shrinks, and
+    // another ends in an unfinished transaction.
     let begin = "pragma page_size=1024; pragma journal_mode=wal; create table t(x); insert into t values (zeroblob(3e6));\
         pragma wal_checkpoint(restart); insert into t values (randomblob(9000))";
     let unfinished = "pragma cache_size=1; begin; insert into t values (randomblob(90000))";
@@ -158,7 +160,8 @@ print(rows, flush=True); {end}\"\n"
         .map(|(file, more)| sql(file, &format!("{begin}; {more}"), "os._exit(0)"));
     let count = |file| sql(file, "select count(*) from t", "db.close()");
     let insert = |file| sql(file, "insert into t values (random())", "db.close()");
-    // The first has the digests of a sender, and the second those of a receiver.
+    // Each machine takes a turn as the reader, because `desk` recorded its digests as the sender of the files and `lap`
+    // as their receiver.
     for reading in 0..2 {
         let homes = pair(&setup.concat());
         let [reader, writer] = [&homes[reading], &homes[1 - reading]];

@@ -1,4 +1,4 @@
-//! Power cuts, kills, full disks and missing machines while restic and WebDAV clients write.
+//! Tests power cuts, kills, full disks and offline machines while restic and WebDAV clients write.
 
 use std::{fs, process::Command, thread};
 
@@ -31,15 +31,15 @@ fn content(number: u64) -> Vec<u8> {
     tree::seeded_bytes(number, 1 + (number as usize % 7) * 20_000)
 }
 
-/// A write that was acknowledged to restic or a WebDAV client outlasts a power cut.
-/// A copy of the image of a frozen machine has only what was synced.
+/// Checks that a write that was acknowledged to restic or a WebDAV client survives a power cut. The cut is simulated by
+/// copying the disk image of a frozen machine, which holds only the data that was synced.
 fn power_cuts() -> Result<(), String> {
     let work = ScratchDir::new("power");
     let mut disk = ext4(&work, "image", 256)?;
     let mut next = 0;
     for cut in 0..3 {
         let mut node = disk.on(NODE.daemon().capacity("128MiB").arguments(["--replicas", "1"])).start();
-        // The command line is outside the disk's namespace.
+        // The command runs outside the disk's mount namespace, so it uses the external path.
         let link = NODE.run_on(&disk.external_path().join("d"), ["web", "--json"]).ok().json();
         let client = DriveClient::of(&link);
         let restic = |arguments: &[&str]| succeed(client.restic("backup", work.path(), arguments));
@@ -60,7 +60,7 @@ fn power_cuts() -> Result<(), String> {
         make_folder(&work, "files", cut, 2 * MIB);
         thread::scope(|scope| {
             let backup = scope.spawn(|| restic(&["backup", "files"]));
-            // The last answers come just before the cut, so that those writes are in no version.
+            // The last writes are acknowledged just before the cut, so that they are not yet in any version.
             let mut is_last = false;
             while !is_last {
                 is_last = backup.is_finished();
@@ -133,7 +133,8 @@ fn full_disk() -> Result<(), String> {
     Ok(())
 }
 
-/// Content that cannot be reached gives 503, never "not found". So does a restic write that cannot get its copies.
+/// Checks that unreachable content gives 503 and never "not found". A restic write that cannot be fully replicated must
+/// also give 503.
 fn missing_machine() -> Result<(), String> {
     let work = ScratchDir::new("missing");
     let mut cluster = Cluster::start_with(NODE, 2, |index, options| {

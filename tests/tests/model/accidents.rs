@@ -1,4 +1,5 @@
-//! A household's slips and disasters, each with the way back that the laws promise.
+//! Model test steps for user mistakes and disasters. Each step also checks that the data can be recovered as the
+//! invariants promise.
 
 use std::{collections::BTreeSet, fs};
 
@@ -43,7 +44,7 @@ pub fn neighbour(step: &Step) -> Machine {
     (step.machine + 1) % LABELS.len()
 }
 
-/// Returns the name's files, if all machines are well and agree on them, and no writer has claimed it.
+/// Returns the name's files if all machines are healthy and agree on them, and no writer has claimed the name.
 async fn undisturbed(world: &mut World, step: &Step) -> Option<Tree> {
     world.wait(SETTLE).await;
     let is_calm = world.machines.quorum().len() == LABELS.len() && world.record.is_quiet(step.name);
@@ -52,7 +53,7 @@ async fn undisturbed(world: &mut World, step: &Step) -> Option<Tree> {
     if is_calm && is_free { record.files.clone() } else { None }
 }
 
-/// Renames the name, and gives it its old name again on another machine.
+/// Renames the name, and then renames it back on another machine.
 pub async fn rename(world: &mut World, step: &Step) -> Verdict {
     let Some(files) = undisturbed(world, step).await else { return Ok(()) };
     let invariant = HISTORY_BELONGS_TO_THE_NAME;
@@ -74,7 +75,7 @@ pub async fn rename(world: &mut World, step: &Step) -> Verdict {
     Ok(())
 }
 
-/// Raises the copies to four, which another machine must learn.
+/// Raises the name's number of copies to four, and checks that another machine learns of the change.
 pub async fn copies(world: &mut World, step: &Step) -> Verdict {
     let is_calm = undisturbed(world, step).await.is_some();
     let request = json!({ "reference": step.name, "copies": 4 });
@@ -89,7 +90,7 @@ pub async fn copies(world: &mut World, step: &Step) -> Verdict {
     Ok(())
 }
 
-/// Forgets the earlier versions by mistake, and restores the last of them on another machine.
+/// Simulates a mistaken `forget` of all earlier versions, and restores the latest of them on another machine.
 pub async fn forget_and_restore(world: &mut World, step: &Step) -> Verdict {
     if undisturbed(world, step).await.is_none() {
         return Ok(());
@@ -108,7 +109,8 @@ pub async fn forget_and_restore(world: &mut World, step: &Step) -> Verdict {
     Ok(())
 }
 
-/// Writes a backup outside the network. On another machine, that mends the name, and restores it after its removal.
+/// Writes a backup outside the network. Another machine then uses the backup to repair the name, and to restore it
+/// after its removal.
 pub async fn restore_from_outside(world: &mut World, step: &Step) -> Verdict {
     let Some(files) = undisturbed(world, step).await else { return Ok(()) };
     let disk = world.machines.home(step.machine, &format!("usb-{}", world.record.next_number()));
@@ -119,12 +121,12 @@ pub async fn restore_from_outside(world: &mut World, step: &Step) -> Verdict {
     readable(A_WAY_BACK, "the backup", writer.command::<BackupAddRequest>(request).await)?;
     let run = writer.command::<BackupRunRequest>(json!({ "name": "usb" })).await;
     require!(A_WAY_BACK, run.as_ref().is_ok_and(|run| run[0].lacking.is_empty()), "the backup ends with {run:?}");
-    // No further run may begin by itself.
+    // Remove the backup's configuration, so that no scheduled run starts.
     writer.command::<BackupRmRequest>(json!({ "name": "usb" })).await.expect("it was added");
 
     let other = world.machines.client(neighbour(step));
     let request = json!({ "location": location, "only": [] });
-    // Without the root, every chunk below it must be made again exactly.
+    // With the root chunk deleted, the repair must recreate the whole DAG with exactly the same CIDs.
     let versions = readable(A_WAY_BACK, step.name, other.history(step.name).await)?;
     let root: p2p_protocol::Cid = versions[0].cid.parse().expect("a CID");
     for machine in world.machines.all() {
@@ -143,14 +145,15 @@ pub async fn restore_from_outside(world: &mut World, step: &Step) -> Verdict {
     Ok(())
 }
 
-/// An office program opens and closes a file in the mount. The record notes nothing, so it must claim nothing.
+/// Simulates an office program that opens and closes a file in the mount. Its lock file must not claim the name, so the
+/// model records no change.
 pub async fn look(world: &mut World, step: &Step) -> Verdict {
     if undisturbed(world, step).await.is_none() {
         return Ok(());
     }
     let client = world.machines.client(step.machine);
     let lock = format!("{}/.~lock.a#", step.name);
-    // A restore can bring an earlier lock file back, which the record then expects to stay.
+    // A restore can bring back an earlier lock file. The model then expects that file to stay, so this step is skipped.
     if client.cat(&lock).await.is_ok() {
         return Ok(());
     }
@@ -168,12 +171,12 @@ pub async fn look(world: &mut World, step: &Step) -> Verdict {
     Ok(())
 }
 
-/// Adds a folder with one copy. Nothing is owed for it, but its loss must be reported.
+/// Adds a folder with only one copy. The model does not require it to survive, but its loss must be reported.
 pub async fn scratch(world: &mut World, step: &Step) -> Verdict {
     let name = format!("{SCRATCH}-{}", world.record.next_number());
     let folder = world.machines.home(step.machine, &name);
     fs::create_dir_all(&folder).expect("a writable directory");
-    // Twelve files need a manifest, which can be lost too.
+    // Twelve files are enough to need a manifest, which can be lost too.
     for file in 0..12 {
         fs::write(folder.join(file.to_string()), world.record.new_content()).expect("a writable directory");
     }
@@ -183,7 +186,8 @@ pub async fn scratch(world: &mut World, step: &Step) -> Verdict {
     Ok(())
 }
 
-/// The network's file is cut short or lost. The machine must not start until it gets the join code again.
+/// Truncates or deletes the machine's `network.toml`. The machine must refuse to start until it is given the join code
+/// again.
 pub async fn lose_network_file(world: &mut World, step: &Step) -> Verdict {
     let code = world.machines.client(step.machine).library.join_code().map(Admission::Invited);
     world.machines.kill(step.machine).await;
@@ -213,7 +217,7 @@ pub async fn remove_when_full(world: &mut World, step: &Step) -> Verdict {
     Ok(())
 }
 
-/// Restarts the machines that have a capacity with another.
+/// Restarts every storing machine with a new capacity, which `capacity` computes from the machine's current usage.
 async fn set_capacities(world: &mut World, capacity: fn(StoreUsage) -> u64) {
     for machine in 0..LABELS.len() {
         if world.machines.settings(machine).capacity_bytes != Some(0) {
@@ -226,14 +230,15 @@ async fn set_capacities(world: &mut World, capacity: fn(StoreUsage) -> u64) {
     world.wait(SETTLE).await;
 }
 
-/// Waits for an alert, if the machine cannot read some name.
+/// If the machine cannot read some name, checks that it raises an alert.
 pub async fn watch(world: &mut World, step: &Step) -> Verdict {
     world.machines.start(step.machine).await;
     world.wait(SETTLE).await;
     truth::loss_raises_an_alert(world, step.machine).await
 }
 
-/// The machine stays off for ten days. If it syncs a folder, another machine must say that this has stopped.
+/// Switches the machine off for ten days. If it syncs a folder, another machine must report that the syncing has
+/// stopped.
 pub async fn holiday(world: &mut World, step: &Step) -> Verdict {
     events::reunite(world).await;
     let has_folders = !world.machines.client(step.machine).status().await.folders.is_empty();
@@ -243,7 +248,8 @@ pub async fn holiday(world: &mut World, step: &Step) -> Verdict {
     if has_folders { truth::alert_comes(world, neighbour(step), "folder", step.machine).await } else { Ok(()) }
 }
 
-/// The machine is cut off for longer than a quorum remembers its members, and is restarted. It stays cut off.
+/// Disconnects the machine for longer than absent members count towards a quorum, and restarts it. It stays
+/// disconnected.
 pub async fn long_absence(world: &mut World, step: &Step) -> Verdict {
     events::reunite(world).await;
     events::offline(world, step).await?;
@@ -256,7 +262,7 @@ pub async fn long_absence(world: &mut World, step: &Step) -> Verdict {
     Ok(())
 }
 
-/// The machine is given up for dead, stays off until the others have thinned its versions, and then comes back.
+/// Switches the machine off and has the others forget it. It returns only after they have pruned its versions.
 pub async fn forgotten(world: &mut World, step: &Step) -> Verdict {
     events::reunite(world).await;
     world.machines.kill(step.machine).await;
@@ -268,7 +274,7 @@ pub async fn forgotten(world: &mut World, step: &Step) -> Verdict {
     Ok(())
 }
 
-/// The machine leaves by `drain`, is restarted, and is put to use again.
+/// Drains the machine, restarts it, and then cancels the drain.
 pub async fn drained(world: &mut World, step: &Step) -> Verdict {
     events::reunite(world).await;
     for cancel in [false, true] {
@@ -280,7 +286,7 @@ pub async fn drained(world: &mut World, step: &Step) -> Verdict {
     Ok(())
 }
 
-/// The machine's disk spoils the files of the name unnoticed, and all other machines are drained and switched off.
+/// Silently corrupts the name's files on the machine's disk, and then drains and switches off all other machines.
 pub async fn others_drain_onto_a_bad_disk(world: &mut World, step: &Step) -> Verdict {
     let Some(files) = undisturbed(world, step).await else { return Ok(()) };
     let others = Vec::from_iter((0..LABELS.len()).filter(|other| *other != step.machine));
@@ -301,7 +307,8 @@ pub async fn others_drain_onto_a_bad_disk(world: &mut World, step: &Step) -> Ver
     Ok(())
 }
 
-/// The machine founds a network with all content, and must list the same there. The others follow with their own.
+/// Moves the machine to a new network with all its content, and checks that it lists the same names there. The other
+/// machines then join with their own content.
 pub async fn new_network(world: &mut World, step: &Step) -> Verdict {
     events::reunite(world).await;
     let listed = async |world: &World| {
@@ -326,7 +333,7 @@ pub async fn new_network(world: &mut World, step: &Step) -> Verdict {
     Ok(())
 }
 
-/// All other machines are stolen, and locked out.
+/// Simulates the theft of all other machines, and locks them out.
 pub async fn burglary(world: &mut World, step: &Step) -> Verdict {
     events::reunite(world).await;
     let recovery = fs::read_to_string(world.machines.settings(0).data_dir.join("recovery.txt")).expect("a code");
@@ -341,12 +348,14 @@ pub async fn burglary(world: &mut World, step: &Step) -> Verdict {
     Ok(())
 }
 
-/// All disks but that of the machine, an archive, are destroyed. The new ones must get every version from it.
+/// Destroys all disks except that of the step's machine, which is an archive. The replacement disks must recover every
+/// version from the archive.
 pub async fn fire(world: &mut World, step: &Step) -> Verdict {
     events::reunite(world).await;
     let witness = world.machines.client(neighbour(step));
     let archives = witness.status().await.archives;
-    // A law of its own keeps the step `archive` in a shortened trace.
+    // A missing archive is reported as a separate invariant, so that shrinking a failing trace does not remove the
+    // `archive` step.
     require!("the trace has an archive", !archives.is_empty(), "`{step}` finds none");
     require!(SURVIVORS_CAN_BE_READ, archives[0].missing_bytes == 0, "the archive has not caught up: {archives:?}");
     let mut versions = Vec::new();
@@ -366,7 +375,8 @@ pub async fn fire(world: &mut World, step: &Step) -> Verdict {
     Ok(())
 }
 
-/// The machine pins the name, and all other disks die. The new ones must get the name from that pin.
+/// Pins the name on the machine, and destroys all other disks. The replacement disks must recover the name from that
+/// pin.
 pub async fn only_a_pin_survives(world: &mut World, step: &Step) -> Verdict {
     let client = world.machines.client(step.machine);
     let request = json!({ "reference": step.name });

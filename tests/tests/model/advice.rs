@@ -1,4 +1,5 @@
-//! Law 21: a person who does only what the findings advise reaches "Safe", and loses no file that a disk still had.
+//! Checks that the remedies work: a user who does only what the findings advise must reach the status "Safe", without
+//! losing any file that was still on some disk.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,9 +31,10 @@ const ADVICE_LEADS_TO_SAFE: &str = "law 21, the advice leads to \"Safe\"";
 const ADVICE_LOSES_NOTHING: &str = "law 21, the advice loses no file";
 const ADVICE_FREES_SPACE: &str = "law 21, expired files are freed after the advice";
 
-/// How often a person tries the same advice on the same machine.
+/// How many times the simulated user tries the same remedy on the same machine.
 const MAX_TRIES: usize = 3;
-/// Grace periods for which a person waits in all, while there is nothing else to do. That covers two trash periods.
+/// The total number of grace periods that the user waits while there is no remedy to follow. They cover two trash
+/// periods.
 const MAX_WAITS: usize = 36;
 
 /// A remedy, and the machine that shows it.
@@ -51,7 +53,8 @@ pub async fn follow(world: &mut World, _: &Step) -> Verdict {
     world.neglect.has_ended = true;
     let expected = files_on_disks(world);
     reach_safety(world).await?;
-    // No finding misses a light machine without folders, but its outbox may have files.
+    // No finding reports an offline light machine that has no synced folders, but its outbox may still hold files, so
+    // start every surviving machine.
     for machine in world.survivors() {
         world.machines.start(machine).await;
     }
@@ -74,7 +77,7 @@ async fn reach_safety(world: &mut World) -> Verdict {
         for at in world.running() {
             for finding in findings(&world.machines.client(at)).await {
                 let is_trouble = !matches!(finding.report.level, SafetyLevel::Safe | SafetyLevel::Empty);
-                // A person who has settled for two copies does not raise them again.
+                // A user who has chosen two copies does not follow the advice to raise the number again.
                 if is_trouble || finding.kind != FindingKind::FewCopiesWanted {
                     shown.extend(finding.remedies.iter().map(|remedy| ShownRemedy { at, remedy: remedy.clone() }));
                 }
@@ -86,7 +89,7 @@ async fn reach_safety(world: &mut World) -> Verdict {
         shown.retain(|shown| applies(world, &shown.remedy) && tries.get(&shown.text()) < Some(&MAX_TRIES));
         let caution = |shown: &ShownRemedy| {
             let text = shown.text();
-            // Giving a whole version up also costs its readable files, so it comes last.
+            // Giving up a whole version also loses its readable files, so that remedy is tried last.
             (shown.remedy.loss.is_some(), text.contains("--give-up"), tries.get(&text).copied())
         };
         if let Some(next) = shown.into_iter().min_by_key(caution) {
@@ -109,7 +112,7 @@ async fn reach_safety(world: &mut World) -> Verdict {
     }
 }
 
-/// Returns whether a remedy asks for something that this person can do, and its condition holds.
+/// Returns whether a remedy applies to the current situation, and the simulated user is able to perform it.
 fn applies(world: &World, remedy: &Remedy) -> bool {
     let gone = &world.neglect.gone;
     let is_left = |peer: &str| world.machines.with_peer_id(peer).is_some_and(|machine| !gone.contains(&machine));
@@ -123,7 +126,8 @@ fn applies(world: &World, remedy: &Remedy) -> bool {
                     None => !is_left(machine),
                 }
             }
-            // The person has no originals, but learns from `verify` which files are lost.
+            // The user has no original files, but can fill in the `FILE` placeholder, because `verify` lists the lost
+            // files.
             _ => command.blanks.iter().all(|blank| *blank == "FILE"),
         },
         _ => true,
@@ -162,12 +166,12 @@ async fn perform(world: &mut World, ShownRemedy { at, remedy }: &ShownRemedy) ->
 }
 
 fn follower(world: &mut World, at: Machine) -> Follower<'_> {
-    // No step damages a user's folder, so there is nothing to mend in it.
+    // No step damages a user's folder, so a `FixFolder` step needs no action.
     let follower = Follower::new(&mut world.machines, at).by_hand(|act| matches!(act, Act::FixFolder(..)));
     world.neglect.gone.iter().copied().fold(follower, Follower::without)
 }
 
-/// A new machine takes the label of one that is gone and locked out.
+/// Adds a new machine, which takes the label of a machine that is gone and has been locked out.
 async fn add_machine(world: &mut World, inviter: Machine) -> Answer {
     let known = world.machines.client(inviter).status().await.machines;
     let awaited = known.iter().filter(|machine| machine.state == MachineState::Away);
@@ -179,7 +183,7 @@ async fn add_machine(world: &mut World, inviter: Machine) -> Answer {
     Ok(())
 }
 
-/// Returns the current contents that the remaining disks have.
+/// Returns the contents of the current files that are still on some surviving disk.
 fn files_on_disks(world: &World) -> BTreeSet<String> {
     let survivors = world.survivors();
     let owed = world.record.names.values().flat_map(|name| &name.owed);
@@ -194,13 +198,15 @@ fn files_on_disks(world: &World) -> BTreeSet<String> {
     contents
 }
 
-/// The side of a conflict that was not chosen is in the history, so all versions count.
+/// Checks that all `expected` contents can still be read. All versions are searched, because the losing side of a
+/// conflict is only in the history.
 async fn nothing_is_lost(world: &World, expected: &BTreeSet<String>) -> Verdict {
     let client = world.machines.client(world.running()[0]);
     let mut lost = expected.clone();
     let mut read = BTreeSet::new();
     for line in client.ls().await.into_iter().filter(|line| steps::is_name(&line.name)) {
-        // A machine can have versions in two namesakes, and `history` shows only one of them.
+        // A machine can have versions in two unrelated folders with the same name, and `history` shows only one of
+        // those folders.
         for head in invariants::heads(std::slice::from_ref(&line), &line.name) {
             tick_off(&client, head, &mut read, &mut lost).await;
         }
@@ -212,7 +218,7 @@ async fn nothing_is_lost(world: &World, expected: &BTreeSet<String>) -> Verdict 
     for cid in world.record.unnamed.keys() {
         lost.remove(&client.cat(cid).await.unwrap_or_default());
     }
-    // A wiped machine no longer syncs its folder, whose files only have to stay there.
+    // A wiped machine no longer syncs its folder, so it is enough that the files are still in that folder.
     for machine in world.running().into_iter().filter(|at| !progress::saves_of(world, *at).contains_key(two_way::NAME))
     {
         for content in files_in(&world.machines.home(machine, two_way::NAME)).values() {
@@ -234,7 +240,8 @@ async fn nothing_is_lost(world: &World, expected: &BTreeSet<String>) -> Verdict 
     Ok(())
 }
 
-/// Takes the readable files below `root` out of `lost`. `read` has the CIDs that need no second look.
+/// Removes the contents of the readable files below `root` from `lost`. `read` holds the CIDs that have already been
+/// visited.
 async fn tick_off(client: &Client, root: String, read: &mut BTreeSet<String>, lost: &mut BTreeSet<String>) {
     let mut folders = vec![root];
     while !lost.is_empty()
@@ -253,7 +260,8 @@ async fn tick_off(client: &Client, root: String, read: &mut BTreeSet<String>, lo
 }
 
 fn expired_is_freed(world: &World) -> Verdict {
-    // The advice about the others comes only when their trash is due. A story waits for it.
+    // Files removed by an `unmissed` machine are skipped, because the advice about such a machine appears only when its
+    // trash expires. A fixed scenario covers that case.
     for file in world.neglect.discarded.iter().filter(|file| !world.neglect.unmissed.contains(&file.writer)) {
         for holder in world.running() {
             require!(

@@ -1,4 +1,5 @@
-//! What leaves a two-way folder was replaced or deleted by a user, or is in a retained version.
+//! Checks that sync never destroys data in a two-way folder. Content may disappear from a machine's folder only if a
+//! user replaced or deleted it, or if a retained version contains it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,12 +14,13 @@ use crate::machines::{LABELS, Machine};
 
 const NO_CONTENT_LEAVES: &str = "two-way, no content leaves a disk that no version has";
 
-/// The saves that each disk had after the last step.
+/// The saved contents that each machine's folder had after the previous step.
 pub type SavesOnDisks = [BTreeSet<String>; LABELS.len()];
 
 fn saves_on(world: &World, machine: Machine) -> BTreeSet<String> {
     let folder = world.machines.home(machine, NAME);
-    // A replaced file waits in `.p2p-sync`. The second look finds what a rename has carried past the first.
+    // A replaced file is kept in `.p2p-sync` for a while. The folder is read twice, because a concurrent rename can
+    // hide a file from the first pass.
     let files = [&folder, &folder.join(".p2p-sync"), &folder].map(|place| files_in(place));
     files.into_iter().flat_map(BTreeMap::into_values).filter(|content| world.two_way.is_live(content)).collect()
 }
@@ -35,14 +37,15 @@ pub async fn check(world: &mut World) -> Verdict {
         if drop_stored(world, &mut gone).await {
             require!(NO_CONTENT_LEAVES, gone.is_empty(), "{gone:?} on {label}");
         } else {
-            // It is judged once the versions can be read.
+            // The versions cannot be read now, so these contents are checked again after a later step.
             world.two_way.on_disks[machine].extend(gone);
         }
     }
     Ok(())
 }
 
-/// Drops the `contents` that a version has. Returns `false` if the others may be in one that cannot be read now.
+/// Removes from `contents` everything that some version contains. Returns `false` if the remaining contents might be in
+/// a version that cannot be read now.
 async fn drop_stored(world: &World, contents: &mut BTreeSet<String>) -> bool {
     if contents.is_empty() || world.machines.quorum().len() < LABELS.len() {
         return false;

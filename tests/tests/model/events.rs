@@ -1,4 +1,4 @@
-//! The events: what happens to machines, their disks and the clock.
+//! The model test's events: steps that affect machines, their disks or the clock rather than a name.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use super::{
 };
 use crate::machines::{GRACE, LABELS, LAPTOP, Machine, NEAR, REPAIR_DELAY, TRASH_PERIOD};
 
-/// The machine stays off until an operation or `heal` needs it.
+/// Kills the machine. It stays off until an operation or `heal` needs it.
 pub async fn kill(world: &mut World, step: &Step) -> Verdict {
     world.machines.kill(step.machine).await;
     Ok(())
@@ -30,7 +30,7 @@ pub async fn offline(world: &mut World, step: &Step) -> Verdict {
     Ok(())
 }
 
-/// Cuts the machine and the next one off from the other two.
+/// Partitions the network, with the step's machine and the next machine on one side and the other two on the other.
 pub async fn split(world: &mut World, step: &Step) -> Verdict {
     for machine in [step.machine, (step.machine + 1) % LABELS.len()] {
         world.machines.move_to(machine, step.machine + 1);
@@ -44,7 +44,7 @@ pub async fn online(world: &mut World, step: &Step) -> Verdict {
     Ok(())
 }
 
-/// The machine's lid is closed for a night: it loses its connections, and keeps what it has in memory.
+/// Suspends the machine for a night, like a closed laptop. It loses its connections, but keeps its in-memory state.
 pub async fn sleep(world: &mut World, step: &Step) -> Verdict {
     offline(world, step).await?;
     world.wait(SETTLE).await;
@@ -53,24 +53,24 @@ pub async fn sleep(world: &mut World, step: &Step) -> Verdict {
     online(world, step).await
 }
 
-/// Moves the date on, while no machine's running time passes.
+/// Advances the wall-clock date, without advancing any machine's running time.
 pub fn skip_date(world: &World, duration: Duration) {
     world.date.set(date::since_epoch() + duration);
 }
 
-/// The disk stays full until a restart or `heal`.
+/// Makes the machine's disk full until a restart or `heal`.
 pub async fn fill_disk(world: &mut World, step: &Step) -> Verdict {
     world.machines.set_full(step.machine, true);
     Ok(())
 }
 
-/// Restarts the laptop, whatever the step's machine, with a capacity of 0.
+/// Restarts the laptop with a capacity of 0. The step's machine is ignored.
 pub async fn no_capacity(world: &mut World, step: &Step) -> Verdict {
     world.machines.remove_capacity(LAPTOP);
     restart(world, &Step { machine: LAPTOP, ..*step }).await
 }
 
-/// Restarts the laptop, whatever the step's machine, as a light one.
+/// Restarts the laptop as a light machine. The step's machine is ignored.
 pub async fn light(world: &mut World, step: &Step) -> Verdict {
     world.machines.settings(LAPTOP).role = p2p_node::settings::MachineRole::Light;
     restart(world, &Step { machine: LAPTOP, ..*step }).await
@@ -87,7 +87,7 @@ pub async fn image(world: &mut World, step: &Step) -> Verdict {
     Ok(())
 }
 
-/// Puts the machine's last image back, or an empty disk, and starts it offline.
+/// Restores the machine's disk from its last image, or empties it if there is no image, and starts the machine offline.
 pub async fn put_back(world: &mut World, step: &Step) -> Verdict {
     lose_disk(world, step.machine, world.record.images[step.machine].clone()).await?;
     offline(world, step).await?;
@@ -95,14 +95,15 @@ pub async fn put_back(world: &mut World, step: &Step) -> Verdict {
     Ok(())
 }
 
-/// Leaves the machine nothing but its identity.
+/// Erases everything on the machine except its identity.
 pub async fn wipe(world: &mut World, step: &Step) -> Verdict {
     lose_disk(world, step.machine, MachineImage::default()).await?;
     world.machines.start(step.machine).await;
     Ok(())
 }
 
-/// Replaces a disk as soon as that should lose nothing: at once if its machine says "safe", and else after `heal`.
+/// Replaces a machine's disk at a moment when that should lose no data: immediately if the machine reports "safe", and
+/// otherwise after all faults have been healed.
 async fn lose_disk(world: &mut World, machine: Machine, image: MachineImage) -> Verdict {
     if !(world.machines.is_running(machine) && world.machines.client(machine).is_safe().await) {
         reunite(world).await;
@@ -113,7 +114,8 @@ async fn lose_disk(world: &mut World, machine: Machine, image: MachineImage) -> 
     Ok(())
 }
 
-/// Wipes all other machines at once. Nothing is owed any more, but what is written from now on must be whole.
+/// Wipes all other machines at once. Earlier data is no longer required to survive, but versions written from now on
+/// must be complete.
 pub async fn lose_others(world: &mut World, step: &Step) -> Verdict {
     let others = (0..LABELS.len()).filter(|other| *other != step.machine);
     for other in others.clone() {
@@ -132,14 +134,14 @@ pub async fn wait_repair(world: &mut World, _: &Step) -> Verdict {
     Ok(())
 }
 
-/// Waits until what nothing refers to is freed, even if a machine is away.
+/// Waits long enough for unreferenced chunks to be freed, even if a machine is offline.
 pub async fn wait_grace(world: &mut World, _: &Step) -> Verdict {
     world.wait(GRACE * (GC_WAIT_GRACES + 3)).await;
     Ok(())
 }
 
 pub async fn wait_trash(world: &mut World, step: &Step) -> Verdict {
-    // The trash waits for absent machines too.
+    // Emptying the trash also waits for offline machines, so allow time for that.
     world.wait(TRASH_PERIOD + GRACE * GC_WAIT_GRACES).await;
     wait_grace(world, step).await
 }
@@ -149,13 +151,13 @@ pub async fn wait_day(world: &mut World, step: &Step) -> Verdict {
     wait_grace(world, step).await
 }
 
-/// Ends all faults, and checks every law on the step's machine.
+/// Ends all faults, and checks every invariant on the step's machine.
 pub async fn heal(world: &mut World, step: &Step) -> Verdict {
     reunite(world).await;
     invariants::after_healing(world, step.machine).await
 }
 
-/// Ends all faults, and waits for the longest pause between two tries of a failed write.
+/// Ends all faults, and waits for the longest retry interval of a failed write.
 pub async fn reunite(world: &mut World) {
     world.machines.set_link(NEAR);
     for machine in 0..LABELS.len() {

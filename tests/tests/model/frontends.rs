@@ -1,4 +1,5 @@
-//! The operations: each says what it intends, and then does that through one front.
+//! The model test's operations. Each declares its intended change to the model, and then makes that change through one
+//! frontend.
 
 use std::{fs, io::Cursor, path::Path, time::Duration};
 
@@ -40,7 +41,8 @@ use crate::{
 const PATIENCE: Duration = Duration::from_secs(100);
 
 impl World {
-    /// Runs an operation at the step's pace, records it, and checks the laws that hold at once.
+    /// Runs an operation at the step's pace, records it in the model, and checks the invariants that must hold
+    /// immediately.
     async fn attempt(&mut self, step: &Step, intent: Intent, call: impl Future<Output = Answer>) -> Verdict<Ending> {
         let (machine, name) = (step.machine, step.name);
         let has_quorum = self.machines.quorum().contains(&machine);
@@ -75,15 +77,17 @@ impl World {
         self.record.name(step.name).files.is_some()
     }
 
-    /// A repeated `rm` does not move on from a machine's own part of the trash to a namesake.
+    /// Returns whether the step's machine can remove the name. It cannot if it already has versions of that name in the
+    /// trash, because a repeated `rm` selects those rather than a newer folder with the same name.
     fn is_removable(&mut self, step: &Step) -> bool {
         self.exists(step) && !self.record.name(step.name).has_part_of_trash.contains(&step.machine)
     }
 
-    /// Returns the step's path if the name has it, and else another one that it has.
+    /// Returns the step's path if it exists in the name, and otherwise some other path that does.
     fn existing_path(&mut self, step: &Step) -> Option<String> {
         let files = self.record.name(step.name).files.as_ref()?;
-        // A restored version may have the lock file of a `look`, and changing that claims nothing.
+        // A restored version may contain the lock file of a `look` step. It is skipped, because changing a lock file
+        // does not claim the name.
         let other = files.iter().find(|(path, _)| !path.starts_with(".~lock"));
         files.get_key_value(step.path).or(other).map(|(path, _)| path.clone())
     }
@@ -98,7 +102,7 @@ impl World {
         !is_listed || client.library.get(step.name, folder).await.is_ok()
     }
 
-    /// Writes a new content to the step's path in `folder`. A watcher sees all of it or nothing.
+    /// Writes new content to the step's path in `folder`. The write is atomic, so a watcher never sees a partial file.
     fn write(&mut self, step: &Step, folder: &Path) -> String {
         let (content, path) = (self.record.new_content(), folder.join(step.path));
         let draft = self.machines.home(step.machine, "draft");
@@ -127,7 +131,7 @@ fn read_folder(folder: &Path) -> Tree {
     files_below(folder).iter().map(|path| (inside(path), fs::read_to_string(path).expect("a file"))).collect()
 }
 
-/// Marks the failure of a request that follows one which may have changed something.
+/// Marks a failure as undecided, because an earlier request of the same operation may already have changed something.
 fn undecided(failure: Failure) -> Failure {
     Failure { is_refusal: false, ..failure }
 }
@@ -136,7 +140,7 @@ pub async fn add_path(client: &Client, path: &Path, options: Value) -> Answer {
     client.command::<AddRequest>(json!({ "path": path, "shown": "it", "options": options })).await.map(drop)
 }
 
-/// `get`, a change of one file, and `add --name`.
+/// Runs `get`, changes one file, and runs `add --name`.
 pub async fn add(world: &mut World, step: &Step) -> Verdict {
     let options = json!({ "name": step.name });
     add_changed(world, step, async |client, folder| add_path(client, folder, options).await).await.map(drop)
@@ -190,7 +194,8 @@ pub async fn add_unnamed(world: &mut World, step: &Step) -> Verdict {
     Ok(())
 }
 
-/// Adds a stream without a name. In its middle the machine is offline until the others have freed the first half.
+/// Adds a stream without a name. Halfway through, the machine goes offline until the other machines have freed the
+/// first half.
 pub async fn add_slowly(world: &mut World, step: &Step) -> Verdict {
     let (client, word) = (world.client(step), world.record.new_content());
     let content: String = (0..1000).map(|number| format!("{word}-{number} ")).collect();
@@ -220,7 +225,7 @@ pub async fn add_into(world: &mut World, step: &Step) -> Verdict {
     world.attempt(step, intent, add_path(&client, &file, json!({ "into": into.parent() }))).await.map(drop)
 }
 
-/// Makes the name and a folder in it. The record has only files, so it notes no more than the name.
+/// Creates the name and a folder in it. The model tracks only files, so it records only that the name exists.
 pub async fn mkdir(world: &mut World, step: &Step) -> Verdict {
     let client = world.client(step);
     let request =
@@ -275,14 +280,15 @@ pub async fn library_remove(world: &mut World, step: &Step) -> Verdict {
     world.attempt(step, intent, async { Ok(client.library.remove(step.name).await.map(drop)?) }).await.map(drop)
 }
 
-/// Takes a removed name out of the trash, or brings the version before the current one back.
+/// Restores a removed name from the trash or, if the name exists, restores its previous version.
 pub async fn restore(world: &mut World, step: &Step) -> Verdict {
     let (client, record) = (world.client(step), world.record.name(step.name));
     let (reference, tree) = if record.files.is_none() {
         let Some((tree, _)) = record.trashed.clone().filter(|(_, until)| Instant::now() < *until) else {
             return Ok(());
         };
-        // A name that a drive has emptied just before its removal comes back with its files.
+        // If a drive emptied the name just before its removal, the name is restored with its earlier files, so the tree
+        // is unknown.
         if tree.is_empty() {
             record.dispute();
         }
@@ -294,13 +300,13 @@ pub async fn restore(world: &mut World, step: &Step) -> Verdict {
         let Ok(tree) = client.tree(&reference).await else { return Ok(()) };
         (reference, tree)
     };
-    // The old version has the policy of its time.
+    // Restoring a version also restores the settings that the name had at that time.
     record.has_policy = false;
     let call = async { client.command::<RestoreRequest>(json!({ "reference": reference })).await.map(drop) };
     world.attempt(step, whole(Way::Replace, tree), call).await.map(drop)
 }
 
-/// Brings a file of the version before the current one back.
+/// Restores one file from the previous version.
 pub async fn restore_path(world: &mut World, step: &Step) -> Verdict {
     let client = world.client(step);
     let versions = client.history(step.name).await.unwrap_or_default();
@@ -313,7 +319,8 @@ pub async fn restore_path(world: &mut World, step: &Step) -> Verdict {
     world.attempt(step, change(Way::Edit, [(step.path, Some(&content))], is_valid), call).await.map(drop)
 }
 
-/// Forgets all but the heads. The laws then promise no earlier file, and every current one as before.
+/// Runs `forget` on all versions except the heads. Earlier files need no longer be restorable, but all current files
+/// must remain.
 pub async fn forget(world: &mut World, step: &Step) -> Verdict {
     let (client, request) = (world.client(step), json!({ "reference": step.name, "before": i64::MAX }));
     let _may_be_unknown = world.at_pace(step, client.command::<ForgetRequest>(request)).await;
@@ -327,14 +334,16 @@ pub async fn release(world: &mut World, step: &Step) -> Verdict {
     world.attempt(step, intent, call).await.map(drop)
 }
 
-/// Uploads a file under a new file name, because the dashboard numbers one that is taken.
+/// Uploads a file through the dashboard. The file name is new, because the dashboard would append a number to a name
+/// that is taken.
 pub async fn upload(world: &mut World, step: &Step) -> Verdict {
     let (client, content) = (world.client(step), world.record.new_content());
     let intent = change(Way::Edit, [(&content, Some(&content))], world.exists(step));
     world.attempt(step, intent, upload_file(&client, step.name, &content)).await.map(drop)
 }
 
-/// Uploads a file that is named after its content. That also chooses the route.
+/// Uploads a file that is named after its content. The content's hash selects between an archive upload and a resumable
+/// upload.
 pub async fn upload_file(client: &Client, name: &str, content: &str) -> Answer<()> {
     if Sha256::digest(content)[0].is_multiple_of(2) {
         return upload_archive(client, name, content).await;
@@ -359,7 +368,7 @@ async fn upload_archive(client: &Client, name: &str, content: &str) -> Answer<()
 
 pub async fn drive_put(world: &mut World, step: &Step) -> Verdict {
     let (client, content) = (world.client(step), world.record.new_content());
-    // Every other machine is written through the address for Nextcloud's clients, by a device of its own.
+    // Odd-numbered machines are written through the URL for Nextcloud clients, with a device's own login.
     let device = (step.machine % 2 == 1).then(|| client.new_device(&[], false).1);
     let login = device.as_deref().map_or(Login::Drive, Login::App);
     let top = if device.is_some() { "remote.php/webdav" } else { "dav" };
@@ -414,7 +423,7 @@ pub async fn mount_delete(world: &mut World, step: &Step) -> Verdict {
     world.attempt(step, change(Way::Drive, [(&path, None)], true), call).await.map(drop)
 }
 
-/// Changes a file of the machine's synced folder and runs `sync`. The folder begins as a copy of the name.
+/// Changes a file in the machine's one-way folder, and runs `sync`. The folder starts as a copy of the name.
 pub async fn sync(world: &mut World, step: &Step) -> Verdict {
     let folder = world.machines.home(step.machine, step.name);
     let is_new = !world.record.name(step.name).syncing.contains(&step.machine);
@@ -423,24 +432,24 @@ pub async fn sync(world: &mut World, step: &Step) -> Verdict {
     }
     world.write(step, &folder);
     if is_new {
-        // A first `sync` is like an add.
+        // Like an add, a first `sync` may replace the machine's own earlier files.
         world.record.recall_own(step.machine, step.name);
     }
     world.record.name(step.name).syncing.insert(step.machine);
     let ending = run_sync(world, step, false).await?;
     if is_new && ending == Ending::Refused && world.machines.is_running(step.machine) {
-        // The daemon may keep the folder and try again.
+        // Stop the sync, because the daemon may otherwise keep the folder and retry.
         let _unknown = world.client(step).command::<SyncStopRequest>(json!({ "path": folder })).await;
         world.record.name(step.name).syncing.remove(&step.machine);
     } else if ending == Ending::Refused {
-        // The watcher reports the change again.
+        // The watcher will report the change again, so the refused change may still take effect.
         let intent = whole(Way::Sync, read_folder(&folder));
         world.record.apply(step.machine, step.name, &intent, Ending::Undecided, false);
     }
     Ok(())
 }
 
-/// Deletes a file of the synced folder, but never the last, which would wait for a confirmation.
+/// Deletes a file in the one-way folder. It never deletes the last file, because that would need a confirmation.
 pub async fn sync_delete(world: &mut World, step: &Step) -> Verdict {
     let folder = world.machines.home(step.machine, step.name);
     let files = files_below(&folder);
@@ -462,7 +471,8 @@ async fn run_sync(world: &mut World, step: &Step, confirm: bool) -> Verdict<Endi
     let (client, folder) = (world.client(step), world.machines.home(step.machine, step.name));
     let request = json!({ "path": folder, "options": {}, "confirm": confirm, "replace": false });
     let (tree, mut state) = (read_folder(&folder), None);
-    // A report that arrived after the scan would leave the folder in the state `Saving`.
+    // Deliver pending watcher events first. An event that arrived after the scan would leave the folder in the state
+    // `Saving`.
     flush_watches();
     let call = async {
         let line = client.command::<SyncStartRequest>(request).await?.remove(0);
@@ -489,7 +499,7 @@ pub async fn sync_stop(world: &mut World, step: &Step) -> Verdict {
     Ok(())
 }
 
-/// Returns the path of a restic file in the requests, and in the repository.
+/// Returns the path of a restic file in REST requests, and its path in the stored repository.
 fn restic_paths(kind: &str, content: &str) -> (String, String) {
     let id: String = Sha256::digest(content).iter().map(|byte| format!("{byte:02x}")).collect();
     let stored = if kind == "data" { format!("data/{}/{id}", &id[..2]) } else { format!("{kind}/{id}") };
@@ -509,7 +519,7 @@ async fn with_lock(client: &Client, step: &Step, lock: &str, work: impl Future<O
     answer
 }
 
-/// `restic backup`, after `restic init` if there is no repository.
+/// Simulates `restic backup`, preceded by `restic init` if there is no repository.
 pub async fn restic_backup(world: &mut World, step: &Step) -> Verdict {
     let (client, lock) = (world.client(step), world.record.new_content());
     let files = ["data", "index", "snapshots"].map(|kind| (kind, world.record.new_content()));
@@ -541,7 +551,8 @@ pub async fn restic_forget(world: &mut World, step: &Step) -> Verdict {
     let (client, lock) = (world.client(step), world.record.new_content());
     let mut paths = world.record.name(step.name).files.iter().flat_map(Tree::keys);
     let Some(path) = paths.find(|path| path.starts_with("snapshots/")).cloned() else { return Ok(()) };
-    // Deleting what a machine does not have succeeds too.
+    // Skip the step if the machine does not have the snapshot, because the deletion would then succeed without any
+    // effect.
     if restic(&client, step, "GET", &path, "").await.is_err() {
         return Ok(());
     }
@@ -549,7 +560,7 @@ pub async fn restic_forget(world: &mut World, step: &Step) -> Verdict {
     world.attempt(step, change(Way::Restic, [(&path, None)], true), call).await.map(drop)
 }
 
-/// `restic snapshots`.
+/// Simulates `restic snapshots`.
 pub async fn restic_look(world: &mut World, step: &Step) -> Verdict {
     let (client, lock) = (world.client(step), world.record.new_content());
     let before = client.history(step.name).await.unwrap_or_default();
@@ -558,7 +569,7 @@ pub async fn restic_look(world: &mut World, step: &Step) -> Verdict {
     invariants::reading_makes_no_version(world, step, &before).await
 }
 
-/// Tries the passwords of restic and the drive, and logins with limits, where they do not belong.
+/// Checks that the restic password, the drive password and limited logins are refused outside their scope.
 pub async fn wrong_password(world: &mut World, step: &Step) -> Verdict {
     let (client, name) = (world.client(step), step.name);
     let (phone, app) = client.new_device(&["elsewhere"], false);

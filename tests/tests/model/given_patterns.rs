@@ -1,4 +1,5 @@
-//! The surprises that meet a folder which leaves out the file `key`. Each is for both kinds of folder.
+//! Model test steps that check that a file excluded from a synced folder, `key`, is never uploaded by accident. Each
+//! step covers both one-way and two-way folders.
 
 use std::{fs, time::Duration};
 
@@ -18,7 +19,8 @@ use super::{
 use crate::machines::NEAR;
 
 const EXCLUDED_STAYS_EXCLUDED: &str = "law 24, what was left out stays out";
-/// A first sync takes several round trips, and so outlasts one.
+/// A link latency that is also used as a timeout. A first sync takes several round trips, so it is still running after
+/// this time.
 const LATENCY: Duration = Duration::from_millis(300);
 
 async fn private_folder(world: &mut World, step: &Step) -> OwnFolder {
@@ -28,7 +30,7 @@ async fn private_folder(world: &mut World, step: &Step) -> OwnFolder {
     own
 }
 
-/// Syncs the folder without repeating its pattern, and stops it.
+/// Syncs the folder without repeating its exclude pattern, stops it, and checks that `file` was not uploaded.
 async fn plain_sync_leaves_out(own: &OwnFolder, file: &str, two_way: bool) -> Verdict {
     own.sync(json!({}), two_way).await.unwrap();
     own.stop().await;
@@ -38,7 +40,7 @@ async fn plain_sync_leaves_out(own: &OwnFolder, file: &str, two_way: bool) -> Ve
     Ok(())
 }
 
-/// The folder is stopped, moved, and synced at its new place after a restart.
+/// Stops the folder, moves it, and syncs it at its new path after a restart.
 pub async fn folder_moves_on_its_disk(world: &mut World, step: &Step) -> Verdict {
     for two_way in [false, true] {
         let own = private_folder(world, step).await;
@@ -54,7 +56,8 @@ pub async fn folder_moves_on_its_disk(world: &mut World, step: &Step) -> Verdict
     Ok(())
 }
 
-/// During the first upload the folder is stopped, or gets other patterns, whose question is never answered.
+/// Interrupts the first upload, either by stopping the folder or by giving it new patterns whose confirmation prompt is
+/// never answered.
 pub async fn first_upload_is_interrupted(world: &mut World, step: &Step) -> Verdict {
     for (two_way, stops) in [(false, false), (false, true), (true, false), (true, true)] {
         let own = private_folder(world, step).await;
@@ -76,7 +79,7 @@ pub async fn first_upload_is_interrupted(world: &mut World, step: &Step) -> Verd
     Ok(())
 }
 
-/// The first sync fails, because a file is in the folder's place.
+/// Makes the first sync fail, by putting a file at the folder's path.
 pub async fn first_sync_fails(world: &mut World, step: &Step) -> Verdict {
     for two_way in [false, true] {
         let own = private_folder(world, step).await;
@@ -89,7 +92,8 @@ pub async fn first_sync_fails(world: &mut World, step: &Step) -> Verdict {
     Ok(())
 }
 
-/// The folder becomes a work tree, and git stashes the file for a moment. The stash's tree may then be unreadable.
+/// Turns the folder into a git work tree, and briefly stashes the excluded file. The stash's tree object may then be
+/// unreadable.
 pub async fn git_stashes_the_file(world: &mut World, step: &Step) -> Verdict {
     const SCRIPT: &str = "git init -q; git config user.name a; git config user.email a@example.org
         git add text; git commit -qm one; git stash -uq -- key; tree=$(git rev-parse stash^3: | sed 's|..|&/|')
@@ -104,7 +108,7 @@ pub async fn git_stashes_the_file(world: &mut World, step: &Step) -> Verdict {
     Ok(())
 }
 
-/// Editors and rsync copy the file to names of their own, and a desktop to its trash.
+/// Copies the excluded file to the temporary names that editors and rsync use, and to a desktop's trash.
 pub async fn programs_copy_the_file(world: &mut World, step: &Step) -> Verdict {
     for two_way in [false, true] {
         let own = private_folder(world, step).await;
@@ -117,7 +121,7 @@ pub async fn programs_copy_the_file(world: &mut World, step: &Step) -> Verdict {
     Ok(())
 }
 
-/// A restore replaces the pattern file with an older one.
+/// Replaces the pattern file with an older version of it, by a restore.
 pub async fn pattern_file_is_set_back(world: &mut World, step: &Step) -> Verdict {
     for two_way in [false, true] {
         let own = private_folder(world, step).await;

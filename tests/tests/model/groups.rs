@@ -1,4 +1,5 @@
-//! A repository, a bare one and a database in a two-way folder. Each has two files that are always written together.
+//! Model test steps for files that must be synced as a group: a git repository, a bare repository and a database in a
+//! two-way folder. Each is simulated by two files that are always written together.
 
 use std::{fs, path::Path};
 
@@ -42,7 +43,7 @@ pub async fn write_database(world: &mut World, step: &Step) -> Verdict {
     write_both(world, step, "group.db", "group.db-wal").await
 }
 
-/// Checks that each file of a group has the content of its partner, in conflict copies too.
+/// Checks that the two files of each group have the same content, including in conflict copies.
 pub fn are_whole(tree: &Tree) -> Verdict {
     let partners = [("/HEAD", "/refs/main"), ("/refs/main", "/HEAD"), (".db", ".db-wal"), (".db-wal", ".db")];
     for (path, content) in tree.iter().filter(|(path, _)| path.starts_with(PREFIX)) {

@@ -1,5 +1,5 @@
-//! Patterns that change, arrive, vanish and lose their path in a two-way folder. No user ever agrees to send what they
-//! have hidden.
+//! Model test steps in which the exclude patterns of a two-way folder are edited, received, deleted, or stop matching
+//! after a rename. The simulated users never agree to upload an excluded file, so none may leave its machine.
 
 use std::{fs, path::Path};
 
@@ -23,7 +23,7 @@ use crate::machines::LABELS;
 const IGNORED_FILES_STAY: &str = "two-way, an ignored file stays on its machine";
 const PATTERNS: &str = ".p2pignore";
 const PRIVATE: &str = "private-";
-/// A directory with a private file, whose pattern names it.
+/// The name prefix of a directory that holds a private file, and that appears in the file's exclude pattern.
 const SHELF: &str = "shelf-";
 
 pub fn is_pattern_or_private(path: &Path) -> bool {
@@ -31,7 +31,8 @@ pub fn is_pattern_or_private(path: &Path) -> bool {
     name.starts_with(PATTERNS) || name.starts_with(SHELF) || name.contains(PRIVATE)
 }
 
-/// Runs `change` on the text of the pattern file. The folder is paused, so that no other text arrives meanwhile.
+/// Applies `change` to the text of the pattern file. The folder is paused meanwhile, so that no other machine's version
+/// of the file arrives.
 async fn edit_patterns(world: &mut World, step: &Step, change: impl FnOnce(String) -> String) -> Verdict {
     let edit = |_: &mut World, folder: &Path| {
         let text = change(fs::read_to_string(folder.join(PATTERNS)).unwrap_or_default());
@@ -40,7 +41,8 @@ async fn edit_patterns(world: &mut World, step: &Step, change: impl FnOnce(Strin
     while_paused(world, step, edit).await
 }
 
-/// Scans the folder, and returns whether that has succeeded. No folder can hold a pattern that it has never seen.
+/// Scans the folder, and returns whether the scan succeeded. The daemon can only remember patterns that it has read in
+/// a scan.
 async fn has_read_patterns(world: &World, step: &Step) -> bool {
     if !world.machines.is_running(user(step)) {
         return false;
@@ -58,7 +60,8 @@ async fn has_read_patterns(world: &World, step: &Step) -> bool {
     })
 }
 
-/// Adds a file with its pattern, and an editor's swap file. Every other one is on a shelf, which is then renamed.
+/// Adds a private file, an editor's swap file for it, and a pattern that excludes it. Every second such file is put in
+/// a `SHELF` directory, which is then renamed.
 pub async fn add_private_file(world: &mut World, step: &Step) -> Verdict {
     let number = world.record.next_number();
     let own = format!("{}-{number}", LABELS[user(step)]);
@@ -88,7 +91,8 @@ pub async fn drop_patterns_of_others(world: &mut World, step: &Step) -> Verdict 
     edit_patterns(world, step, |text| text.split_inclusive('\n').filter(is_own).collect()).await
 }
 
-/// The NAS removes it from the name. On a machine with the folder it vanishes from the disk, as with `git stash -u`.
+/// Removes the pattern file. The NAS removes it from the stored name. A machine that syncs the folder deletes it from
+/// disk, as `git stash -u` would.
 pub async fn remove_pattern_file(world: &mut World, step: &Step) -> Verdict {
     if step.machine == user(step) && has_read_patterns(world, step).await {
         return while_paused(world, step, |_, folder| drop(fs::remove_file(folder.join(PATTERNS)))).await;
@@ -99,7 +103,7 @@ pub async fn remove_pattern_file(world: &mut World, step: &Step) -> Verdict {
     Ok(())
 }
 
-/// Deletes `.p2p-sync`, as `git clean -x` does, and starts over as the folder then advises.
+/// Deletes `.p2p-sync`, as `git clean -x` does, and sets up the sync again as the daemon then advises.
 pub async fn remove_record(world: &mut World, step: &Step) -> Verdict {
     if has_read_patterns(world, step).await {
         let path = world.machines.home(user(step), NAME);
@@ -114,7 +118,8 @@ pub async fn remove_record(world: &mut World, step: &Step) -> Verdict {
     Ok(())
 }
 
-/// Checks that the private files are on their disks alone. Without them, the folders must end their questions.
+/// Checks that the private files are still on their own disks and are not in the stored name. It then deletes them,
+/// after which the folders must stop asking about them.
 pub async fn check_and_delete(world: &World) -> Verdict {
     let stored = world.machines.client(0).tree(NAME).await;
     let is_clean = stored.as_ref().is_ok_and(|tree| tree.keys().all(|path| !path.contains(PRIVATE)));

@@ -1,4 +1,5 @@
-//! The checks of the laws in `docs/dev/file-system.md`. A violation carries the name of its check.
+//! Checks the invariants in `docs/dev/file-system.md` against the model. Each violation names the invariant that it
+//! breaks.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -31,7 +32,7 @@ use crate::{
     machines::{GRACE, LABELS, Machine, TRASH_PERIOD},
 };
 
-/// A broken law, and what showed it.
+/// A violated invariant, and the evidence for it.
 pub struct Violation {
     pub invariant: &'static str,
     pub detail: String,
@@ -76,19 +77,21 @@ pub fn version_reference(version: &VersionLine) -> String {
     format!("{}/{}@{}", version.publisher, version.name, version.version)
 }
 
-/// Like [`version_reference`], but returns the CID if a restored machine has used the number twice in the `history`.
+/// Like [`version_reference`], but returns the CID if the version number is ambiguous in `history`, as when a restored
+/// machine has reused it.
 pub fn reference_in(history: &[VersionLine], version: &VersionLine) -> String {
     let numbered = version_reference(version);
     let is_ambiguous = history.iter().any(|other| version_reference(other) == numbered && other.cid != version.cid);
     if is_ambiguous { version.cid.clone() } else { numbered }
 }
 
-/// Returns whether the machine knows the name as the record does, and reaches all its content.
+/// Returns whether the machine is known to have all of the name's changes, and can reach all of its content.
 fn is_calm(world: &World, machine: Machine, name: &str) -> bool {
     world.record.is_certain(machine, name) && world.machines.quorum().contains(&machine)
 }
 
-/// Laws 1 and 8: a claim refuses the other ways in, and nothing else refuses a valid change in a healthy network.
+/// Checks an operation's result. A claimed name must refuse other writers, and in a healthy network nothing else may
+/// refuse a valid change.
 pub fn on_answer(world: &mut World, step: &Step, intent: &Intent, answer: &Answer) -> Verdict {
     if !world.record.is_certain(step.machine, step.name) {
         return Ok(());
@@ -98,7 +101,8 @@ pub fn on_answer(world: &mut World, step: &Step, intent: &Intent, answer: &Answe
     match record.admits(step.machine, intent.way) {
         Some(false) => require!(A_CLAIM_BINDS, answer.is_err(), "`{step}` passes the claim {:?}", record.claim),
         Some(true) if is_calm && intent.is_valid && record.undecided.is_empty() => {
-            // After such a `restore`, an edit would store plain text in an encrypted name.
+            // After a `restore` of a version from before encryption was enabled, an edit may be refused, because it
+            // would store plain text in an encrypted name.
             let is_unsealed = answer.as_ref().is_err_and(|why| why.message.contains("before encryption was enabled"));
             require!(ONE_WAY_IN, answer.is_ok() || is_unsealed && !record.has_policy, "`{step}` fails: {answer:?}");
         }
@@ -117,17 +121,17 @@ pub async fn on_acknowledgement(world: &World, step: &Step, intent: &Intent) -> 
         return Ok(());
     };
     let file = format!("{}/{path}", step.name);
-    // This comes first, because a reader may publish the write.
+    // This check comes first, because the reads of the next check may cause the write to be published.
     safe_is_true(world, step.machine, &file, content.as_deref()).await?;
     one_way_out(world, step, &file, content.as_deref()).await
 }
 
-/// Law 11: if a machine says "safe", another one has its last write.
+/// Checks that if a machine reports "safe", another machine has its last write.
 async fn safe_is_true(world: &World, machine: Machine, file: &str, content: Option<&str>) -> Verdict {
     if !world.machines.client(machine).is_safe().await {
         return Ok(());
     }
-    // That is time for gossip, but not for a journal's timer.
+    // This is long enough for gossip to arrive, but too short for the journal's timer to publish the write.
     sleep(Duration::from_millis(100)).await;
     let mut is_elsewhere = false;
     for other in (0..LABELS.len()).filter(|other| *other != machine && world.machines.is_running(*other)) {
@@ -137,7 +141,8 @@ async fn safe_is_true(world: &World, machine: Machine, file: &str, content: Opti
     Ok(())
 }
 
-/// Law 2: every reader of a machine sees its acknowledged write. Out of reach it may fail, but not say "not found".
+/// Checks that every frontend of a machine sees a write that the machine has acknowledged. A read may fail if the
+/// machine is cut off, but it must not report "not found".
 async fn one_way_out(world: &World, step: &Step, file: &str, content: Option<&str>) -> Verdict {
     let may_fail = !is_calm(world, step.machine, step.name);
     for (reader, answer) in world.machines.client(step.machine).read_everywhere(file).await {
@@ -158,7 +163,8 @@ async fn one_way_out(world: &World, step: &Step, file: &str, content: Option<&st
     Ok(())
 }
 
-/// Laws 5 and 8: a folder that is up to date can be read from the store, and a confirmation brings it up to date.
+/// Checks that a synced folder that reports "up to date" can be read from the store, and that a confirmed sync brings
+/// it up to date.
 pub async fn on_sync(world: &World, step: &Step, folder: &Tree, state: SyncState, is_confirmed: bool) -> Verdict {
     if world.machines.quorum().len() < LABELS.len() {
         return Ok(());
@@ -176,7 +182,7 @@ pub async fn on_sync(world: &World, step: &Step, folder: &Tree, state: SyncState
     Ok(())
 }
 
-/// Law 4: reading and restic's locks make no version.
+/// Checks that neither reads nor restic's lock files create a version.
 pub async fn reading_makes_no_version(world: &mut World, step: &Step, before: &[VersionLine]) -> Verdict {
     if step.pace == Pace::Settled && world.record.is_quiet(step.name) {
         let after = world.machines.client(step.machine).history(step.name).await.unwrap_or_default();
@@ -186,13 +192,14 @@ pub async fn reading_makes_no_version(world: &mut World, step: &Step, before: &[
     Ok(())
 }
 
-/// Laws 9 and 19.
+/// Checks that a request was refused, because its password belongs to another frontend or its login does not cover that
+/// resource.
 pub fn a_password_opens_one_frontend(request: &str, answer: &Answer<String>) -> Verdict {
     require!(A_PASSWORD_OPENS_ONE_FRONTEND, answer.is_err(), "another front's password opens {request}");
     Ok(())
 }
 
-/// Checks the step's name on the next machine.
+/// Checks the step's name by reading it on the machine after the step's machine.
 pub async fn after_step(world: &World, step: &Step) -> Verdict {
     let machine = (step.machine + 1) % LABELS.len();
     match world.record.names.get(step.name) {
@@ -203,7 +210,7 @@ pub async fn after_step(world: &World, step: &Step) -> Verdict {
     }
 }
 
-/// Laws 3 and 4: a name that is not disputed has exactly the acknowledged changes.
+/// Checks that a name that is not disputed contains exactly the acknowledged changes.
 async fn a_write_is_a_change(client: &Client, name: &str, record: &NameRecord) -> Verdict {
     let is_listed = client.ls().await.iter().any(|line| line.name == name);
     require!(A_WRITE_IS_A_CHANGE, is_listed == record.files.is_some(), "{name} is listed: {is_listed}");
@@ -225,7 +232,7 @@ pub fn heads(listed: &[CatalogueLine], name: &str) -> Vec<String> {
     lines.flat_map(of_line).collect()
 }
 
-/// Checks everything through one machine, when all have been connected and healthy for a while.
+/// Checks all invariants through one machine. All machines must have been connected and healthy for a while.
 pub async fn after_healing(world: &mut World, machine: Machine) -> Verdict {
     if world.record.has_lost_copies {
         return Ok(());
@@ -258,7 +265,8 @@ pub async fn after_healing(world: &mut World, machine: Machine) -> Verdict {
     Ok(())
 }
 
-/// Laws 2, 3, 4 and 10: all machines list the same, report conflicts and no loss, and want no further copies.
+/// Checks that all machines list the same versions, report their conflicts, report no loss, and have no copies left to
+/// make.
 async fn machines_agree(world: &World, listed: &[CatalogueLine]) -> Verdict {
     let roots = |lines: &[CatalogueLine]| -> BTreeSet<_> {
         lines.iter().map(|line| (line.name.clone(), line.version, line.cid.clone())).collect()
@@ -282,7 +290,8 @@ async fn machines_agree(world: &World, listed: &[CatalogueLine]) -> Verdict {
     Ok(())
 }
 
-/// Law 3: every acknowledged file that no writer knowingly replaced is in a head of the name, or in "NAME unsaved".
+/// Checks that every acknowledged file that no writer knowingly replaced is in a head of the name, or in "NAME
+/// unsaved".
 async fn acknowledged_is_kept(
     client: &Client,
     listed: &[CatalogueLine],
@@ -303,7 +312,8 @@ async fn acknowledged_is_kept(
     Ok(())
 }
 
-/// Laws 5, 6 and 7: every version in the history and the trash can be read, and they have what is to be retained.
+/// Checks that every version in the history and the trash can be read, and that together they contain all files that
+/// must be retained.
 async fn can_be_had_back(
     client: &Client,
     listed: &[CatalogueLine],
@@ -318,12 +328,13 @@ async fn can_be_had_back(
     for (history, is_trashed) in current.map(|line| (format!("{}/{}", line.publisher, line.name), false)).chain(trashed)
     {
         let versions = readable(CAN_BE_HAD_BACK, &format!("the history of {history}"), client.history(&history).await)?;
-        // A CID that another name has too may stand for that history, and not for the one in the trash.
+        // If another name has the same CID, `history` may have returned that name's history instead of the history in
+        // the trash.
         is_all_read &= !is_trashed || versions.iter().any(|version| version.removed && version.name.starts_with(name));
         for version in versions.iter().filter(|version| !version.removed) {
             let reference = match version.kind {
                 EntryKind::Encrypted if is_trashed => {
-                    // It has neither a name nor a key by which it could be read.
+                    // An encrypted version in the trash has neither a name nor a key by which it could be read.
                     is_all_read = false;
                     continue;
                 }
@@ -334,7 +345,7 @@ async fn can_be_had_back(
             contents.extend(readable(VERSIONS_ARE_WHOLE, &version_reference(version), tree)?.into_values());
         }
     }
-    // Law 15: a deleted file may outlast its versions.
+    // A deleted file stays in the trash for the trash period, even if all versions that contained it have been pruned.
     for line in listed.iter().filter(|line| line.name.starts_with(name)) {
         let request = json!({ "reference": format!("{}/{}", line.publisher, line.name) });
         for deleted in readable(CAN_BE_HAD_BACK, "the trash", client.command::<LsRemovedInsideRequest>(request).await)?
@@ -356,7 +367,7 @@ async fn can_be_had_back(
     Ok(())
 }
 
-/// Law 6: a name stays encrypted and keeps its number of copies, whichever machine wrote it last.
+/// Checks that a name stays encrypted and keeps its number of copies, whichever machine wrote it last.
 async fn policy_belongs_to_the_name(client: &Client, listed: &[CatalogueLine], name: &str) -> Verdict {
     let is_encrypted = listed.iter().any(|line| line.name == name && line.kind == EntryKind::Encrypted);
     require!(POLICY_BELONGS_TO_THE_NAME, is_encrypted, "{name} is no longer encrypted");
@@ -371,11 +382,12 @@ async fn policy_belongs_to_the_name(client: &Client, listed: &[CatalogueLine], n
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum FinalRemoval {
     ThroughTrash,
-    /// With `rm --now`. Waiting for the trash would cost a short trace as much as all its steps.
+    /// Removes them with `rm --now`. For a short trace, waiting for the trash to expire would take as long as all its
+    /// steps.
     Immediate,
 }
 
-/// Waits until no machine has a chunk, but no longer than the trash and garbage collection need.
+/// Waits until no machine has any chunks, or until emptying the trash and garbage collection should have finished.
 async fn wait_for_empty_disks(world: &World) {
     let deadline = Instant::now() + TRASH_PERIOD + GRACE * 6;
     let has_chunks = |machine| world.machines.store(machine).usage().chunks > 0;
@@ -385,12 +397,12 @@ async fn wait_for_empty_disks(world: &World) {
     }
 }
 
-/// Checks that `sync --verify` finds nothing unexplained in any synced folder, whatever state that is in.
+/// Checks that `sync --verify` finds no unexplained difference in any synced folder, whatever the folder's state.
 async fn folders_verify(world: &World) -> Verdict {
     for machine in world.machines.all().filter(|machine| world.machines.is_running(*machine)) {
         let client = world.machines.client(machine);
         for folder in client.library.folders().list() {
-            // A folder that is missing, or whose version is out of reach, cannot be compared.
+            // A folder that is missing, or whose version is unreachable, cannot be compared.
             if let Ok(reports) = client.command::<SyncVerifyRequest>(json!({ "path": folder.path })).await {
                 require!(DISK_EQUALS_STORE, reports[0].unexplained.is_empty(), "{reports:#?}");
             }
@@ -399,8 +411,8 @@ async fn folders_verify(world: &World) -> Verdict {
     Ok(())
 }
 
-/// Checks everything once the grace period has freed what nothing protects. Then, for law 10, removes all names and
-/// waits for the disks to become empty.
+/// Checks all invariants after the grace period has freed every unreferenced chunk. It then removes all names, and
+/// checks that this frees every chunk on every disk.
 pub async fn at_the_end(world: &mut World, seed: u64, removal: FinalRemoval) -> Verdict {
     if world.neglect.has_ended || !world.neglect.gone.is_empty() {
         return Ok(());
@@ -428,7 +440,7 @@ pub async fn at_the_end(world: &mut World, seed: u64, removal: FinalRemoval) -> 
     for line in client.ls().await {
         let is_named = steps::is_name(&line.name);
         let reference = if is_named { format!("{}/{}", line.publisher, line.name) } else { line.cid };
-        // Whatever stays shows below.
+        // Errors are ignored here, because the check below reports any data that remains.
         match removal {
             FinalRemoval::ThroughTrash => {
                 let _removed = client.command::<RmRequest>(json!({ "references": [reference] })).await;
@@ -442,7 +454,8 @@ pub async fn at_the_end(world: &mut World, seed: u64, removal: FinalRemoval) -> 
             }
         }
     }
-    // The first machine to free its namesake joins the removals, which starts the others' periods again.
+    // If several machines have trashed folders with the same name, the first machine to free its folder merges the
+    // removals, which restarts the other machines' trash periods.
     for _ in 0..LABELS.len() {
         wait_for_empty_disks(world).await;
         if client.command::<LsRemovedRequest>(json!({})).await.is_ok_and(|trash| trash.is_empty()) {

@@ -1,23 +1,31 @@
-//! The model test: whole nodes in one process, on the simulated network and a paused clock, against a record of what
-//! they acknowledged. It knows only the fronts. `docs/dev/testing.md` describes it.
+//! The model test, which runs random sequences of steps (*traces*) and compares the results with a model of what the
+//! nodes have acknowledged. It runs complete nodes in one process, on the simulated network with a paused clock, and
+//! uses only their frontends. `docs/dev/testing.md` describes it.
 //!
 //! ```text
-//! steps.rs     the table of operations and events, and traces of them
-//! fronts.rs    the operations             events.rs    what happens to machines
-//! record.rs    what was acknowledged      laws.rs      the checks, one for each law
-//! two_way.rs   the operations and checks of a two-way name
-//! ignored.rs   its patterns, and the private files behind them
-//! groups.rs    its repositories           departures.rs  what leaves its disks
-//! hindrances.rs  its slow lines, films and files that do not fit
-//! mishaps.rs   slips and disasters        truth.rs     the verdict against the disks
-//! neglect.rs   faults that never heal     progress.rs  the work goes on meanwhile
-//! advice.rs    the findings lead back to "Safe"
-//! surprises.rs  what changes behind a link, an open file, a device or a backup
-//! given_patterns.rs  and behind a pattern  side_effects.rs  and beside an entry
+//! steps.rs           the table of operations and events, and trace generation
+//! scenarios.rs       fixed traces
+//! frontends.rs       operations, each through one frontend
+//! events.rs          faults of machines, disks and the clock
+//! record.rs          the model of what was acknowledged
+//! invariants.rs      the checks of the invariants
+//! truth.rs           compares the "Safe" status and the alerts with the disks
+//! two_way.rs         operations and checks for a two-way folder
+//! ignored.rs         two-way folder: exclude patterns and excluded files
+//! groups.rs          two-way folder: git repositories and databases
+//! departures.rs      two-way folder: content that disappears from a disk
+//! slow_transfers.rs  two-way folder: slow links, large files and full stores
+//! accidents.rs       user mistakes and disasters
+//! neglect.rs         faults that are never healed
+//! progress.rs        checks that work continues during those faults
+//! advice.rs          checks that following the findings leads back to "Safe"
+//! unseen_changes.rs  changes unknown to a share link, open file, device or backup
+//! given_patterns.rs  changes that could expose an excluded file
+//! side_effects.rs    operations on one entry that affect another
 //! ```
 //!
-//! A seed determines the trace, but not the order in which threads finish. So the record demands an exact tree only
-//! where every order gives the same one.
+//! A seed determines the trace, but not the order in which threads finish. The model therefore requires an exact tree
+//! only where every order gives the same tree.
 
 mod accidents;
 mod advice;
@@ -52,16 +60,16 @@ use self::{
 };
 use crate::machines::{LABELS, Machines};
 
-/// As in the program. It is also quicker than the system's.
+/// The same allocator as in the real program. It is also faster than the system allocator.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Seeds of a run without `P2P_TEST_RUNS`.
+/// The number of seeds to run if `P2P_TEST_RUNS` is not set.
 const DEFAULT_RUNS: u64 = 3;
 /// Time in which connected machines publish their journals and learn of each other's versions.
 const SETTLE: Duration = Duration::from_secs(30);
 
-/// The machines, and what they have promised.
+/// The simulated machines, and the model of what they have acknowledged.
 struct World {
     machines: Machines,
     date: SimulatedDate,
@@ -77,7 +85,8 @@ impl World {
         }
         self.take_once(step).await?;
         if step.pace == Pace::Settled {
-            // A stale verdict is most likely just after an event, on a machine that it has not hit.
+            // The safety status is most likely to be stale just after an event, on a machine that the event did not
+            // affect.
             if !step.row.is_operation() {
                 sleep(Duration::from_secs(1)).await;
                 truth::safe_has_evidence(self, (step.machine + 1) % LABELS.len()).await?;
@@ -101,7 +110,8 @@ impl World {
         Ok(())
     }
 
-    /// Lets at least [`SETTLE`] pass.
+    /// Advances the time by `duration`, which must be at least [`SETTLE`], and records that connected machines have
+    /// exchanged their changes.
     async fn wait(&mut self, duration: Duration) {
         flush_watches();
         self.machines.wait(duration).await;
@@ -110,18 +120,19 @@ impl World {
     }
 }
 
-/// Returns a time shortly before the next midnight in UTC. It is near the real date, which the users' files have.
+/// Returns the simulated start date, shortly before the next midnight in UTC. It is close to the real date, because the
+/// users' files have real mtimes.
 fn first_date(seed: u64) -> Duration {
     let today = std::time::UNIX_EPOCH.elapsed().expect("a date").as_secs() / record::DAY.as_secs();
     Duration::from_secs((today + 1) * record::DAY.as_secs() - seed % 60 * 60)
 }
 
-/// Runs a trace on new machines. A violation comes with the number of steps that led to it.
+/// Runs a trace on new machines. On failure, returns the number of steps taken and the violation.
 fn run(seed: u64, trace: &[Step], removal: FinalRemoval) -> Result<(), (usize, Violation)> {
     if let Ok(filter) = env::var("P2P_TEST_LOG") {
         let _already_set = tracing_subscriber::fmt().with_env_filter(filter).with_test_writer().try_init();
     }
-    // The directory outlasts the runtime, whose threads write to it.
+    // The directory is created first so that it outlives the runtime, whose threads write to it.
     let directory = tempfile::tempdir().expect("a directory");
     let date = SimulatedDate::default();
     date.install();
@@ -145,7 +156,8 @@ fn run(seed: u64, trace: &[Step], removal: FinalRemoval) -> Result<(), (usize, V
     })
 }
 
-/// Runs a trace. If it breaks a law, returns a report with the shortest trace that breaks the same law.
+/// Runs a trace. If it violates an invariant, shrinks it and returns a report with the shortest trace found that
+/// violates the same invariant.
 fn check(seed: u64, mut trace: Vec<Step>, removal: FinalRemoval) -> Result<(), String> {
     let Err((taken, mut violation)) = run(seed, &trace, removal) else { return Ok(()) };
     trace.truncate(taken);
@@ -187,7 +199,8 @@ fn unhealed_traces_make_progress() {
     check_seeds(steps::draw_unhealed);
 }
 
-/// A machine that had slept took another's silence for minutes: in its status, and in its list of known peers.
+/// Regression seeds. A machine that had been suspended wrongly treated another machine as silent for minutes, both in
+/// its status and in its list of known peers.
 #[test]
 #[ignore = "run by .ci/run"]
 fn seeds_that_found_a_fault() {
@@ -198,7 +211,8 @@ fn seeds_that_found_a_fault() {
     }
 }
 
-/// The advice for lost files needed the directory that was lost with them, or a laptop that it did not name.
+/// Regression seeds. The remedy for lost files depended on a directory that was lost with them, or on a laptop that it
+/// did not mention.
 #[test]
 #[ignore = "run by .ci/run"]
 fn seeds_whose_advice_led_nowhere() {

@@ -1,4 +1,5 @@
-//! The steps of a trace that never heals: machines that are gone, files that never rest, and what is due to be freed.
+//! Model test steps for traces whose faults are never healed: permanently lost machines, files that change constantly,
+//! and removed data that is due to be freed.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,22 +25,23 @@ use crate::{
     machines::{LABELS, Machine},
 };
 
-/// The file in a busy name. Its length is the number of its saves.
+/// The name of the constantly changing file. Its length equals the number of times it has been saved.
 pub const BUSY_FILE: &str = "counter";
 
 #[derive(Default)]
 pub struct NeglectLedger {
-    /// Whether the trace has had its own ending, so that no healing follows.
+    /// Whether the trace has run its own final checks, so that the usual healing at the end is skipped.
     pub has_ended: bool,
     pub gone: BTreeSet<Machine>,
-    /// The machines that stored no copies when they went. No finding misses them, so none advises locking them out.
+    /// The lost machines that stored no copies. No finding reports them as missing, so no remedy advises locking them
+    /// out.
     pub unmissed: BTreeSet<Machine>,
     pub discarded: Vec<DiscardedFile>,
     pub single_copies: Vec<SingleCopy>,
     pub busy: Vec<BusyFile>,
 }
 
-/// A file that only the trash has.
+/// A file that remains only in the trash.
 pub struct DiscardedFile {
     pub writer: Machine,
     pub name: String,
@@ -49,21 +51,21 @@ pub struct DiscardedFile {
 /// A file of a name that has one copy.
 pub struct SingleCopy {
     pub content: String,
-    /// Its directory, and itself.
+    /// The chunks of the file's directory and of the file itself.
     pub chunks: [Cid; 2],
 }
 
 pub struct BusyFile {
     pub writer: Machine,
     pub name: String,
-    /// Its synced folder, or `None` on the drive.
+    /// The synced folder that contains the file, or `None` if it is written through WebDAV.
     folder: Option<PathBuf>,
     pub saves: usize,
 }
 
 impl BusyFile {
     pub async fn change(&mut self, client: &Client) {
-        // Each content is longer than the last, because the files' times are real and may be equal.
+        // Each content is longer than the previous one, because mtimes come from the real clock and may be equal.
         let content = "x".repeat(self.saves + 1);
         let is_saved = match &self.folder {
             Some(folder) => {
@@ -90,7 +92,7 @@ impl World {
         self.machines.store(machine).lookup(&chunk.hash).expect("an open store").is_some()
     }
 
-    /// Makes a folder for a name that the record does not follow, with files that are named after their contents.
+    /// Creates a local folder for a name that the model does not track. Its files are named after their contents.
     pub fn new_name(&mut self, step: &Step, purpose: &str, files: usize) -> (String, PathBuf) {
         let name = format!("{SCRATCH}-{purpose}-{}", self.record.next_number());
         let folder = self.machines.home(step.machine, &name);
@@ -103,14 +105,14 @@ impl World {
     }
 }
 
-/// Returns the chunk of each file of a name, or none if it cannot be read.
+/// Returns the chunk of each file in a name, or an empty map if the name cannot be read.
 async fn file_chunks(client: &Client, name: &str) -> BTreeMap<String, Cid> {
     let lines = client.command::<LsInsideRequest>(json!({ "reference": name })).await.unwrap_or_default();
     lines.into_iter().map(|line| (line.name, line.cid.parse().expect("a CID"))).collect()
 }
 
-/// The machine is gone for good. All meet before the first goes, so that the others have what the record expects. No
-/// step that starts it may follow, and at most two may go.
+/// Removes the machine permanently. Before the first such loss all machines sync, so that the survivors have what the
+/// model expects. No later step may start the machine, and at most two machines may be lost.
 pub async fn gone(world: &mut World, step: &Step) -> Verdict {
     if world.neglect.gone.is_empty() {
         two_way::at_the_end(world).await?;
@@ -124,7 +126,8 @@ pub async fn gone(world: &mut World, step: &Step) -> Verdict {
     Ok(())
 }
 
-/// The machine forgets which versions need its chunks, as after a fault in its index.
+/// Clears the machine's reference table, as a fault in its index would, so that it forgets which versions need its
+/// chunks.
 pub async fn lose_index(world: &mut World, step: &Step) -> Verdict {
     let _disk_is_full = ReferenceTable::open(world.machines.store(step.machine)).and_then(|table| table.rebuild());
     events::restart(world, step).await
@@ -143,7 +146,7 @@ pub async fn discard(world: &mut World, step: &Step) -> Verdict {
     Ok(())
 }
 
-/// Deletes a file of a name, and adds versions until none of the ten that stay has it.
+/// Deletes a file from a name, and adds versions until none of the ten retained versions contains it.
 pub async fn discard_file(world: &mut World, step: &Step) -> Verdict {
     let client = world.machines.client(step.machine);
     let (name, folder) = world.new_name(step, "thinned", 2);
@@ -165,7 +168,7 @@ pub async fn discard_file(world: &mut World, step: &Step) -> Verdict {
 pub async fn one_copy(world: &mut World, step: &Step) -> Verdict {
     let client = world.machines.client(step.machine);
     let (name, folder) = world.new_name(step, "single", 12);
-    // Without the files' times, the seed decides where the chunks go.
+    // File times are not stored, so that the CIDs and therefore the chunks' placement depend only on the seed.
     let options = json!({ "name": name, "replicas": 1, "no_preserve": true });
     let _may_fail = world.at_pace(step, frontends::add_path(&client, &folder, options)).await;
     let Some(listed) = client.ls_if_caught_up().await else { return Ok(()) };

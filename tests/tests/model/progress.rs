@@ -1,6 +1,8 @@
-//! Law 20: while faults last, each save is stored and each expired file freed, or a finding says why not.
+//! Checks that background work continues while faults last. Each save must be stored and each expired file freed,
+//! unless a finding explains why not.
 //!
-//! Only a finding about that very work counts. "desk is offline" is always true here, and would excuse everything.
+//! Only a finding about that particular work is accepted. A finding such as "desk is offline" is always present in
+//! these traces, and would excuse everything.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -28,11 +30,13 @@ const SAVES_ARE_STORED: &str = "law 20, a save is stored, or a finding says why 
 const EXPIRED_IS_FREED: &str = "law 20, an expired file is freed, or a finding says why not";
 const TIME_IS_NO_KNOWLEDGE: &str = "law 22, a time-out is no knowledge";
 
-/// The trash, an archive's own period, two waits for absent machines, and the hour before a wait is reported.
+/// The time limit for freeing a removed file. It covers the trash period, an archive's own trash period, two waits for
+/// offline machines, and the hour before a wait is reported.
 pub const FREEING_TIME: Duration = TRASH_PERIOD.saturating_mul(5);
-/// Longer than any worker may hang or fail in silence.
+/// The time limit for storing a save. It is longer than any worker may hang or fail without being reported.
 const SAVING_TIME: Duration = Duration::from_secs(2400);
-/// Shorter than the quiet for which a folder or a drive waits.
+/// The interval between changes of a busy file. It is shorter than the idle time that a synced folder or a drive waits
+/// for before publishing.
 const BUSY_INTERVAL: Duration = Duration::from_millis(500);
 
 const WHY_NOT_STORED: &[FindingKind] = &[
@@ -46,7 +50,7 @@ const WHY_NOT_STORED: &[FindingKind] = &[
 ];
 const WHY_NOT_FREED: &[FindingKind] = &[FindingKind::WorkWaits, FindingKind::VersionUnreadable, FindingKind::DiskFull];
 
-/// Leaves the machines alone for more than a week.
+/// Lets more than a week pass without healing any fault, and checks that work continues meanwhile.
 pub async fn neglect(world: &mut World, _: &Step) -> Verdict {
     world.neglect.has_ended = true;
     let is_on_a_disk = |world: &World, chunk: &_| world.survivors().into_iter().any(|at| world.has_chunk(at, chunk));
@@ -62,12 +66,13 @@ pub async fn neglect(world: &mut World, _: &Step) -> Verdict {
     for chunk in chunks {
         require!(TIME_IS_NO_KNOWLEDGE, is_on_a_disk(world, &chunk), "the last copy of {chunk} was freed");
     }
-    // A laptop's silence is taken for sleep until then.
+    // An offline laptop is assumed to be asleep for a week, so advance the date beyond that.
     events::skip_date(world, 8 * DAY);
     Ok(())
 }
 
-/// Lets time pass until a check holds. Its verdict then does not depend on the order in which threads finish.
+/// Advances the time until `check` passes or `limit` is reached. Retrying makes the result independent of the order in
+/// which threads finish.
 pub async fn within(world: &mut World, limit: Duration, check: impl AsyncFn(&World) -> Verdict) -> Verdict {
     let began = Instant::now();
     loop {
@@ -91,12 +96,13 @@ async fn findings_on(world: &World, machines: &[Machine]) -> Vec<Finding> {
     found
 }
 
-/// Returns the running machines that this one reaches, itself too.
+/// Returns the running machines that `machine` can reach, including itself.
 fn group_of(world: &World, machine: Machine) -> Vec<Machine> {
     world.machines.groups().into_iter().find(|group| group.contains(&machine)).unwrap_or_default()
 }
 
-/// Returns another machine that can store the writer's saves. The writer's own readers would publish its journal.
+/// Returns another machine that can store the writer's saves. Saves are checked there, because a read on the writer
+/// would publish its journal.
 fn witness_of(world: &World, writer: Machine) -> Option<Machine> {
     let can_store = |at: &Machine| !world.machines.is_full(*at) && world.machines.store(*at).takes_copies();
     group_of(world, writer).into_iter().filter(|other| *other != writer).find(can_store)
@@ -118,7 +124,7 @@ async fn explains_unstored(world: &World, machines: [Machine; 2], name: &str, wh
     Ok(())
 }
 
-/// Returns by name the contents that a machine has acknowledged, or has in a two-way folder that it syncs.
+/// Returns, for each name, the contents that `writer` has acknowledged or has in a two-way folder that it syncs.
 pub fn saves_of(world: &World, writer: Machine) -> BTreeMap<&'static str, Vec<String>> {
     let mut saves = BTreeMap::<_, Vec<_>>::new();
     for (name, record) in &world.record.names {
@@ -144,7 +150,7 @@ async fn saves_are_stored(world: &World) -> Verdict {
         let client = world.machines.client(witness);
         let listed = client.ls().await;
         for (name, mut contents) in saves_of(world, writer) {
-            // A disk that was wiped or put back has forgotten its saves.
+            // A machine whose disk was wiped or restored from an image no longer has its unpublished saves.
             contents.retain(|content| !world.record.has_forgotten(writer, name, content));
             for line in listed.iter().filter(|line| line.name.starts_with(name)) {
                 for head in invariants::heads(std::slice::from_ref(line), &line.name) {
@@ -160,12 +166,12 @@ async fn saves_are_stored(world: &World) -> Verdict {
     Ok(())
 }
 
-/// Changes a file without a pause, until another machine has one of those changes.
+/// Changes a file continuously until one of those changes has reached another machine.
 async fn busy_file_is_stored(world: &mut World, index: usize) -> Verdict {
     let busy = &world.neglect.busy[index];
     let writer = busy.writer;
     let name = busy.name.clone();
-    // The first change follows a quiet time, and may be saved at once.
+    // The first change follows an idle period and may be saved immediately, so the check waits for a later change.
     let awaited = busy.saves + 10;
     let Some(witness) = witness_of(world, writer) else { return Ok(()) };
     let began = Instant::now();
@@ -179,14 +185,15 @@ async fn busy_file_is_stored(world: &mut World, index: usize) -> Verdict {
         if stored.is_ok_and(|content| content.len() >= awaited) {
             return Ok(());
         }
-        // Asking for the findings takes time, in which the file would come to rest.
+        // The findings are queried only at the end, because the file would stop changing during the query.
         if began.elapsed() >= SAVING_TIME || world.machines.is_full(writer) {
             return explains_unstored(world, [writer, witness], &name, "busy file").await;
         }
     }
 }
 
-/// Only its writer withdraws a version, so this leaves out the machines that do not reach it. See [`expect_freeing`].
+/// Checks that each expired file is freed, or that a finding explains why not. Only its writer withdraws a version, so
+/// machines that cannot reach the writer are not checked. See [`expect_freeing`].
 async fn expired_is_freed_or_explained(world: &World) -> Verdict {
     for file in &world.neglect.discarded {
         for holder in group_of(world, file.writer) {
@@ -196,7 +203,8 @@ async fn expired_is_freed_or_explained(world: &World) -> Verdict {
     Ok(())
 }
 
-/// Demands the same of a machine whether or not it reaches the writers.
+/// Checks that the step's machine frees each expired file or explains why not, even if it cannot reach the file's
+/// writer.
 pub async fn expect_freeing(world: &mut World, step: &Step) -> Verdict {
     let check = async |world: &World| {
         for file in &world.neglect.discarded {
@@ -207,7 +215,7 @@ pub async fn expect_freeing(world: &mut World, step: &Step) -> Verdict {
     within(world, FREEING_TIME, check).await
 }
 
-/// Accepts no finding as an excuse.
+/// Checks that the step's machine frees each expired file. No finding is accepted as an excuse.
 pub async fn expect_freed(world: &mut World, step: &Step) -> Verdict {
     let check = async |world: &World| {
         for file in &world.neglect.discarded {
@@ -223,7 +231,8 @@ async fn freed_or_explained(world: &World, file: &DiscardedFile, holder: Machine
         return Ok(());
     }
     let mut involved = group_of(world, holder);
-    // A light writer's new trash has to go to another disk.
+    // A light writer must store its updated trash on another machine. If none is reachable, a finding on any machine of
+    // the group counts.
     let is_stranded = !world.machines.store(file.writer).takes_copies() && witness_of(world, file.writer).is_none();
     involved.retain(|machine| is_stranded || [holder, file.writer].contains(machine));
     let found = findings_on(world, &involved).await;

@@ -1,8 +1,9 @@
-//! The model: what the machines have acknowledged, and what follows from that.
+//! The model: a record of the changes that the machines have acknowledged, and of the state that must follow from them.
 //!
-//! Changes of different paths commute, so a name's tree is the result of its changes in the order of the trace. That
-//! holds until a machine changes something that it may not have heard the last of. The name is then *disputed*: the
-//! tree is open, and only the files are owed. A dispute ends when the machines meet and show a single head.
+//! Changes to different paths commute, so a name's tree is the result of applying its changes in the order of the
+//! trace. That holds until a machine changes something whose latest change it may not have received. The name is then
+//! *disputed*: the model no longer predicts its exact tree, and only requires that the acknowledged files survive (they
+//! are *owed*). A dispute ends when the machines have synced and show a single head.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,17 +19,17 @@ use crate::{
 
 pub const DAY: Duration = Duration::from_secs(86_400);
 
-/// The ways in, as far as the laws tell them apart.
+/// The kinds of write that the invariants distinguish.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Way {
     /// A command or the dashboard changes a path.
     Edit,
     Drive,
     Restic,
-    /// `add --name` of a folder that came from the name, or of the name's first.
+    /// `add --name` of a folder that was retrieved from the name, or of the name's first version.
     Add,
     Sync,
-    /// `restore`, `--replace` and `--confirm`, which pass every claim, as do the next two.
+    /// `restore`, `--replace` and `--confirm`. Like `Remove` and `Release`, these override any writer's claim.
     Replace,
     Remove,
     Release,
@@ -51,9 +52,10 @@ impl Way {
 /// What an operation is about to do to a name.
 pub struct Intent {
     pub way: Way,
-    /// The new content of each path, or `None` to remove it. For a whole tree, all its files.
+    /// The new content of each path, or `None` to remove it. An operation that replaces the whole tree lists all its
+    /// files.
     pub writes: BTreeMap<String, Option<String>>,
-    /// Whether it makes sense in the recorded tree: `rm` needs its file, for example.
+    /// Whether the operation is valid for the recorded tree. For example, `rm` is valid only if its file exists.
     pub is_valid: bool,
 }
 
@@ -61,7 +63,7 @@ pub struct Intent {
 pub enum Ending {
     Acknowledged,
     Refused,
-    /// It failed or was interrupted, and may take effect all the same.
+    /// The operation failed or was interrupted, but may still take effect.
     Undecided,
 }
 
@@ -70,13 +72,13 @@ pub enum Claim {
     #[default]
     Free,
     Held(Machine, Way),
-    /// The laws leave open who has it.
+    /// The invariants do not determine which writer, if any, holds the claim.
     Open,
 }
 
 struct Change {
     id: usize,
-    /// The paths that it touched, or `None` if it meets every other change.
+    /// The paths that the change touched, or `None` if it conflicts with every concurrent change.
     paths: Option<BTreeSet<String>>,
     is_edit: bool,
     claimant: Option<Machine>,
@@ -88,16 +90,17 @@ pub struct OwedFile {
     pub writer: Machine,
     pub path: String,
     pub content: String,
-    /// Whether it was in a version when it was acknowledged. Otherwise the next write may overtake it in the journal.
+    /// Whether the file was already in a version when it was acknowledged. Otherwise a later write may replace it while
+    /// it is still in the journal.
     is_published: bool,
 }
 
-/// A file that has left the current version.
+/// A file that was replaced or deleted, and is no longer in the current version.
 pub struct FormerFile {
-    /// Its path, while it is the last content of a deleted file, and the end of its trash period.
+    /// The file's path and the end of its trash period, as long as this is the last content of a deleted file.
     deleted: Option<(String, Instant)>,
     pub content: String,
-    /// End of the day for which every version stays.
+    /// The end of the one-day period during which all versions are retained.
     in_versions_until: Instant,
     /// End of the trash period, if a command removed it.
     in_trash_until: Instant,
@@ -119,22 +122,23 @@ pub struct NameRecord {
     /// The files when the name was last removed, and the end of their trash period.
     pub trashed: Option<(Tree, Instant)>,
     pub is_disputed: bool,
-    /// Whether the dispute is one between edits, so that the machine whose edit does not fit must report it.
+    /// Whether the dispute is between concurrent edits, in which case the machine whose edit cannot be applied must
+    /// report a conflict.
     pub has_edits_apart: bool,
-    /// Paths whose last change was undecided.
+    /// The paths whose last change may or may not have taken effect.
     pub undecided: BTreeSet<String>,
     pub claim: Claim,
-    /// Whether it was added encrypted, with four copies and all versions.
+    /// Whether the name was added with non-default settings: encrypted, with four copies, and keeping all versions.
     pub has_policy: bool,
-    /// The machines that sync a folder to it.
+    /// The machines that sync a folder to this name.
     pub syncing: BTreeSet<Machine>,
-    /// The machines that have changed it before a removal.
+    /// The machines that wrote to the name before it was removed, and so have versions of it in the trash.
     pub has_part_of_trash: BTreeSet<Machine>,
     writers: BTreeSet<Machine>,
     pub owed: Vec<OwedFile>,
     pub former: Vec<FormerFile>,
     changes: Vec<Change>,
-    /// All that was ever acknowledged.
+    /// Every content that was ever acknowledged for this name.
     contents: BTreeSet<String>,
 }
 
@@ -145,14 +149,15 @@ impl NameRecord {
         tree.iter().filter(decided).eq(self.files.iter().flatten().filter(decided))
     }
 
-    /// Gives up the exact tree.
+    /// Marks the name as disputed, so that the model no longer predicts its exact tree.
     pub fn dispute(&mut self) {
         self.is_disputed = true;
         self.has_policy = false;
         self.trashed = None;
     }
 
-    /// Notes that the last change has brought a key. An edit that did not know it cannot be combined with it.
+    /// Records that the last change enabled encryption. A concurrent edit that was made without the key cannot be
+    /// merged with it.
     pub fn seal(&mut self) {
         if let Some(last) = self.changes.last_mut() {
             last.paths = None;
@@ -166,7 +171,7 @@ impl NameRecord {
         self.undecided.clear();
     }
 
-    /// Returns whether the claim lets a change through, if the laws say.
+    /// Returns whether the name's claim allows this change, or `None` if the invariants do not determine that.
     pub fn admits(&self, machine: Machine, way: Way) -> Option<bool> {
         match self.claim {
             _ if way.passes_claims() => Some(true),
@@ -178,20 +183,21 @@ impl NameRecord {
     }
 }
 
-/// The changes that a machine has heard of. The truth lies between the two sets.
+/// The changes that a machine has received, as a lower bound (`surely`) and an upper bound (`possibly`).
 #[derive(Clone, Default)]
 struct Knowledge {
     surely: BTreeSet<usize>,
     possibly: BTreeSet<usize>,
 }
 
-/// A machine's disk, with what the machine knew and did at the time.
+/// An image of a machine's disk, with the model's state for that machine at the time.
 #[derive(Clone, Default)]
 pub struct MachineImage {
     pub disk: DiskImage,
     knowledge: Knowledge,
     syncing: Vec<&'static str>,
-    /// The names whose journal may hold writes. The machine cannot know offline that it has published them since.
+    /// The names that may have writes in the image's journal. Once restored and offline, the machine cannot know that
+    /// it has since published them.
     unpublished: Vec<&'static str>,
 }
 
@@ -201,7 +207,7 @@ pub struct Record {
     /// Contents without a name, by CID.
     pub unnamed: BTreeMap<String, String>,
     pub images: [MachineImage; LABELS.len()],
-    /// Whether more copies were destroyed than the laws cover.
+    /// Whether more copies were destroyed than the invariants promise to survive.
     pub has_lost_copies: bool,
     knowledge: [Knowledge; LABELS.len()],
     counter: usize,
@@ -212,7 +218,7 @@ impl Record {
         self.names.entry(name).or_default()
     }
 
-    /// Notes that more copies were destroyed than the laws cover.
+    /// Records that more copies were destroyed than the invariants promise to survive.
     pub fn lose_copies(&mut self) {
         self.has_lost_copies = true;
         self.names.values_mut().for_each(NameRecord::dispute);
@@ -228,14 +234,15 @@ impl Record {
         format!("content-{}", self.next_number())
     }
 
-    /// Returns content that is often long enough to be compressed, to have a leaf of its own, or to be cut by content.
+    /// Returns unique content of varying length, often long enough to be compressed, to need its own leaf chunk, or to
+    /// be split by content-defined chunking.
     pub fn new_text(&mut self) -> String {
         let content = self.new_content();
         let words = [0, 100, 0, 1500, 0, 100, 40_000][self.counter % 7];
         (0..words).fold(content, |text, word| text + " " + &word.to_string())
     }
 
-    /// Returns whether the record has the name's exact tree, and the machine has surely heard of all its changes.
+    /// Returns whether the model knows the name's exact tree, and the machine has certainly received all its changes.
     pub fn is_certain(&self, machine: Machine, name: &str) -> bool {
         let knows = |change: &Change| self.knowledge[machine].surely.contains(&change.id);
         self.names.get(name).is_none_or(|name| !name.is_disputed && name.changes.iter().all(knows))
@@ -252,13 +259,13 @@ impl Record {
         (0..LABELS.len()).all(|machine| self.is_certain(machine, name))
     }
 
-    /// Notes that these machines have had time to tell each other everything.
+    /// Records that these machines have been connected long enough to have exchanged all their changes.
     pub fn spread(&mut self, group: &[Machine]) {
         let all: BTreeSet<_> = group.iter().flat_map(|machine| self.knowledge[*machine].surely.clone()).collect();
         group.iter().for_each(|machine| self.knowledge[*machine].surely.clone_from(&all));
     }
 
-    /// Notes that the machines of each group are connected.
+    /// Records that the machines of each group are connected, and so may have exchanged their changes.
     pub fn may_spread(&mut self, groups: &[Vec<Machine>]) {
         for group in groups {
             let all: BTreeSet<_> = group.iter().flat_map(|machine| self.knowledge[*machine].possibly.clone()).collect();
@@ -266,7 +273,8 @@ impl Record {
         }
     }
 
-    /// Notes that the machine's next whole tree may replace its own files, even those that a restored disk has forgotten.
+    /// Records that the machine's next whole-tree write may replace its own files, even files that its restored disk no
+    /// longer knows of.
     pub fn recall_own(&mut self, machine: Machine, name: &'static str) {
         let own = self.names.entry(name).or_default().owed.iter().filter(|file| file.writer == machine);
         self.knowledge[machine].possibly.extend(own.map(|file| file.change));
@@ -285,7 +293,7 @@ impl Record {
         };
     }
 
-    /// Notes that a machine is as it was in `image`. Its user's folders stay as they are.
+    /// Records that a machine was restored to `image`. Its user's folders are not restored.
     pub fn put_back(&mut self, machine: Machine, image: &MachineImage) {
         self.knowledge[machine] = image.knowledge.clone();
         for (name, record) in &mut self.names {
@@ -303,7 +311,8 @@ impl Record {
         }
     }
 
-    /// Records an operation. `has_quorum` says that the machine could ask the others first.
+    /// Records an operation. `has_quorum` says whether the machine could ask the other machines for newer versions
+    /// first.
     pub fn apply(&mut self, machine: Machine, name: &'static str, intent: &Intent, ending: Ending, has_quorum: bool) {
         if ending == Ending::Refused {
             return;
@@ -322,15 +331,15 @@ impl Record {
         let knowledge = &self.knowledge[machine];
         let meets = |earlier: &Change| {
             let overlaps = earlier.paths.as_ref().zip(change.paths.as_ref()).is_none_or(|(a, b)| !a.is_disjoint(b));
-            // A claim that was made out of reach is the one that yields.
+            // A claim that was made while its machine was cut off yields to a change that was made with a quorum.
             let is_first = has_quorum && !way.claims() && !knowledge.possibly.contains(&earlier.id);
-            // An edit that arrives after a claim is refused by it, and stays beside it.
+            // An earlier edit that arrives only after a claim is refused by that claim, and is kept separately.
             let may_come_late = way.claims() && earlier.claimant.is_none() && !is_shared(&self.knowledge, earlier.id);
             overlaps || may_come_late || earlier.claimant.is_some_and(|claimant| claimant != machine && !is_first)
         };
         let is_apart = name.changes.iter().filter(|earlier| !knowledge.surely.contains(&earlier.id)).any(meets);
         let is_open = ending == Ending::Undecided && (way.publishes_a_tree() || change.paths.is_none());
-        // A synced folder goes on publishing by itself, beside whatever else came in.
+        // A synced folder keeps publishing by itself, concurrently with any other writer.
         let meets_a_folder = name.syncing.iter().any(|syncing| (*syncing, way) != (machine, Way::Sync));
         let mut unknown = name.changes.iter().filter(|earlier| !knowledge.surely.contains(&earlier.id));
         let are_edits = change.is_edit && unknown.all(|earlier| earlier.is_edit);
@@ -340,7 +349,8 @@ impl Record {
         }
 
         let is_replaced = |file: &mut OwedFile| {
-            // An add or a removal follows its own machine's versions, even those that a restored disk has forgotten.
+            // An add or a removal supersedes its own machine's versions, even versions that a restored disk no longer
+            // knows of.
             let is_own = file.writer == machine && matches!(way, Way::Add | Way::Replace | Way::Remove);
             (is_own || knowledge.possibly.contains(&file.change))
                 && (way.publishes_a_tree() || intent.writes.contains_key(&file.path))
@@ -357,7 +367,7 @@ impl Record {
             _ if way.claims() && ending == Ending::Acknowledged => Claim::Held(machine, way),
             Way::Release => Claim::Free,
             Way::Edit | Way::Add => name.claim,
-            // An old version or the trash may bring an old claim back.
+            // Restoring an old version or a trashed name may also restore an old claim.
             _ if way.claims() || name.changes.iter().any(|change| change.claimant.is_some()) => Claim::Open,
             _ => name.claim,
         };
@@ -371,7 +381,7 @@ impl Record {
     }
 }
 
-/// Returns whether a change has surely left its machine.
+/// Returns whether a change has certainly reached a second machine.
 fn is_shared(machines: &[Knowledge], change: usize) -> bool {
     machines.iter().filter(|knowledge| knowledge.surely.contains(&change)).count() > 1
 }
@@ -389,10 +399,10 @@ fn touched_paths(name: &NameRecord, intent: &Intent, is_on_the_head: bool) -> Op
     }
 }
 
-/// Notes the files of an acknowledged change. One that it only moves or repeats still belongs to the change that wrote
-/// it, because whoever knows that one may remove the file.
+/// Records that the files of an acknowledged change must survive. A file that is only moved or rewritten unchanged
+/// stays attributed to the change that first wrote it, because any machine that knows that change may remove the file.
 fn owe(name: &mut NameRecord, change: usize, writer: Machine, intent: &Intent, replaced: &mut Vec<OwedFile>) {
-    // In a dispute, a move may have taken another content than the one that was read for it.
+    // During a dispute, a move may have moved different content from what the test read beforehand.
     if name.is_disputed && intent.writes.values().any(Option::is_none) {
         return;
     }
@@ -406,7 +416,8 @@ fn owe(name: &mut NameRecord, change: usize, writer: Machine, intent: &Intent, r
     }
 }
 
-/// Notes for how long the files that a change replaces can be had back, and what it takes from earlier promises.
+/// Records how long the files that a change replaces must stay restorable, and shortens the periods of earlier files
+/// where the change requires that.
 fn retain(name: &mut NameRecord, intent: &Intent, replaced: Vec<OwedFile>) {
     let way = intent.way;
     let now = Instant::now();
@@ -432,7 +443,7 @@ fn retain(name: &mut NameRecord, intent: &Intent, replaced: Vec<OwedFile>) {
                 file.in_versions_until = file.in_versions_until.min(now + TRASH_PERIOD);
                 file.is_kept_for_ever = false;
             }
-            // An add keeps its count of versions, however young they are.
+            // An add keeps only a fixed number of versions, so it may drop versions that are less than a day old.
             Way::Add | Way::Replace => file.in_versions_until = now,
             _ => {}
         }

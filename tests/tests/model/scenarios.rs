@@ -1,4 +1,4 @@
-//! Fixed traces, so that every run reaches the stories that have lost data before.
+//! Fixed traces for the model test, which ensure that every run covers the scenarios that have lost data in the past.
 
 fn check_scenario(trace: &str) {
     if let Err(report) = super::check(1, super::steps::parse(trace), super::FinalRemoval::Immediate) {
@@ -15,7 +15,8 @@ macro_rules! scenarios {
     )*};
 }
 
-/// These cost two to six times as much as a typical story, so they run only in CI's optimised build.
+/// Defines scenarios that take two to six times as long as a typical scenario, and therefore run only in CI's optimised
+/// build.
 macro_rules! long_scenarios {
     ($($name:ident: $trace:literal,)*) => {
         mod long {$(

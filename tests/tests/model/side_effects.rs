@@ -1,4 +1,5 @@
-//! The surprises in which an operation on one entry reaches another: its parent, its child, its log or its old version.
+//! Model test steps in which an operation on one entry affects another: its parent directory, its child, its database
+//! log or its previous version.
 
 use std::{fs::File, io::Write as _, time::SystemTime};
 
@@ -18,7 +19,7 @@ use super::{
 };
 use crate::client::Login;
 
-/// A private directory is removed, and the next machine restores one file of it.
+/// Removes a private (mode 700) directory, and restores one of its files on the next machine.
 pub async fn restore_makes_a_parent(world: &mut World, step: &Step) -> Verdict {
     let own = OwnFolder::on(world, step, step.machine).await;
     own.sh("mkdir -m 700 private; echo 1 | tee private/a private/b");
@@ -35,7 +36,7 @@ pub async fn restore_makes_a_parent(world: &mut World, step: &Step) -> Verdict {
     Ok(())
 }
 
-/// A directory is renamed while a file in it is half written.
+/// Renames a directory while a file in it is half written.
 pub async fn parent_of_a_waiting_file_is_renamed(world: &mut World, step: &Step) -> Verdict {
     for two_way in [false, true] {
         let own = OwnFolder::on(world, step, step.machine).await;
@@ -43,7 +44,8 @@ pub async fn parent_of_a_waiting_file_is_renamed(world: &mut World, step: &Step)
         own.sync(json!({}), two_way).await.unwrap();
         let mut file = File::create(own.path.join("old/text")).unwrap();
         file.write_all(b"1234").unwrap();
-        // Any file waits for a moment of real time after a write, which must not decide the outcome.
+        // The file is backdated because the daemon briefly delays any recently written file, measured in real time, and
+        // that must not decide the outcome.
         file.set_modified(SystemTime::now() - SETTLE).unwrap();
         own.sh("mv old new");
         world.wait(SETTLE).await;
@@ -54,7 +56,8 @@ pub async fn parent_of_a_waiting_file_is_renamed(world: &mut World, step: &Step)
     Ok(())
 }
 
-/// rclone fails to replace a file, and deletes what it takes for its own remains.
+/// Simulates rclone failing to replace a file and then deleting it, in the belief that it is its own partial upload.
+/// The original must survive.
 pub async fn rclone_cleans_up(world: &mut World, step: &Step) -> Verdict {
     let own = OwnFolder::on(world, step, step.machine).await;
     own.add("text", "first").await;
@@ -67,7 +70,7 @@ pub async fn rclone_cleans_up(world: &mut World, step: &Step) -> Verdict {
     Ok(())
 }
 
-/// rclone moves a database and its log one by one.
+/// Simulates rclone moving a database and its log in separate requests.
 pub async fn rclone_parts_a_database(world: &mut World, step: &Step) -> Verdict {
     let own = OwnFolder::on(world, step, step.machine).await;
     own.add("text", "first").await;
@@ -85,7 +88,7 @@ pub async fn rclone_parts_a_database(world: &mut World, step: &Step) -> Verdict 
     Ok(())
 }
 
-/// A power cut leaves the last commit's object empty, and the branch pointing to it.
+/// Simulates a power cut that leaves the last git commit's object file empty while the branch points to it.
 pub async fn crash_empties_a_commit(world: &mut World, step: &Step) -> Verdict {
     const COMMIT: &str = "git -c user.name=a -c user.email=a@example.org commit -qm next --allow-empty";
     for two_way in [false, true] {

@@ -1,4 +1,5 @@
-//! What must not hold a two-way folder up: a slow line, a film, a file that is never quiet, and one that does not fit.
+//! Model test steps that check that a two-way folder keeps syncing despite a slow link, a large file (a "film"), a
+//! constantly changing file, or a file that does not fit.
 
 use std::{fs, io::Write as _, time::Duration};
 
@@ -17,14 +18,14 @@ use crate::machines::{CAPACITY_BYTES, LABELS, Machine, NEAR};
 const ONE_FILE_STOPS_NO_OTHER: &str = "two-way, one file stops no other";
 const BUSY_FILES_ARE_SAVED: &str = "two-way, a file that is never quiet is saved";
 
-/// A film takes ten seconds of it, since its text shrinks to a tenth.
+/// A link over which a film takes ten seconds, because the film's text compresses to a tenth of its size.
 const SLOW: LinkProfile = LinkProfile { bytes_per_second: 40_000, ..NEAR };
-/// Just enough to count as large.
+/// The size of a film, which is just enough for sync to treat it as a large file.
 const FILM_BYTES: usize = 4_300_000;
-/// Time in which a healthy folder saves a file that is never quiet several times.
+/// The time in which a healthy folder saves a constantly changing file several times.
 const PATIENCE: Duration = Duration::from_secs(240);
 
-/// The lines stay slow until `heal`.
+/// Makes all links slow until `heal`.
 pub async fn slow_line(world: &mut World, _: &Step) -> Verdict {
     world.machines.set_link(SLOW);
     Ok(())
@@ -37,14 +38,14 @@ fn film_text(world: &mut World) -> String {
         if text.len() >= FILM_BYTES {
             break;
         }
-        // Its hashes do not compress, and no two films share a chunk.
+        // The hashes are incompressible, and ensure that no two films share a chunk.
         let hash = blake3::hash(format!("{content} {scene}").as_bytes()).to_hex();
         text += &format!("\n{hash}{}", " ".repeat(256));
     }
     text
 }
 
-/// Puts a film into the folder under a name of its own, and returns that.
+/// Writes a film into the folder under a unique file name, and returns that name.
 fn add_film(world: &mut World, machine: Machine) -> Option<String> {
     let text = film_text(world);
     let name = format!("film-{}", world.record.next_number());
@@ -60,13 +61,14 @@ async fn pass(seconds: u64) {
     sleep(Duration::from_secs(seconds)).await;
 }
 
-/// Saves a film and a small file together. The next steps meet the transfer, unless this one is settled.
+/// Saves a film and a small file together. Unless this step's pace is `Settled`, the next steps run during the
+/// transfer.
 pub async fn film(world: &mut World, step: &Step) -> Verdict {
     add_film(world, user(step));
     two_way::save(world, step).await
 }
 
-/// Edits, deletes and moves files on two machines while a film is on a slow line.
+/// Edits, deletes and moves files on two machines while a film is being transferred over a slow link.
 pub async fn overtake(world: &mut World, step: &Step) -> Verdict {
     slow_line(world, step).await?;
     let here = Step { pace: Pace::Hurried, ..*step };
@@ -84,13 +86,13 @@ pub async fn overtake(world: &mut World, step: &Step) -> Verdict {
     two_way::join(world, step).await
 }
 
-/// Ends all faults, and returns whether the user's folder then saves all that it is given.
+/// Ends all faults, and returns whether the user's folder then has no unsent changes.
 async fn is_healthy(world: &mut World, step: &Step) -> bool {
     events::reunite(world).await;
     two_way::has_sent_all(world, user(step)).await
 }
 
-/// Appends to a film on a slow line until a version has it.
+/// Keeps appending to a film on a slow link until some version contains the film.
 pub async fn never_quiet(world: &mut World, step: &Step) -> Verdict {
     if !is_healthy(world, step).await {
         return Ok(());
@@ -129,7 +131,7 @@ async fn set_capacities(world: &mut World, capacity_of: impl Fn(u64) -> u64) {
     events::reunite(world).await;
 }
 
-/// Leaves the machines less room together than a new file needs, and saves a small one with it.
+/// Reduces the machines' total free space below the size of a new file, and saves a small file together with that file.
 pub async fn does_not_fit(world: &mut World, step: &Step) -> Verdict {
     const SPACE_BYTES: u64 = 4 << 20;
     if !is_healthy(world, step).await {

@@ -1,6 +1,6 @@
-//! The table of operations and events, and traces: drawn from a seed, printed and parsed.
+//! Defines the table of operations and events, and generates, prints and parses traces, which are sequences of steps.
 //!
-//! A step reads `MACHINE WORD [NAME[/PATH]] [xTIMES] [hurried | killed-MILLISECONDS]`, and `;` separates steps.
+//! A step is written `MACHINE WORD [NAME[/PATH]] [xTIMES] [hurried | killed-MILLISECONDS]`, and `;` separates steps.
 
 use std::{collections::BTreeMap, fmt};
 
@@ -17,7 +17,7 @@ use super::{
 };
 use crate::machines::{LABELS, Machine};
 
-/// Few names and paths, so that the steps meet.
+/// There are only a few names and paths, so that steps often affect the same data.
 pub const FOLDERS: [&str; 2] = ["docs", "photos"];
 pub const REPOSITORY: &str = "backup";
 pub const SCRATCH: &str = "scratch";
@@ -25,35 +25,36 @@ pub const PATHS: [&str; 4] = ["a", "b", "c", "sub/d"];
 const START: &str = "nas add docs/a; desk add photos/b";
 const TWO_WAY_START: &str = "desk save shared/sub/d; pi join shared; laptop join shared";
 const STEPS_PER_SEED: usize = 40;
-/// Each costs as much as ten other steps.
+/// The number of slow transfer steps in a trace. Each takes as long as ten other steps.
 const SLOW_TRANSFERS_PER_SEED: u64 = 2;
-/// Steps of an unhealed trace before its lasting faults, and during them. Its waits cost more than its steps.
+/// The number of steps in an unhealed trace before its permanent faults, and during them. Such a trace spends more time
+/// waiting than on its steps.
 const STEPS_BEFORE_FAULTS: usize = 10;
 const STEPS_DURING_FAULTS: usize = 5;
 
-/// Returns whether `ls` has listed a name, and not the label of unnamed content.
+/// Returns whether an entry of `ls` is a name, rather than the label of unnamed content.
 pub fn is_name(listed: &str) -> bool {
     FOLDERS.iter().chain(&[REPOSITORY, SCRATCH, two_way::NAME]).any(|name| listed.starts_with(name))
 }
 
-/// What a row acts on.
+/// What a row of the step table acts on.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Target {
-    /// It is an event.
+    /// The row is an event, which affects a machine rather than a name.
     Machine,
     Folder,
     Repository,
     AnyName,
     TwoWay,
-    /// It makes a name of its own.
+    /// The row creates and uses its own name.
     NewName,
 }
 
-/// An operation or an event.
+/// A row of the step table: an operation or an event.
 pub struct Row {
     word: &'static str,
     target: Target,
-    /// How often it is drawn, relative to the others. Each seed leaves out half of the rows below 5.
+    /// The relative probability of drawing this row. Each seed omits a random half of the rows whose weight is below 5.
     weight: u32,
     pub run: for<'a> fn(&'a mut World, &'a Step) -> LocalBoxFuture<'a, Verdict>,
 }
@@ -168,7 +169,8 @@ static TABLE: &[Row] = table![
     "heal"            Machine     5  events::heal,
 ];
 
-/// The rows that only [`draw_unhealed`] and stories use. A further row in [`TABLE`] would change every seed's trace.
+/// The rows that only [`draw_unhealed`] and the fixed scenarios use. Adding a row to [`TABLE`] instead would change
+/// every seed's trace.
 static UNHEALED: &[Row] = table![
     "discard"         NewName     0  neglect::discard,
     "discard-file"    NewName     0  neglect::discard_file,
@@ -187,7 +189,7 @@ static UNHEALED: &[Row] = table![
     "new-network"     Machine     0  accidents::new_network,
 ];
 
-/// The rows of which every odd two-way seed gets a few, between its other steps.
+/// The slow transfer rows. Every two-way trace with an odd seed gets a few of them between its other steps.
 static SLOW_TRANSFERS: &[Row] = table![
     "slow-line"       Machine     2  slow_transfers::slow_line,
     "film"            TwoWay      2  slow_transfers::film,
@@ -196,7 +198,7 @@ static SLOW_TRANSFERS: &[Row] = table![
     "does-not-fit"    TwoWay      1  slow_transfers::does_not_fit,
 ];
 
-/// The rows of which each seed of [`draw`] gets one, after its other steps.
+/// The rows from which [`draw`] appends one step to each trace, after its other steps.
 static UNSEEN_CHANGES: &[Row] = table![
     "successor"       NewName     1  unseen_changes::successor_takes_a_shared_path,
     "relocate"        NewName     1  given_patterns::folder_moves_on_its_disk,
@@ -226,18 +228,18 @@ static UNSEEN_CHANGES: &[Row] = table![
     "missed-save"     NewName     0  unseen_changes::lock_out_misses_a_save,
 ];
 
-/// What follows a step.
+/// What happens after a step.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Pace {
-    /// The checks, and time for the machines to agree.
+    /// The machines get time to sync, and the invariants are checked.
     Settled,
-    /// The next step, at once. Nothing is read, because a reader may publish the journal.
+    /// The next step follows immediately. Nothing is read, because a read may publish the journal.
     Hurried,
     /// The machine is killed this many milliseconds into the operation, or at its end.
     Killed(u64),
 }
 
-/// A row with its arguments. Every step is possible in every state, so any part of a trace is a trace.
+/// A row with its arguments. Every step can run in every state, so any subsequence of a trace is a valid trace.
 #[derive(Clone, Copy)]
 pub struct Step {
     pub machine: Machine,
@@ -302,7 +304,8 @@ fn has_archive(seed: u64) -> bool {
     seed % 3 == 2
 }
 
-/// Returns the trace of a seed. Every third ends in a disaster, and so does every second with an archive.
+/// Generates the trace for a seed. Every third trace ends in a disaster, as does every second trace that has an
+/// archive.
 pub fn draw(seed: u64) -> Vec<Step> {
     let mut trace = draw_from(seed, START, |row| row.target != Target::TwoWay);
     let mut rng = StdRng::seed_from_u64(!seed);
@@ -322,11 +325,12 @@ pub fn draw(seed: u64) -> Vec<Step> {
     trace
 }
 
-/// Returns the trace of a seed for the two-way name, with the same events.
+/// Generates a trace of operations on the two-way folder, with the same events as other traces.
 pub fn draw_two_way(seed: u64) -> Vec<Step> {
     let is_drawn = |row: &Row| match row.word {
         "wait-day" => two_way::has_long_waits(seed),
-        // They cause whole scans and excuse returns, either of which could hide a fault.
+        // Only some seeds use these rows, because they cause full rescans and allow deleted content to return, either
+        // of which could hide a bug.
         "ignore" | "unignore" | "rm-patterns" | "chmod" => !seed.is_multiple_of(4),
         "only" | "all" => seed % 4 == 3,
         _ => true,
@@ -348,13 +352,14 @@ pub fn draw_two_way(seed: u64) -> Vec<Step> {
     trace
 }
 
-/// Returns a trace in which one to three machines fail and stay so, while the last is used. Every fourth is two-way.
+/// Generates a trace in which one to three machines fail permanently while the remaining machine is used. A quarter of
+/// these traces use the two-way folder.
 pub fn draw_unhealed(seed: u64) -> Vec<Step> {
     let mut rng = StdRng::seed_from_u64(!seed);
     let is_two_way = rng.random_bool(0.25);
     let is_drawn = |row: &Row| match row.word {
         "wait-day" | "wait-trash" => false,
-        // With these, a file in a folder need not be stored.
+        // These rows exclude files, so the checks could no longer require that every file in a folder is stored.
         "ignore" | "unignore" | "rm-patterns" | "only" => false,
         _ => row.target == Target::Machine || is_two_way == (row.target == Target::TwoWay),
     };
@@ -392,7 +397,7 @@ pub fn draw_unhealed(seed: u64) -> Vec<Step> {
     add(&[user], &["restart", "lose-index", "online"], &[]);
     add(&[user], &["neglect"], &[]);
     add(&[user], &["follow-advice"], &[]);
-    // Only one machine syncs each name. A story has the stall of two.
+    // Only one machine may sync each name, because two would stall. A fixed scenario covers that case.
     let mut syncing = BTreeMap::new();
     trace.retain(|step| step.row.word != "sync" || *syncing.entry(step.name).or_insert(step.machine) == step.machine);
     trace
@@ -404,11 +409,13 @@ fn draw_from(seed: u64, start: &str, is_drawn: impl Fn(&Row) -> bool) -> Vec<Ste
     let archive = if has_archive(seed) { "pi archive;" } else { "" };
     let mut trace = parse(&format!("{capacity} {archive} {start}"));
     trace.extend(LABELS.iter().flat_map(|label| parse(&format!("{label} image hurried"))));
-    // With all rows in every trace, a claim or a namesake would soon refuse most operations.
+    // Each trace uses only some rows. With all rows, a claim or a second folder with the same name would soon cause
+    // most operations to be refused.
     let rows: Vec<_> = TABLE.iter().filter(|row| is_drawn(row) && (row.weight > 4 || rng.random_bool(0.5))).collect();
     let mut machine = 0;
     for _ in 0..STEPS_PER_SEED {
-        // Faults hide where an operation follows an event on the same machine.
+        // Half of the steps stay on the same machine, because bugs are most likely where an operation follows an event
+        // on that machine.
         if rng.random_bool(0.5) {
             machine = rng.random_range(0..LABELS.len());
         }
@@ -424,7 +431,8 @@ fn draw_from(seed: u64, start: &str, is_drawn: impl Fn(&Row) -> bool) -> Vec<Ste
             0..3 => Pace::Hurried,
             _ => Pace::Settled,
         };
-        // Eighteen versions exceed the ten that an add keeps and the sixteen references of a chunk's row.
+        // Eighteen versions exceed both the ten that an add keeps and the sixteen references that fit in a row of the
+        // reference table.
         let times = if row.target == Target::Folder && rng.random_bool(0.02) { 18 } else { 1 };
         let has_path = matches!(row.target, Target::Folder | Target::TwoWay);
         let path = if has_path { PATHS[rng.random_range(0..PATHS.len())] } else { PATHS[0] };

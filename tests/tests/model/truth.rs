@@ -1,4 +1,5 @@
-//! Checks the verdict against the truth, in both directions: "Safe" against the disks, and losses against the alerts.
+//! Compares the reported status with the actual state, in both directions: "Safe" must be backed by copies on the
+//! disks, and every loss must raise an alert.
 
 use p2p_node::{
     api::commands::{
@@ -25,17 +26,18 @@ use crate::{
 const SAFE_NEEDS_EVIDENCE: &str = "law 12, \"safe\" needs evidence";
 const SILENCE_IS_TROUBLE: &str = "law 13, silence is trouble";
 
-/// Repair delays within which an alert is due: eight while many machines are away, a review and the alert's own wait.
+/// The number of repair delays within which an alert must be raised. It covers the eight delays that apply while many
+/// machines are offline, a health review, and the alert's own delay.
 const ALERT_DELAYS: u32 = 16;
 
-/// Law 12: with "Safe on N", each chunk of each head is on N disks, so it outlasts any N - 1 machines. An archive that
-/// is said to lack nothing has them all.
+/// Checks that if a machine reports "Safe on N", each chunk of each head is on N disks, and so survives the loss of any
+/// N - 1 machines. An archive that is reported as complete must have all those chunks.
 pub async fn safe_has_evidence(world: &World, machine: Machine) -> Verdict {
     if !world.machines.is_running(machine) {
         return Ok(());
     }
     let client = world.machines.client(machine);
-    // The verdict does not speak of a version that arrives after it.
+    // The heads are listed first, because the status does not cover versions that arrive after it was computed.
     let heads = all_heads(&client).await;
     let status = client.status().await;
     for archive in status.archives.iter().filter(|archive| archive.missing_bytes == 0) {
@@ -56,7 +58,8 @@ pub async fn safe_has_evidence(world: &World, machine: Machine) -> Verdict {
     require_copies(&client, heads, &disks, promised, &claim).await
 }
 
-/// Law 12: if `what-if` foresees no loss without all other machines, this one's disk has every chunk of every head.
+/// Checks that if `what-if` predicts no loss without all other machines, this machine's disk has every chunk of every
+/// head.
 pub async fn forecast_matches_the_disks(world: &mut World, step: &Step) -> Verdict {
     let client = world.machines.client(step.machine);
     let heads = all_heads(&client).await;
@@ -66,7 +69,7 @@ pub async fn forecast_matches_the_disks(world: &mut World, step: &Step) -> Verdi
     if reports[0].judge().level != SafetyLevel::Safe {
         return Ok(());
     }
-    // The check's own reads fill the cache, so it looks at the disk as it was before them.
+    // The check's own reads would add chunks to the cache, so it uses an image of the disk from before those reads.
     let disk = Store::from_image(world.machines.store(step.machine).image().expect("an open store"), u64::MAX);
     require_copies(&client, heads, &[disk], 1, &format!("`{step}` foresees no loss")).await
 }
@@ -79,13 +82,13 @@ async fn require_copies(
     claim: &str,
 ) -> Verdict {
     let Some(heads) = heads else {
-        // The catch-up may have ended between the listing and the claim.
+        // The catalogue sync may have finished between the listing and the status.
         require!(SAFE_NEEDS_EVIDENCE, all_heads(client).await.is_some(), "{claim}, and it does not know all names");
         return Ok(());
     };
     for head in heads {
         let parts = client.command::<StatRequest>(json!({ "reference": head, "placement": true })).await;
-        // A repository keeps one version, so the next one takes this head away.
+        // A restic repository keeps only one version, so a newer version may have replaced this head meanwhile.
         if parts.is_err() && all_heads(client).await.is_some_and(|heads| !heads.contains(&head)) {
             continue;
         }
@@ -99,14 +102,15 @@ async fn require_copies(
     Ok(())
 }
 
-/// Returns references to the heads of all that has a name, unless the machine says that it lacks names.
+/// Returns references to the heads of all names, or `None` if the machine reports that its catalogue is incomplete.
 async fn all_heads(client: &Client) -> Option<Vec<String>> {
     let listed = client.ls_if_caught_up().await?;
     let named = listed.iter().filter(|line| super::steps::is_name(&line.name));
     Some(named.flat_map(|line| invariants::heads(std::slice::from_ref(line), &line.name)).collect())
 }
 
-/// Law 13: while a machine that stores copies cannot read a name, it is not safe, and a `lost` alert comes.
+/// Checks that while a storing machine cannot read a name, it does not report "safe", and eventually raises a `lost`
+/// alert.
 pub async fn loss_raises_an_alert(world: &mut World, machine: Machine) -> Verdict {
     let client = world.machines.client(machine);
     if !world.machines.store(machine).takes_copies() {
@@ -121,7 +125,8 @@ pub async fn loss_raises_an_alert(world: &mut World, machine: Machine) -> Verdic
             if status.alerts.iter().any(|alert| alert.kind == "lost") {
                 break;
             }
-            // A laptop that reaches nobody may just be travelling. It reports their silence, after a week and a day.
+            // A laptop that reaches no other machine may just be travelling. It reports them as offline only after a
+            // week and a day.
             let misses_others = status.machines.iter().any(|other| other.state == MachineState::Away);
             if status.machines[0].sleeps && status.peers == 0 && misses_others {
                 events::skip_date(world, 8 * DAY);
@@ -129,7 +134,8 @@ pub async fn loss_raises_an_alert(world: &mut World, machine: Machine) -> Verdic
                 events::skip_date(world, DAY);
                 return alert_comes(world, machine, "away", (machine + 1) % LABELS.len()).await;
             }
-            // What sleeping machines may have is missed only after a day, and a power cut has one alert until then.
+            // Data that sleeping machines may hold is reported as lost only after a day. Until then, a power cut raises
+            // a single alert.
             let is_outage = status.alerts.iter().any(|alert| alert.message.contains("machines are offline"));
             let is_patient = is_outage || status.machines.iter().any(|machine| machine.sleeps);
             if is_patient && round == ALERT_DELAYS {
@@ -150,7 +156,7 @@ pub async fn loss_raises_an_alert(world: &mut World, machine: Machine) -> Verdic
     Ok(())
 }
 
-/// Law 13: `witness` raises an alert of this `kind` about the machine `about`.
+/// Checks that `witness` raises an alert of this `kind` about the machine `about`.
 pub async fn alert_comes(world: &mut World, witness: Machine, kind: &str, about: Machine) -> Verdict {
     for round in 0.. {
         let alerts = world.machines.client(witness).status().await.alerts;

@@ -1,7 +1,7 @@
-//! The operations on a name that three machines sync in both directions, and its laws.
+//! Model test operations and invariants for a two-way folder that three machines sync.
 //!
-//! Every save has a content of its own. The ledger knows only which contents were saved, and which a user has seen and
-//! replaced or deleted. So it holds for every order in which the machines meet.
+//! Every save has unique content. The ledger records only which contents were saved, and which of them a user has seen
+//! and then replaced or deleted. Its checks therefore hold for every order in which the machines sync.
 
 use std::{collections::BTreeSet, fs, path::PathBuf, process::Command};
 
@@ -34,14 +34,16 @@ const VERSIONS_STOP: &str = "two-way, versions stop";
 pub struct TwoWayLedger {
     machines: BTreeSet<Machine>,
     is_encrypted: bool,
-    /// The machines that have ever had `--only`. What they did not follow meanwhile counts as new afterwards.
+    /// The machines that have ever used `--only`. Files that they did not sync during that time count as new
+    /// afterwards.
     narrowed: BTreeSet<Machine>,
-    /// The files that their machines ignore.
+    /// The private files, which are excluded on the machines that hold them.
     pub private: Vec<PathBuf>,
     pub on_disks: departures::SavesOnDisks,
     saved: BTreeSet<String>,
     ended: BTreeSet<String>,
-    /// The contents that a move may have saved from their end, or whose end is undecided.
+    /// The replaced or deleted contents that may nevertheless survive, because of a concurrent move or because the
+    /// deletion may not have taken effect.
     may_stay: BTreeSet<String>,
     /// The contents that were deleted with a directory, each with its machine and path.
     swept: Vec<(Machine, PathBuf, String)>,
@@ -67,7 +69,8 @@ impl TwoWayLedger {
         self.saved.difference(&self.ended)
     }
 
-    /// A move saves a directory from another machine's deletion, also with the files that the mover had not received.
+    /// Returns whether deleted content is allowed to reappear. For example, moving a directory rescues it from another
+    /// machine's concurrent deletion, including the files that the moving machine had not yet received.
     fn may_return(&self, content: &str) -> bool {
         let is_rescued = |(deleter, path, swept): &(Machine, PathBuf, String)| {
             swept == content && self.moved.iter().any(|(mover, from)| mover != deleter && path.starts_with(from))
@@ -76,17 +79,19 @@ impl TwoWayLedger {
     }
 }
 
-/// Returns whether a trace may wait for a day, and waits at its end until all is freed. That costs more than its steps.
+/// Returns whether this seed's trace may wait for a day, and waits at its end until all data is freed. Those waits take
+/// longer than all its steps.
 pub fn has_long_waits(seed: u64) -> bool {
     seed % 10 == 1
 }
 
-/// The NAS has no folder, so its steps are the laptop's.
+/// Returns the machine whose folder a step acts on. The NAS does not sync the folder, so its steps run on the laptop.
 pub fn user(step: &Step) -> Machine {
     if step.machine == 0 { LABELS.len() - 1 } else { step.machine }
 }
 
-/// Returns the file or directory that a step acts on. It is picked among those that exist, conflict copies too.
+/// Returns the file or directory that a step acts on. It is picked among the existing entries, including conflict
+/// copies.
 fn target(world: &World, step: &Step, is_directory: bool) -> Option<PathBuf> {
     let folder = world.machines.home(user(step), NAME);
     let paths =
@@ -119,7 +124,7 @@ pub async fn sync(world: &World, machine: Machine) -> Answer<SyncLine> {
     }
 }
 
-/// Has the folder synced, unless the step is hurried. Its watcher then finds the change at some time.
+/// Syncs the folder, unless the step is hurried, in which case the folder's watcher detects the change later.
 pub async fn join(world: &mut World, step: &Step) -> Verdict {
     let machine = user(step);
     world.two_way.machines.insert(machine);
@@ -143,7 +148,7 @@ async fn try_command(world: &World, machine: Machine, field: &str, value: serde_
     }
 }
 
-/// Changes a folder while nothing arrives in it.
+/// Pauses the folder while it is changed, so that no remote change arrives meanwhile.
 pub async fn while_paused(
     world: &mut World,
     step: &Step,
@@ -157,7 +162,7 @@ pub async fn while_paused(
     join(world, step).await
 }
 
-/// Chooses the first name of the step's path.
+/// Uses `--only` to restrict the folder to the first component of the step's path.
 pub async fn narrow(world: &mut World, step: &Step) -> Verdict {
     world.two_way.narrowed.insert(user(step));
     try_command(world, user(step), "options", json!({ "only": [[step.path.split('/').next()]] })).await;
@@ -169,7 +174,7 @@ pub async fn widen(world: &mut World, step: &Step) -> Verdict {
     join(world, step).await
 }
 
-/// Replaces a folder that has sent all by a copy of another machine's, with that one's record.
+/// Replaces a fully synced folder with a copy of another machine's folder, including that machine's `.p2p-sync`.
 pub async fn copy_other_folder(world: &mut World, step: &Step) -> Verdict {
     let machines = [user(step) % (LABELS.len() - 1) + 1, user(step)];
     for machine in machines {
@@ -200,7 +205,8 @@ pub async fn encrypt(world: &mut World, step: &Step) -> Verdict {
     join(world, step).await
 }
 
-/// The old content is read through the same descriptor, since a swap can come at any moment.
+/// Overwrites a file with new content, and records both contents in the ledger. The old content is read through the
+/// same descriptor, because the daemon may swap the file at any moment.
 pub fn write(world: &mut World, path: &std::path::Path) -> std::io::Result<()> {
     path.parent().map(fs::create_dir_all).transpose()?;
     let content = world.record.new_text();
@@ -227,7 +233,8 @@ pub async fn edit(world: &mut World, step: &Step) -> Verdict {
     join(world, step).await
 }
 
-/// A new mode that is sent before another machine's change is known makes a conflict with that.
+/// Toggles a file's executable bit. If that is concurrent with another machine's change, the result is a conflict, so
+/// the old content may survive.
 pub async fn change_mode(world: &mut World, step: &Step) -> Verdict {
     use std::os::unix::fs::PermissionsExt as _;
     if let Some(Ok(file)) = target(world, step, false).map(fs::File::open) {
@@ -282,7 +289,7 @@ pub async fn move_directory(world: &mut World, step: &Step) -> Verdict {
     move_entry(world, step, true).await
 }
 
-/// Opens a file on the drive as an office program does, and saves it later.
+/// Opens a file through WebDAV as an office program does, and saves it later.
 pub async fn drive_edit(world: &mut World, step: &Step) -> Verdict {
     let client = world.machines.client(step.machine);
     let file = format!("{NAME}/{}", step.path);
@@ -293,13 +300,13 @@ pub async fn drive_edit(world: &mut World, step: &Step) -> Verdict {
     if client.put_locked(&file, &lock, &content).await.is_ok() {
         world.two_way.saved.insert(content);
     }
-    // It stays if it has become a conflict copy meanwhile.
+    // The old content survives if it has become a conflict copy meanwhile.
     world.two_way.may_stay.insert(old.clone());
     world.two_way.ended.insert(old);
     Ok(())
 }
 
-/// Opens or makes a file in a mount, and saves it after another machine has saved the same path.
+/// Opens or creates a file in a mount, and saves it after another machine has saved the same path.
 pub async fn mount_edit(world: &mut World, step: &Step) -> Verdict {
     let mounted = Mounted::on(&world.machines.client(step.machine)).await;
     let Ok(file) = mounted.open(&format!("{NAME}/{}", step.path), OpenMode::Write).await else { return Ok(()) };
@@ -315,7 +322,7 @@ pub async fn mount_edit(world: &mut World, step: &Step) -> Verdict {
     Ok(())
 }
 
-/// Adds a file that is named after its content. Returns that, if it was acknowledged.
+/// Adds a file that is named after its content. Returns the content if the add was acknowledged.
 async fn add_file(world: &mut World, step: &Step) -> Option<String> {
     let content = world.record.new_content();
     let path = world.machines.home(step.machine, &content);
@@ -333,7 +340,7 @@ pub async fn add_into(world: &mut World, step: &Step) -> Verdict {
     Ok(())
 }
 
-/// Removes a new file and restores it. No machine's knowledge of the removal may end it again.
+/// Adds a file, removes it and restores it. Machines that have seen the removal must not delete the restored file.
 pub async fn remove_and_restore(world: &mut World, step: &Step) -> Verdict {
     let Some(content) = add_file(world, step).await else { return Ok(()) };
     let client = world.machines.client(step.machine);
@@ -346,7 +353,8 @@ pub async fn remove_and_restore(world: &mut World, step: &Step) -> Verdict {
     Ok(())
 }
 
-/// Gets the name, and adds it with one more file after another machine has edited and deleted some.
+/// Retrieves the name with `get`, lets another machine edit and delete some files, and then adds the outdated copy with
+/// one more file.
 pub async fn get_and_add(world: &mut World, step: &Step) -> Verdict {
     let client = world.machines.client(step.machine);
     let content = world.record.new_content();
@@ -375,7 +383,8 @@ pub async fn upload(world: &mut World, step: &Step) -> Verdict {
     Ok(())
 }
 
-/// Copies a folder with its record, or puts that copy back. Both wait for a moment at which it has no unsent save.
+/// Makes a backup copy of a folder including its `.p2p-sync`, or restores that copy. Either happens only while the
+/// folder has no unsent changes.
 pub async fn back_up_or_restore(world: &mut World, step: &Step) -> Verdict {
     let machine = user(step);
     if !has_sent_all(world, machine).await {
@@ -397,7 +406,7 @@ fn is_calm(line: &Answer<SyncLine>) -> bool {
     line.as_ref().is_ok_and(|line| line.state == SyncState::InStep && line.pending == 0)
 }
 
-/// Lets all machines meet, and checks the laws.
+/// Reconnects all machines, and checks the two-way invariants.
 pub async fn at_the_end(world: &mut World) -> Verdict {
     if !world.two_way.is_used() {
         return Ok(());
@@ -448,7 +457,8 @@ pub async fn at_the_end(world: &mut World) -> Verdict {
     let ghosts: Vec<_> =
         ledger.ended.intersection(&there).filter(|of| !of.is_empty() && !ledger.may_return(of)).collect();
     require!(NOTHING_RETURNS, ghosts.is_empty(), "{ghosts:?} in {:?}", trees[0]);
-    // A drive's write that met a folder or a new key is saved beside the name.
+    // A WebDAV write that conflicted with a directory or with a new encryption key is saved under the separate name
+    // "NAME unsaved".
     for line in nas.ls().await.iter().filter(|line| line.name.starts_with(&format!("{NAME} unsaved"))) {
         there.extend(nas.tree(&format!("{}/{}", line.publisher, line.name)).await.unwrap_or_default().into_values());
     }

@@ -1,5 +1,5 @@
-//! What changes behind a link, an open file, a device or a backup. Each step first ends all faults, and uses names
-//! of its own.
+//! Model test steps in which data changes without the knowledge of a share link, an open file, a device or a backup.
+//! Each step first ends all faults, and uses its own names.
 
 use std::{
     fs,
@@ -73,7 +73,7 @@ impl OwnFolder {
         frontends::add_path(&self.client, &self.path, json!({ "name": self.name, "reread": true })).await.unwrap();
     }
 
-    /// Runs a script in it, and returns the output.
+    /// Runs a shell script in the folder, and returns its output.
     pub fn sh(&self, script: &str) -> String {
         let mut shell = local_command("sh", &self.path);
         shell.args(["-ec", script]);
@@ -92,7 +92,7 @@ impl OwnFolder {
         self.client.command::<SyncStopRequest>(json!({ "path": self.path })).await.unwrap();
     }
 
-    /// Writes a backup of it alone, and returns its location.
+    /// Writes a backup of only this folder to `disk`, and returns the backup's location.
     async fn back_up(&self, disk: &Path) -> Value {
         copy_quick_repository("red", disk);
         let location = json!({ "target": disk, "directory": "/", "password": "secret" });
@@ -117,7 +117,7 @@ async fn finding_comes(world: &mut World, machine: Machine, kind: FindingKind) -
     Err(Violation { invariant: WORK_IS_REPORTED, detail: format!("{} has no finding {kind:?}", LABELS[machine]) })
 }
 
-/// A shared file is renamed, and another gets its name, while a machine that serves the link is off.
+/// Renames a shared file and gives its old name to another file, while a machine that serves the share link is off.
 pub async fn successor_takes_a_shared_path(world: &mut World, step: &Step) -> Verdict {
     let own = OwnFolder::on(world, step, step.machine).await;
     own.add("scan", "a recipe").await;
@@ -136,7 +136,7 @@ pub async fn successor_takes_a_shared_path(world: &mut World, step: &Step) -> Ve
     Ok(())
 }
 
-/// Another machine replaces a database while its log has unsaved writes in this one's mount.
+/// Replaces a database on another machine while its write-ahead log has unsaved writes in this machine's mount.
 pub async fn open_database_changes_elsewhere(world: &mut World, step: &Step) -> Verdict {
     let other = OwnFolder::on(world, step, neighbour(step)).await;
     other.add("app.db", &"1".repeat(1024)).await;
@@ -158,7 +158,8 @@ pub async fn open_database_changes_elsewhere(world: &mut World, step: &Step) -> 
     Ok(())
 }
 
-/// The same during a transaction with a rollback journal, which would undo the commit in the conflict copy.
+/// Replaces a database on another machine while this machine's mount has a transaction open with a rollback journal.
+/// The transaction must fail, because the journal would undo its commit in the conflict copy.
 pub async fn database_changes_before_a_commit(world: &mut World, step: &Step) -> Verdict {
     let other = OwnFolder::on(world, step, neighbour(step)).await;
     other.add("app.db", &"1".repeat(1024)).await;
@@ -177,7 +178,7 @@ pub async fn database_changes_before_a_commit(world: &mut World, step: &Step) ->
     Ok(())
 }
 
-/// Another machine's drive claims the only folder of a phone.
+/// Has another machine's drive claim the only folder that a phone may write to.
 pub async fn claim_refuses_a_device(world: &mut World, step: &Step) -> Verdict {
     let own = OwnFolder::on(world, step, step.machine).await;
     own.add("note", "first").await;
@@ -190,7 +191,8 @@ pub async fn claim_refuses_a_device(world: &mut World, step: &Step) -> Verdict {
     finding_comes(world, step.machine, FindingKind::DeviceRefused).await
 }
 
-/// A folder is saved while its machine is cut off. No `sync` may end well, also none that finds nothing new.
+/// Saves a folder while its machine is cut off. Every `sync` must report failure, even a `sync` that finds no new
+/// changes.
 pub async fn sync_reaches_no_machine(world: &mut World, step: &Step) -> Verdict {
     let own = OwnFolder::on(world, step, step.machine).await;
     own.sync(json!({}), false).await.unwrap();
@@ -207,7 +209,7 @@ pub async fn sync_reaches_no_machine(world: &mut World, step: &Step) -> Verdict 
     Ok(())
 }
 
-/// A folder is moved into one that the backup leaves out, and the backup is pruned.
+/// Moves a folder into another folder that the backup excludes, and prunes the backup.
 pub async fn backed_up_folder_is_filed_away(world: &mut World, step: &Step) -> Verdict {
     let own = OwnFolder::on(world, step, step.machine).await;
     let shelf = OwnFolder::on(world, step, step.machine).await;
@@ -223,7 +225,7 @@ pub async fn backed_up_folder_is_filed_away(world: &mut World, step: &Step) -> V
     Ok(())
 }
 
-/// The file of an earlier snapshot vanishes from the backup's disk.
+/// Deletes the file of an earlier snapshot from the backup's disk.
 pub async fn backup_loses_a_snapshot(world: &mut World, step: &Step) -> Verdict {
     let own = OwnFolder::on(world, step, step.machine).await;
     let disk = own.path.with_extension("usb");
@@ -239,7 +241,8 @@ pub async fn backup_loses_a_snapshot(world: &mut World, step: &Step) -> Verdict 
     Ok(())
 }
 
-/// Only a backup's disk carries the last save of a machine that is cut off. The next machine restores from it.
+/// Makes a save on a machine that is cut off, so that only a backup disk carries it to the others. The next machine
+/// restores from that disk.
 pub async fn backup_is_ahead_of_the_network(world: &mut World, step: &Step) -> Verdict {
     let own = OwnFolder::on(world, step, step.machine).await;
     own.add("text", "first").await;
@@ -256,7 +259,8 @@ pub async fn backup_is_ahead_of_the_network(world: &mut World, step: &Step) -> V
     Ok(())
 }
 
-/// A file is made and deleted late on a busy day, and its writer forgets the past. The machine is an archive.
+/// Creates and deletes a file after many versions on the same day, and then runs `forget` on the writer. The step's
+/// machine is an archive, and must still be able to restore the file.
 pub async fn archive_outlasts_a_late_forget(world: &mut World, step: &Step) -> Verdict {
     let other = OwnFolder::on(world, step, neighbour(step)).await;
     for number in 0..16 {
@@ -273,7 +277,8 @@ pub async fn archive_outlasts_a_late_forget(world: &mut World, step: &Step) -> V
     Ok(())
 }
 
-/// The next machine saves while this one is off, and is locked out by it before it has met another.
+/// Makes a save on the next machine while the step's machine is offline. The step's machine then locks that machine out
+/// before it has received the save.
 pub async fn lock_out_misses_a_save(world: &mut World, step: &Step) -> Verdict {
     let stolen = neighbour(step);
     let other = OwnFolder::on(world, step, stolen).await;
@@ -291,7 +296,7 @@ pub async fn lock_out_misses_a_save(world: &mut World, step: &Step) -> Verdict {
     finding_comes(world, step.machine, FindingKind::WriteAstray).await
 }
 
-/// A film is put into a folder behind a slow line. The machine is not safe until that is stored.
+/// Puts a large file into a folder behind a slow link. The machine must not report "safe" until the file is stored.
 pub async fn status_meets_an_upload(world: &mut World, step: &Step) -> Verdict {
     let own = OwnFolder::on(world, step, step.machine).await;
     own.sync(json!({}), true).await.unwrap();
@@ -312,7 +317,7 @@ pub async fn status_meets_an_upload(world: &mut World, step: &Step) -> Verdict {
     Ok(())
 }
 
-/// A container joins through the machine, and lists the names at once.
+/// Has an ephemeral node, such as a container, join through the machine and list the names immediately.
 pub async fn newcomer_lists(world: &mut World, step: &Step) -> Verdict {
     events::reunite(world).await;
     let stored = world.machines.client(step.machine).ls().await.len();
@@ -323,7 +328,7 @@ pub async fn newcomer_lists(world: &mut World, step: &Step) -> Verdict {
     Ok(())
 }
 
-/// A container joins over a slow line, which breaks while the names arrive.
+/// Has an ephemeral node join over a slow link, which breaks while the catalogue is being transferred.
 pub async fn newcomer_is_cut_off(world: &mut World, step: &Step) -> Verdict {
     const NAMES: usize = 100;
     let own = OwnFolder::on(world, step, step.machine).await;
@@ -346,7 +351,8 @@ pub async fn newcomer_is_cut_off(world: &mut World, step: &Step) -> Verdict {
     Ok(())
 }
 
-/// A lost phone's login is ended and the token replaced. After each, the machine gets its earlier files back.
+/// Revokes a lost phone's login, and in a second round also replaces the token. After each round the machine's
+/// credential files are restored from a backup, and the login must stay revoked.
 pub async fn restore_brings_a_login_back(world: &mut World, step: &Step) -> Verdict {
     events::reunite(world).await;
     for ends_token in [false, true] {
@@ -368,11 +374,11 @@ pub async fn restore_brings_a_login_back(world: &mut World, step: &Step) -> Verd
         let read = world.machines.client(step.machine).http(Login::App(&password), "GET /dav/", "").await;
         require!(NOT_KNOWING_OPENS_NOTHING, read.is_err(), "an ended login reads {read:?}");
     }
-    // The client has the token of its start.
+    // The test's client still has the token from the machine's last start, so restart the machine.
     events::restart(world, step).await
 }
 
-/// A folder is first synced into a name to which a phone has uploaded.
+/// Syncs a folder for the first time into a name to which a phone has already uploaded.
 pub async fn first_sync_meets_an_upload(world: &mut World, step: &Step) -> Verdict {
     let own = OwnFolder::on(world, step, step.machine).await;
     own.add("note", "first").await;

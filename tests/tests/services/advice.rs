@@ -1,4 +1,5 @@
-//! Law 21: each kind of trouble is provoked on whole nodes, and ends by what its finding advises.
+//! Tests that the remedies work. Each kind of problem is provoked on complete nodes, and must be resolved by doing what
+//! its finding advises.
 
 mod backup_years;
 mod backups;
@@ -32,7 +33,7 @@ use crate::{
     machines::{Machine, files_below},
 };
 
-/// Long enough for the machines to exchange versions and cards.
+/// Long enough for the machines to exchange versions and status reports.
 const MOMENT: Duration = Duration::from_secs(15);
 
 fn user(home: &mut Household, machine: Machine) -> Follower<'_> {
@@ -59,7 +60,7 @@ async fn with_docs(count: usize) -> Household {
     home
 }
 
-/// Puts one of the quick repositories at `~/usb`, and its password into `~/password`.
+/// Copies an empty restic repository with fast key derivation to `~/usb`, and writes its password to `~/password`.
 pub fn plug_in_new(home: &Household, machine: Machine, colour: &str) {
     copy_quick_repository(colour, &home.machines.home(machine, "usb"));
     home.write(machine, "password", "secret");
@@ -82,7 +83,7 @@ async fn make_light(home: &mut Household, machine: Machine) {
     home.restart_with(machine, |settings| settings.role = MachineRole::Light).await;
 }
 
-/// Reads every chunk, as `verify` does on a disk. It skips a store in memory.
+/// Verifies every chunk of `store`. This stands in for the `verify` command, which skips in-memory stores.
 pub fn scrub(store: &p2p_node::store::Store) {
     for chunk in store.scan(None, 1000).expect("an open store") {
         let read = tokio::task::unconstrained(store.verify(&chunk.cid.hash));
@@ -100,7 +101,7 @@ async fn ends_safe(home: &Household, machine: Machine) {
     panic!("it is not safe: {:?}", home.on(machine).status().await.safety);
 }
 
-/// Runs a test on a paused clock, with a date that it can move.
+/// Runs a test on a paused clock, with a simulated date that the test can change.
 pub fn with_date(test: impl AsyncFnOnce(&SimulatedDate)) {
     let date = SimulatedDate::default();
     date.install();
@@ -119,9 +120,10 @@ async fn skip_eight_days(date: &SimulatedDate) {
     sleep(MOMENT).await;
 }
 
-/// `cure` fails unless its kind begins and ends, so it is enough to find the call.
+/// Searches the test sources for a `cure` call for each kind of finding. That is sufficient, because `cure` fails
+/// unless the finding appears and is resolved.
 ///
-/// Remarks are exempt because they have no remedy to follow. For example, `Offline` appears only in the overview, and
+/// Notices are exempt because they have no remedy to follow. For example, `Offline` appears only in the overview, and
 /// `AddressAwaited` ends by itself once the address exists.
 #[test]
 fn every_trouble_has_a_test_that_follows_its_remedy() {
@@ -129,7 +131,7 @@ fn every_trouble_has_a_test_that_follows_its_remedy() {
     for path in files_below(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests")) {
         if path.extension().is_some_and(|extension| extension == "rs") {
             let text = fs::read_to_string(path).expect("a source file");
-            // A test that expects a panic cures nothing.
+            // A `cure` call in a test that expects a panic does not show that the remedy works.
             for item in text.split("\n}\n").filter(|item| !item.contains("#[should_panic")) {
                 code.extend(item.lines().map(str::trim).filter(|line| !line.starts_with("//")));
             }

@@ -1,4 +1,4 @@
-//! Each kind of trouble raises one alert on the NAS, and clears it once.
+//! Tests that each kind of problem raises exactly one alert on the NAS, and that the alert is cleared exactly once.
 
 use std::{
     ffi::OsStr,
@@ -44,7 +44,7 @@ impl Inbox {
         Self::without(home, machine, &[])
     }
 
-    /// Leaves some kinds of alerts out.
+    /// Creates an inbox for a machine's alerts that ignores the given `kinds`.
     fn without(home: &Household, machine: Machine, kinds: &'static [&str]) -> Self {
         let inbox = Self::default();
         let messages = inbox.0.clone();
@@ -58,7 +58,7 @@ impl Inbox {
         inbox
     }
 
-    /// Waits for these messages, and then long enough for any other.
+    /// Waits for these messages, and then waits long enough to detect any unexpected message.
     async fn gets(&self, messages: &[&str]) {
         until(&format!("{messages:?}"), async || self.0.lock().expect("no panic").len() >= messages.len()).await;
         sleep(2 * REPAIR_DELAY).await;
@@ -92,7 +92,8 @@ async fn sync(home: &Household, paused: Option<bool>) {
     let _may_fail = home.on(PI).command::<SyncStartRequest>(request).await;
 }
 
-/// Restarts a machine with one time in its record moved back, since a simulated week takes minutes.
+/// Restarts a machine with one timestamp in its saved state moved back by `days`, because simulating a week would take
+/// minutes.
 async fn backdate(home: &mut Household, machine: Machine, pointer: &str, days: u64) {
     let data_dir = home.on(machine).library.data_dir().to_owned();
     home.machines.kill(machine).await;
@@ -217,7 +218,7 @@ async fn folder_that_was_not_saved_for_a_week() {
 #[tokio::test(start_paused = true)]
 async fn weekly_restore_test_finds_what_only_this_machine_has() {
     let (mut home, _) = watched().await;
-    // The others lose their copies, and have no room to repair them.
+    // The other machines lose their copies, and have no free space to repair them.
     for other in [DESK, PI] {
         home.machines.replace_disk(other, DiskImage::default()).await;
         home.restart_with(other, |settings| settings.capacity_bytes = Some(1)).await;
@@ -318,7 +319,7 @@ async fn silent_laptop_is_missed_until_a_person_dismisses_it() {
     let folder = home.on(NAS).status().await.machines.remove(1).folders.remove(0);
     assert_eq!(folder.summary, "offline; was up to date when last seen");
 
-    // As after 30 days, only the card remembers the laptop.
+    // Recreate the state after 30 days, when the laptop is known only from its saved status report.
     let data_dir = home.on(NAS).library.data_dir().to_owned();
     home.machines.replace_disk(NAS, DiskImage::default()).await;
     backdate_record(&data_dir, &format!("/others/{laptop}/seen"), 40);

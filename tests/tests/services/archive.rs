@@ -1,4 +1,5 @@
-//! An archive on a paused clock: what it holds, for how long, and what every machine says of it.
+//! Tests an archive machine on a paused clock: which data it holds, for how long, and what every machine reports about
+//! it.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -32,7 +33,7 @@ impl Household {
             settings.trash_period = trash_period;
         })
         .await;
-        // The store remembers it.
+        // The archive role is saved in the store, so later starts do not need the setting.
         home.machines.settings(PI).archive = None;
         home
     }
@@ -41,7 +42,7 @@ impl Household {
         self.on(machine).status().await.archives.pop()
     }
 
-    /// Waits until `machine` says that the archive has all that it knows of.
+    /// Waits until `machine` reports that the archive holds all the data that `machine` knows of.
     async fn wait_for_archive(&self, machine: Machine) {
         let is_complete = |archive: ArchiveReport| archive.missing_bytes == 0 && archive.complete_as_of.is_some();
         until("the archive is complete", async || self.archive_report(machine).await.is_some_and(is_complete)).await;
@@ -85,7 +86,7 @@ impl Household {
         chunks.iter().all(|chunk| stored.contains(chunk))
     }
 
-    /// Lets days pass. Every machine runs for some minutes of each.
+    /// Advances the clock by `days` days. Every machine runs for some minutes of each day.
     async fn pass_days(&self, days: u32) {
         for _ in 0..days {
             advance(DAY).await;

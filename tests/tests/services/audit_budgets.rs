@@ -1,6 +1,6 @@
-//! Resource limits of the audit protocol: the CPU, disk reads and sessions that peers can consume, and the auditor's
-//! own limits and timeouts. A scripted peer talks to the real service on the simulated network with a paused clock.
-//! Each limit is checked separately, from above and below.
+//! Tests the resource limits of the audit protocol: the CPU time, disk reads and sessions that peers can consume, and
+//! the auditor's own limits and timeouts. A scripted peer talks to the real service on the simulated network with a
+//! paused clock. Each limit is checked separately, from above and below.
 
 use std::{
     collections::BTreeMap,
@@ -92,7 +92,7 @@ fn handshake() -> AuditFrame {
 struct AuditClient(Stream);
 
 impl AuditClient {
-    /// Opens a session. Returns `None` if the remote side closes it before greeting.
+    /// Opens a session. Returns `None` if the remote side closes it before its handshake.
     async fn open(network: &Network, peer: PeerId) -> Option<Self> {
         let (_, mut stream) = network.open_versioned(peer, &protocol_names()).await.ok()?;
         write_frame(&mut stream, 0, &handshake()).await.ok()?;
@@ -206,7 +206,7 @@ async fn proof_reads_are_limited_across_all_peers() {
     assert!(all.iter().all(|(stats, _)| stats.proofs > 0), "no peer is starved: {all:?}");
 }
 
-/// A node serves two sessions for each peer and sixteen in total. A known peer does not wait behind strangers.
+/// A node serves two sessions for each peer and sixteen in total. A known peer does not wait behind unknown peers.
 #[tokio::test(start_paused = true)]
 async fn sessions_are_limited_and_idle_sessions_time_out() {
     let mut fixture = BudgetFixture::new().await;
@@ -214,7 +214,7 @@ async fn sessions_are_limited_and_idle_sessions_time_out() {
     let open = [AuditClient::open(&first, local).await, AuditClient::open(&first, local).await];
     assert!(open.iter().all(Option::is_some));
     assert!(AuditClient::open(&first, local).await.is_none(), "a third session of one peer");
-    // Half of these peers send only a greeting; the other half send nothing.
+    // Half of these peers send only a handshake; the other half send nothing.
     let (greeted, opened) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
     let count = |count: &AtomicUsize| count.load(Ordering::Relaxed);
     for _ in 0..40 {
@@ -424,7 +424,7 @@ async fn excess_proofs_get_peer_banned() {
     eventually("the peer is banned", MINUTE, || fixture.has_banned(peer)).await;
 }
 
-/// Here the peer's catalogue changes during the audit, so it may have freed a few of the chunks legitimately.
+/// In this test the peer's catalogue changes during the audit, so it may have freed a few of the chunks legitimately.
 #[tokio::test(start_paused = true)]
 async fn peer_lies_only_if_over_half_of_claimed_chunks_are_missing() {
     let mut fixture = BudgetFixture::new().await;

@@ -1,5 +1,5 @@
-//! Audits between real services on the simulated network with a paused clock: neighbours compare holdings, liars are
-//! detected, and a cached copy is evicted only after its holders prove theirs.
+//! Tests audits between real services on the simulated network with a paused clock. Neighbours compare their chunks,
+//! lying peers are detected, and a cached copy is evicted only after the chunk's holders have proved that they have it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,4 +1,4 @@
-//! What a backup's runs take in, and what its thinning and pruning leave, on a paused clock.
+//! Tests which data a backup run includes, and which snapshots remain after pruning, on a paused clock.
 
 use std::{fs, path::Path, time::Duration};
 
@@ -27,14 +27,14 @@ fn usb() -> Value {
     json!({ "name": "usb" })
 }
 
-/// Replaces the one file of `docs` that changes, and backs that up.
+/// Rewrites `docs/draft`, the only file in `docs` that changes, and runs the backup.
 async fn back_up(home: &Household, seed: u64, bytes: u64) {
     tree::write_random(&home.machines.home(NAS, "docs/draft"), seed, bytes);
     home.add(NAS, "docs", json!({ "name": "docs" })).await;
     home.on(NAS).command::<BackupRunRequest>(usb()).await.expect("it runs");
 }
 
-/// Returns the snapshots that a run leaves a day later.
+/// Advances the clock by a day, runs the backup, and returns the number of remaining snapshots.
 async fn snapshots_tomorrow(home: &Household) -> usize {
     fast_forward(DAY + DAY / 24).await;
     home.on(NAS).command::<BackupRunRequest>(usb()).await.expect("it runs");
@@ -55,7 +55,7 @@ async fn pruning_frees_a_little_by_itself_and_leaves_much_to_a_person() {
         back_up(&home, seed, 1000).await;
     }
     assert_eq!(snapshots(&home), 4);
-    // The date is the real one. If its midnight has come between, the last of each day stays.
+    // The test uses the real date. If it has run across midnight, the last snapshot of both days is kept.
     let pruned = snapshots_tomorrow(&home).await;
     assert!((1..=2).contains(&pruned), "{pruned}");
 
@@ -71,7 +71,8 @@ async fn pruning_frees_a_little_by_itself_and_leaves_much_to_a_person() {
     assert_eq!(client.command::<BackupVerifyRequest>(usb()).await.expect("it is whole")[0].compared_files, 2);
 }
 
-/// Returns a machine whose backup `usb` has snapshots to thin, and the stale lock of a restic on the host `air`.
+/// Returns a machine whose backup `usb` has snapshots to prune, and a stale lock left by a restic process on the host
+/// `air`.
 async fn with_stale_lock() -> Household {
     let home = Household::found(1).await;
     let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures/locked-repository");

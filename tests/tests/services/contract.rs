@@ -1,4 +1,4 @@
-//! The simulated network passes the same contract tests as real swarms (`swarm.rs`).
+//! Checks that the simulated network passes the same contract tests as real swarms (`swarm.rs`).
 
 use p2p_node::net::{
     Network,

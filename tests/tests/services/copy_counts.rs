@@ -1,4 +1,5 @@
-//! Law 16: `copies` holds for all versions of a name, and other machines are slow to obey a lower number.
+//! Tests the `copies` command. The number applies to all versions of a name, and other machines apply a lower number
+//! only after their trash period.
 
 use std::time::Duration;
 
@@ -21,7 +22,7 @@ async fn set(home: &Household, machine: Machine, name: &str, copies: u8) {
     assert_eq!(lines.expect("it is set")[0].copies, copies);
 }
 
-/// Returns the number that a machine keeps to.
+/// Returns the number of copies that a machine currently applies to `name`.
 async fn applied(home: &Household, machine: Machine, name: &str) -> u8 {
     home.on(machine).command::<UsageRequest>(json!({ "reference": name })).await.expect("it exists")[0].replicas
 }
@@ -33,7 +34,7 @@ async fn wait_for_copies(home: &Household, reference: &str, copies: u8) {
 #[tokio::test(start_paused = true)]
 async fn a_higher_number_reaches_all_versions_and_a_machine_that_slept() {
     let mut home = Household::found(3).await;
-    // The first version lists its chunks itself, and the others have a manifest.
+    // The first version lists its chunks inline, and the later versions have a manifest.
     for files in [1, 20, 21] {
         for file in 0..files {
             home.write(NAS, &format!("photos/{file}"), &format!("{file} of {files}"));
@@ -47,7 +48,7 @@ async fn a_higher_number_reaches_all_versions_and_a_machine_that_slept() {
         wait_for_copies(&home, &format!("photos@{version}"), 3).await;
     }
 
-    // This signs the last version again, which must not look like the work of a copied data directory.
+    // `forget` signs the last version again, which must not be mistaken for the work of a cloned data directory.
     home.on(NAS).command::<ForgetRequest>(json!({ "reference": "photos", "before": i64::MAX })).await.unwrap();
     home.wait_for_gc_cycle().await;
     assert_eq!(Vec::from_iter(home.on(PI).history("photos").await.unwrap().iter().map(|line| line.version)), [3]);
@@ -122,6 +123,6 @@ async fn the_number_reaches_the_trash_whose_copies_status_misses() {
     set(&home, NAS, "removed", 2).await;
     home.on(NAS).command::<CopiesRequest>(json!({ "all": true, "copies": 2 })).await.unwrap();
     until("two machines are enough", async || home.on(NAS).is_safe().await).await;
-    // The trash has not simply run out.
+    // Restoring the name proves that the status became safe without the trash having expired.
     home.restore(NAS, "removed").await;
 }

@@ -1,4 +1,5 @@
-//! A database stays with its logs through commands, uploads and WebDAV, in ordinary and in two-way names.
+//! Tests that a database and its logs are kept together through commands, uploads and WebDAV, in both ordinary and
+//! two-way folders.
 
 use std::fs;
 
@@ -16,7 +17,7 @@ use crate::{
     household::{Household, NAS},
 };
 
-/// Returns a page that stands for a database, and ends in `mark`.
+/// Returns a fake database of one page, which ends in `mark`.
 fn database(mark: &str) -> String {
     format!("SQLite format 3\0{mark:>496}")
 }
@@ -26,7 +27,7 @@ fn log(mark: &str) -> Vec<u8> {
     [b"\x37\x7f\x06\x82", format!("{mark:>28}").as_bytes()].concat()
 }
 
-/// Returns the mark of any of these files.
+/// Returns the mark at the end of a fake database or log.
 fn mark(content: &[u8]) -> String {
     String::from_utf8_lossy(content).rsplit(' ').next().unwrap_or_default().to_owned()
 }
@@ -55,7 +56,7 @@ impl Household {
         }
     }
 
-    /// Returns the files below a reference, as in `a/x.db=1`.
+    /// Returns the files below a reference with their marks, formatted as in `a/x.db=1`.
     async fn marks(&self, reference: &str) -> String {
         let got = tempfile::tempdir().expect("a directory");
         self.on(NAS).library.get(reference, &got.path().join("it")).await.expect("it can be read");

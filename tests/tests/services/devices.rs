@@ -1,4 +1,5 @@
-//! A limited login harms nothing else: top folders, room, others' files and the past.
+//! Tests that a limited login cannot change top-level folders, fill the store, or damage other users' files or the
+//! history.
 
 use std::time::Duration;
 
@@ -12,10 +13,10 @@ use crate::{
     household::{DESK, Household, NAS, until},
 };
 
-/// Longer than a write waits for its version.
+/// A time after which every pending write has been published.
 pub const PUBLISHED: Duration = Duration::from_secs(10);
 
-/// Starts machines of which `nas` syncs `School` both ways, and has added `Taxes`.
+/// Starts `count` machines. `nas` syncs `School` as a two-way folder, and has added `Taxes`.
 pub async fn with_school(count: usize, essays: usize) -> Household {
     let home = Household::found(count).await;
     for number in 0..essays {
@@ -28,7 +29,7 @@ pub async fn with_school(count: usize, essays: usize) -> Household {
     home
 }
 
-/// Returns a cookie and a password with these limits.
+/// Creates a device login with the limits in `scope`, and returns its cookie and its password.
 pub fn device(client: &Client, label: &str, scope: Value) -> (String, String) {
     client.new_device_with(label, serde_json::from_value(scope).expect("a scope"))
 }

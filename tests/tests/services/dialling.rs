@@ -1,4 +1,5 @@
-//! Law 23: which machines a node has discovery dial, however long they are away.
+//! Tests which machines a node keeps dialling. A storing member must be dialled until it leaves the network, however
+//! long it is offline.
 
 use std::time::Duration;
 

@@ -112,8 +112,8 @@ async fn start_with_chunks(seed: u64, chunks: u32) -> DriftFixture {
         publication_id,
         seed,
     };
-    // A new node checks its table once by itself, which would race with a test's damage. It saves the digest only when
-    // that check and the indexing have ended.
+    // A new node checks its table once by itself, which would race with the damage that a test causes. The node saves
+    // the digest only after that check and the indexing have ended.
     eventually("the indexer is idle", TIMEOUT, || {
         saved_digest(&node).is_some_and(|saved| saved.digest != PublicationDigest::new(saved.digest.salt()))
     })

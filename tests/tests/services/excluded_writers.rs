@@ -1,4 +1,5 @@
-//! Law 16: the other machines drop what an excluded machine would have dropped of its own versions.
+//! Tests that the remaining machines prune the versions of a locked-out machine, as that machine would have done
+//! itself.
 
 use p2p_node::api::commands::{network::RotateRequest, space::ForgetRequest, sync::SyncStartRequest};
 use serde_json::json;

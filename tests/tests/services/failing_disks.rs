@@ -1,4 +1,4 @@
-//! A disk that hangs or returns errors is reported as failing by every machine, and never as full.
+//! Tests that every machine reports a disk that hangs or returns errors as failing, and never as full.
 
 use std::{io::ErrorKind, time::Duration};
 
@@ -22,7 +22,7 @@ enum Meanwhile {
     Nothing,
     OwnSave,
     OthersSave,
-    /// A new link makes the machines exchange their status reports, and save the links.
+    /// A new share link makes the machines exchange their status reports and save their lists of links.
     Exchange,
 }
 

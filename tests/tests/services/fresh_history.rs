@@ -132,7 +132,7 @@ struct Event {
     began: u64,
     ended: u64,
     outcome: Outcome,
-    /// The version that a write published, or those that a read of the whole name gave.
+    /// The version that a write published, or the versions that a read of the whole name returned.
     versions: Vec<Publication>,
 }
 
@@ -224,7 +224,7 @@ struct Run {
 impl Run {
     async fn start_node(&mut self, number: usize) {
         let network = self.fabric.join(self.nodes[number].peer);
-        // Gossip is disabled, because it would mask gaps in pushes and catch-up.
+        // Gossip is disabled, because it would mask gaps in pushes and catalogue sync.
         self.fabric.mute(self.nodes[number].peer);
         self.apply_partition();
         let keyring = self.private.then(|| default_join_code().membership().into());

@@ -1,4 +1,5 @@
-//! Law 17: a full store can always be emptied. Only `nas` stores copies here, and `desk` is light.
+//! Tests that space can always be freed on a full store. Only `nas` stores copies in these tests, and `desk` is a light
+//! machine.
 
 use std::{fs, time::Duration};
 
@@ -21,7 +22,7 @@ use crate::{
 const MIB: usize = 1 << 20;
 const CAPACITY: usize = 10 * MIB;
 const SHORT_GRACE: Duration = Duration::from_secs(20);
-/// Longer than any wait of a test.
+/// A grace period longer than any wait in these tests.
 const LONG_GRACE: Duration = Duration::from_secs(24 * 3600);
 
 async fn small_nas(grace: Duration) -> Household {
@@ -48,17 +49,18 @@ fn stored_mib(home: &Household) -> usize {
     home.machines.store(NAS).usage().bytes as usize / MIB
 }
 
-/// Lowers the capacity of `nas` until only so many bytes are free.
+/// Lowers the capacity of `nas` so that only `bytes` bytes are free.
 async fn leave_space(home: &mut Household, bytes: u64) {
     let usage = home.machines.store(NAS).usage();
     let capacity = usage.capacity_bytes - usage.free_bytes + bytes;
     home.restart_with(NAS, |settings| settings.capacity_bytes = Some(capacity)).await;
 }
 
-/// Saves a file of two chunks to the drive of `nas` for whose version there is no room, and returns its content.
+/// Writes a two-chunk file to the drive of `nas`, which then has no space to publish the version. Returns the file's
+/// content.
 async fn save_without_space(home: &mut Household, encrypt: Option<&str>) -> String {
     home.write(NAS, "work/7", "old");
-    // Such names keep the directory large when it is compressed.
+    // Hashes are used as file names, so that the directory stays large even when it is compressed.
     for number in 0..100 {
         home.write(NAS, &format!("work/{}", blake3::hash(&[number])), "old");
     }
@@ -169,7 +171,7 @@ async fn a_chunk_that_another_write_was_promised_stays() {
             failing.submit(chunk.clone()).await.expect("it fits");
         }
         sleep(SHORT_GRACE).await;
-        // As a long add does.
+        // Renew the chunks, as a long-running add would.
         failing.renew_existing(&[own.to_ref(), shared.to_ref()]).await.expect("the store works");
         let other = home.on(other).library.services().replicate.begin(options).await;
         other.submit(shared.clone()).await.expect("it fits");

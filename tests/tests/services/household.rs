@@ -1,4 +1,4 @@
-//! A few whole nodes on a paused clock, with the steps that tests of the file system's rules share.
+//! A test fixture of a few complete nodes on a paused clock, with helper methods that the file system tests share.
 
 use std::{collections::BTreeSet, fs, path::PathBuf, time::Duration};
 
@@ -29,7 +29,7 @@ pub const NAS: Machine = 0;
 pub const DESK: Machine = 1;
 pub const PI: Machine = 2;
 
-/// The periods are short, because idle machines cost processor time too.
+/// The grace period. It and the trash period are short, because simulating idle machines also costs processor time.
 pub const GRACE: Duration = Duration::from_secs(20);
 pub const TRASH_PERIOD: Duration = Duration::from_secs(120);
 /// Simulated time after which a wait fails. It covers several trash periods.
@@ -64,7 +64,8 @@ impl Household {
         Self::start(crate::machines::NEAR, count, configure).await
     }
 
-    /// Like [`found`](Self::found), with `--replicas 3` on all present and future machines, so two are not enough.
+    /// Like [`found`](Self::found), but sets `--replicas 3` on all present and future machines, so that two copies do
+    /// not count as enough.
     pub async fn found_wanting_three_copies(count: usize) -> Self {
         let mut home = Self::found(count).await;
         let flags = PartialSettings { replicas: Some(3), ..PartialSettings::default() };
@@ -125,7 +126,7 @@ impl Household {
         self.machines.settled().await;
     }
 
-    /// Writes a file among those of a machine's user, and returns its path.
+    /// Writes a file in the home directory of a machine's user, and returns its path.
     pub fn write(&self, machine: Machine, path: &str, content: &str) -> PathBuf {
         let path = self.machines.home(machine, path);
         fs::create_dir_all(path.parent().expect("a folder")).expect("a writable directory");
@@ -133,7 +134,7 @@ impl Household {
         path
     }
 
-    /// Adds a file or folder of a machine's user, and returns its CID.
+    /// Adds a file or folder from the home directory of a machine's user, and returns its CID.
     pub async fn add(&self, machine: Machine, path: &str, options: Value) -> String {
         let request = json!({ "path": self.machines.home(machine, path), "shown": path, "options": options });
         self.on(machine).command::<AddRequest>(request).await.expect("it is added").remove(0).cid
@@ -145,7 +146,7 @@ impl Household {
         self.add(machine, name, json!({ "name": name })).await
     }
 
-    /// Puts a file with this content at `reference`, as `add --into` does.
+    /// Stores a file with this content at `reference`, as `add --into` does.
     pub async fn put(&self, machine: Machine, reference: &str, content: &str) {
         let (folder, file) = reference.rsplit_once('/').expect("a path");
         self.write(machine, file, content);
@@ -187,7 +188,7 @@ impl Household {
         path
     }
 
-    /// Returns the CIDs of a reference's chunks, and the fewest copies that one of them has.
+    /// Returns the CIDs of a reference's chunks, and the lowest number of copies among those chunks.
     pub async fn stat(&self, machine: Machine, reference: &str) -> (Vec<String>, u8) {
         let request = json!({ "reference": reference, "placement": true });
         let mut chunks = Vec::new();
@@ -222,7 +223,7 @@ impl Household {
         }
     }
 
-    /// Waits until no machine has one of the `chunks`.
+    /// Waits until no machine has any of the `chunks`.
     pub async fn wait_until_freed(&self, chunks: &[String]) {
         for machine in 0..self.count {
             let is_freed = async || !self.stored(machine).await.iter().any(|chunk| chunks.contains(chunk));

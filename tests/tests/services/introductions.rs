@@ -1,5 +1,5 @@
-//! Message ordering in member introductions, which the proof in `protocol/src/fresh` needs but random histories do not
-//! exercise. Uses a scripted peer on the simulated network with a paused clock.
+//! Tests the order of messages in member introductions. The proof in `protocol/src/fresh` depends on that order, but
+//! random histories do not exercise it. Uses a scripted peer on the simulated network with a paused clock.
 
 use std::time::Duration;
 
@@ -88,7 +88,7 @@ async fn responder_persists_requester_and_its_members_before_responding() {
 async fn introduction_requires_catalogue_sync_after_member_exchange() {
     let (fabric, store) = (SimulatedNetwork::new(1, Topology::Full, LinkProfile::LAN), Store::in_memory(64 << 20));
     record_log_origin(&store, &peer(0), false).await.expect("it is kept");
-    // The scripted peer is the only complete member. After the newcomer's ASK, it delays catch-up until the test
+    // The scripted peer is the only complete member. After the newcomer's ASK, it delays catalogue sync until the test
     // releases it.
     let network = fabric.join(peer(1));
     let mut inbound = network.accept_versioned(&protocol_names(), 16).await.expect("the protocol has no other handler");

@@ -1,4 +1,5 @@
-//! Laws of the file system (`docs/dev/file-system.md`) that need no process. `daemons/laws.rs` has the others.
+//! Tests the invariants of the file system (`docs/dev/file-system.md`) that need no real daemon. The other invariants
+//! are tested in `daemons/invariants.rs`.
 
 use p2p_node::api::commands::{edit::MkdirRequest, release::ReleaseRequest};
 use serde_json::json;
@@ -8,7 +9,7 @@ use crate::{
     household::{DESK, Household, NAS, until},
 };
 
-/// Law 4: a machine that was behind sets nothing back.
+/// A machine with an outdated view must not revert newer changes.
 #[tokio::test(start_paused = true)]
 async fn a_restored_machine_applies_its_writes_to_the_real_head() {
     let mut home = Household::found(2).await;
@@ -48,7 +49,7 @@ async fn a_restored_machine_applies_its_writes_to_the_real_head() {
     }
 }
 
-/// Law 6: a lowered retention frees another machine's versions only after that machine's trash period.
+/// After the retention count is lowered, another machine's versions are freed only after that machine's trash period.
 #[tokio::test(start_paused = true)]
 async fn a_lowered_count_spares_the_versions_of_another_machine() {
     let home = Household::found(2).await;
@@ -63,7 +64,7 @@ async fn a_lowered_count_spares_the_versions_of_another_machine() {
     assert_eq!(home.on(NAS).cat("docs@1/text").await.expect("it is retained"), "1");
 }
 
-/// Law 7: restic keeps its own history.
+/// restic keeps its own history, so earlier versions of a repository are not retained.
 #[tokio::test(start_paused = true)]
 async fn what_restic_deletes_is_freed_without_a_further_write() {
     let home = Household::found(3).await;
@@ -76,7 +77,7 @@ async fn what_restic_deletes_is_freed_without_a_further_write() {
     until("the pack is freed", async || nas.status().await.bytes < 100_000).await;
 }
 
-/// Law 8: the last save of a machine that lost power arrives, and claims nothing.
+/// The last save of a machine that lost power is still published when it returns, but does not claim the name again.
 #[tokio::test(start_paused = true)]
 async fn a_returning_machine_does_not_take_a_released_drive_back() {
     for (is_in_use, starts_alone) in [(true, false), (true, true), (false, false)] {
@@ -89,7 +90,7 @@ async fn a_returning_machine_does_not_take_a_released_drive_back() {
         home.wait_for_file("work/first", "text").await;
         save(&home, NAS, "last").await.expect("it is written");
         home.machines.kill(NAS).await;
-        // Dates are real, and in milliseconds.
+        // Timestamps come from the real clock and have millisecond resolution, so sleep in real time.
         std::thread::sleep(std::time::Duration::from_millis(5));
         home.on(DESK).command::<ReleaseRequest>(json!({ "reference": "work" })).await.expect("it is released");
         if is_in_use {

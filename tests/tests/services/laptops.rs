@@ -1,4 +1,4 @@
-//! Machines that are light, out of room or lost.
+//! Tests machines that are light, have no free space, or are lost.
 
 use std::{fs, time::Duration};
 
@@ -36,7 +36,7 @@ impl Household {
         sleep(SETTLE).await;
     }
 
-    /// Gives a machine a role, and the capacity for so many files.
+    /// Sets a machine's role, and gives it enough capacity for `files` files.
     async fn resize(&mut self, machine: Machine, role: MachineRole, files: u64) {
         let change = |settings: &mut p2p_node::Settings| {
             settings.role = role;

@@ -1,4 +1,5 @@
-//! Law 23: machines leave by `drain`, `network forget` or their end, and no machine can abuse that.
+//! Tests how machines leave the network: by `drain`, by `network forget`, or by shutting down if they are ephemeral. No
+//! machine may be able to abuse these mechanisms.
 
 use std::{
     fs,
@@ -62,7 +63,8 @@ pub fn receive_alerts(client: &Client) -> Arc<Mutex<Vec<AlertEvent>>> {
     inbox
 }
 
-/// Starts a container, which adds `content` as the next version of `build`. Returns it and the CID.
+/// Starts an ephemeral machine, such as a CI container, which adds `content` as the next version of `build`. Returns
+/// the machine and the CID.
 pub async fn build(home: &mut Household, inviter: Machine, content: &str) -> (Machine, String) {
     let job = home.machines.add_ephemeral(inviter).await;
     home.write(job, "build", content);
@@ -229,7 +231,7 @@ async fn machine_with_a_folder_cannot_stop_being_missed() {
     assert!(shows(&home, NAS, LAPTOP).await);
     assert!(forget(&home, NAS, LAPTOP).await.unwrap().warnings[0].contains("not saved to mail"));
     assert!(!shows(&home, NAS, LAPTOP).await);
-    // Its claim has ended too.
+    // Forgetting the laptop has also ended its claim on `mail`.
     home.put(NAS, "mail/new", "new").await;
 }
 
@@ -249,7 +251,7 @@ async fn removal_for_a_machine_that_has_left_waits_for_each_ones_own_period() {
     let names = ["current", "removed", "present"];
     let versions = names.map(|name| laptop.fs().find_version(name).unwrap().0);
     home.rm_now(LAPTOP, "removed").await;
-    // An infected laptop signs what its own program never would.
+    // A compromised laptop signs removals that the real program would never sign.
     for version in versions.clone() {
         let removal = Publication { floor: version.version, removed: true, ..version };
         let signed = SignedPublication::sign_on_behalf(&keypair(99), laptop.network_id(), removal).unwrap();
@@ -290,7 +292,7 @@ async fn container_acknowledges_only_what_another_machine_has() {
     let mut home = Household::found(2).await;
     home.save(NAS, "out", "first").await;
     let job = home.machines.add_ephemeral(NAS).await;
-    // Only its first start has the option.
+    // The machine gets the ephemeral option only at its first start, and must remember it after a restart.
     home.machines.kill(job).await;
     home.machines.start(job).await;
     home.settled().await;
@@ -346,13 +348,15 @@ fn expired_files_are_freed_with_three_machines_always_off_and_nightly_restarts()
         for number in 0..11 {
             home.save(NAS, "plain", &number.to_string()).await;
         }
-        // One machine changes sides each night, so that the absent ones have always been seen lately.
+        // A different one of the four other machines runs each night, so that the offline machines have always been
+        // seen recently.
         let deadline = Instant::now() + TRASH_PERIOD + 16 * GRACE;
         let mut night = 0;
         while Instant::now() < deadline {
             for machine in 0..7 {
                 if home.machines.is_running(machine) {
-                    // A node does so each minute, which is longer than these days.
+                    // A node saves its clock once a minute, but these simulated days are shorter than that, so the test
+                    // saves it.
                     home.on(machine).library.services().repair.deps().references.save_clock().unwrap();
                 }
                 home.machines.kill(machine).await;

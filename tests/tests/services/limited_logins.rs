@@ -1,4 +1,4 @@
-//! Logins and passwords that see only some names, or only read.
+//! Tests logins and passwords that are limited to some names, or are read-only.
 
 use serde_json::json;
 
@@ -30,7 +30,8 @@ async fn two_folders(home: &Household) -> String {
 async fn no_spelling_of_a_reference_leads_outside() {
     let home = Household::found(2).await;
     let cid = two_folders(&home).await;
-    // A name that reads as a version, one that reads as a machine, and unnamed content with the label of a name.
+    // Create ambiguous entries: a name that looks like a version, a name that looks like a machine label, and unnamed
+    // content whose label is an allowed name.
     home.save(NAS, "Photos@1", "Secret").await;
     home.save(NAS, "nas", "own").await;
     home.write(NAS, "Later/text", "unnamed");
@@ -74,7 +75,7 @@ async fn no_spelling_of_a_reference_leads_outside() {
             assert_refused(&client, phone, &format!("POST /api/v1/{route}"), body).await;
         }
     }
-    // The desk has no version of it, so this would make the name `desk`.
+    // The machine `desk` has no version of `Photos`, so this reference would create a new name `desk`.
     assert_refused(&client, phone, "POST /api/v1/mkdir", json!({"references": ["desk/Photos"], "parents": true})).await;
     assert_refused(&client, phone, "PUT /api/v1/uploads/1?path=Secret&size=1", "a").await;
     assert_refused(&client, phone, "POST /api/v1/rm", json!({ "references": ["Photos"], "now": true })).await;
@@ -105,7 +106,7 @@ async fn no_list_names_another_folder() {
         }
     }
     let phone = Login::Phone(&secret);
-    // The two streams never end; real daemons test them.
+    // The `/live` and `/watch` streams never end, so they are tested with real daemons instead.
     for route in client.routes().iter().filter(|route| !route.ends_with("/live") && !route.ends_with("/watch")) {
         let line = format!("GET {}?name=Secret", route.replace(['{', '*', '}'], ""));
         let answer = client.http(phone, &line, "").await.unwrap_or_default();

@@ -1,4 +1,4 @@
-//! Law 19: a login for some names changes no exclude patterns and no git repository, by any route.
+//! Tests that a limited login cannot change exclude patterns or git repositories through any route.
 
 use std::os::unix::fs::symlink;
 
@@ -13,7 +13,7 @@ use crate::{
 const LOCK: &str = "<lockinfo xmlns='DAV:'><lockscope><exclusive/></lockscope><locktype><write/></locktype></lockinfo>";
 const PATCH: &str =
     "<propertyupdate xmlns='DAV:'><set><prop><colour xmlns='x:'>red</colour></prop></set></propertyupdate>";
-/// Files that are protected, and the folders above them.
+/// The protected files. `ABOVE` lists the folders that contain them.
 const PRESENT: [&str; 5] =
     ["notes/.p2pignore", "work/app/.git/config", "server/bare/config", "lists/relative", "lists/absolute"];
 const ABOVE: [&str; 5] = ["notes", "work", "work/app/.git", "server", "lists"];

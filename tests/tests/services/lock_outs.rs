@@ -1,4 +1,5 @@
-//! Law 25: a lock-out ends the token and its passwords on every machine, once, and leaves the logins of devices.
+//! Tests that a lock-out makes every machine replace its token and the derived passwords exactly once, while device
+//! logins stay valid.
 
 use std::{fs, path::PathBuf};
 
@@ -32,7 +33,7 @@ async fn opens(client: &Client, login: Login<'_>, line: &str) -> bool {
     !client.http(login, line, "").await.is_err_and(|failure| failure.status == Some(401))
 }
 
-/// Returns whether the token, the drive's password and restic's are accepted.
+/// Returns whether each of the token, the drive password and the restic password is accepted.
 async fn accepted(client: &Client, access: &DashboardAccess) -> [bool; 3] {
     [
         opens(client, Login::Phone(&access.token), "GET /api/v1/network/code").await,
@@ -58,12 +59,12 @@ async fn every_machine_replaces_its_token_once_and_says_so_until_dismissed() {
     home.machines.kill(LAPTOP).await;
     home.machines.kill(PI).await;
     until("both are away", async || home.on(NAS).status().await.peers == 1).await;
-    // The dashboard gets its answer, although its own token ends.
+    // The dashboard still gets its response, although the request invalidates its token.
     let request = rotation(&home, &["laptop"]).to_string();
     let said = home.on(NAS).http(Login::Dashboard, "POST /api/v1/network/rotate", request).await.unwrap();
     assert!(said.contains("pi is offline") && !said.contains("desk") && !said.contains("too old"), "{said}");
     assert_eq!(accepted(&home.on(NAS), &old[NAS]).await, [false; 3]);
-    // As if it had been killed between saving the new key and a new token.
+    // Simulate `pi` being killed after it has saved the new key but before it has saved a new token.
     fs::copy(file(&home, NAS, "rotations"), home.machines.settings(PI).data_dir.join("rotations")).unwrap();
     home.machines.start(PI).await;
     assert_eq!(accepted(&home.on(PI), &old[PI]).await, [false; 3]);

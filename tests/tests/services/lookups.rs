@@ -1,4 +1,4 @@
-//! Bounds the index lookups that a new chunk costs.
+//! Tests an upper bound on the number of index lookups that a new chunk costs.
 
 use std::{io::Cursor, time::Duration};
 
@@ -17,12 +17,12 @@ use tokio::{sync::watch, time::sleep};
 
 /// Timeout in simulated time.
 const TIMEOUT: Duration = Duration::from_secs(120);
-/// Enough chunks that reading the manifest rounds to zero.
+/// The number of chunks, which is large enough that the manifest's lookups round to zero per chunk.
 const CHUNKS: u32 = 300;
 /// The steps in the life of a new chunk: offer, put, commit, indexing and repair (`docs/dev/store.md`).
 const STEPS: u64 = 5;
-/// A step needs the chunk's entry and its row once each. More lookups mean that a step reads again what it has, and an
-/// add of small files waits for the index.
+/// Each step needs one lookup of the chunk's index entry and one of its reference row. More lookups would mean that a
+/// step rereads data that it already has, which slows down adds of small files.
 const MAX_LOOKUPS: u64 = 2 * STEPS;
 
 async fn start(fabric: &SimulatedNetwork, seed: u64) -> Services {
@@ -34,7 +34,8 @@ async fn start(fabric: &SimulatedNetwork, seed: u64) -> Services {
     node
 }
 
-/// Reads the rows as a range, which is not counted.
+/// Returns whether a publication references every row. The rows are read with a range scan, which does not count as a
+/// lookup.
 fn is_indexed(node: &Services) -> bool {
     let rows = node.store.key_table().range(.., usize::MAX).expect("it reads");
     rows.iter().all(|(_, row)| ReferenceRow::from_bytes(row).is_some_and(|row| row.is_published()))

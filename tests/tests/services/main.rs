@@ -61,6 +61,6 @@ mod workers;
 
 use p2p_tests::nodes::{client, machines, mounted};
 
-/// As in the program. It is also quicker than the system's.
+/// The same allocator as in the real program. It is also faster than the system allocator.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

@@ -1,4 +1,5 @@
-//! Rules of the mount that need a simulated clock or network. `machines` tests it through the kernel.
+//! Tests the mount behaviour that needs a simulated clock or network. The `machines` suite tests the mount through the
+//! kernel.
 
 use std::{fs, os::unix::fs::PermissionsExt as _, time::Duration};
 

@@ -1,4 +1,4 @@
-//! Law 12: a new or wiped machine takes no part of the names for all of them.
+//! Tests that a new or wiped machine never mistakes a partial catalogue for the complete list of names.
 
 use std::{fs, time::Duration};
 
@@ -59,7 +59,7 @@ async fn container_whose_first_catalogue_sync_breaks_off_says_so() {
     until("it lists all names", lists_all).await;
 }
 
-/// Wipes the desk, and cuts it off after it has met the NAS.
+/// Wipes `desk`, and disconnects it after it has connected to the NAS.
 async fn home_with_a_wiped_desk() -> Household {
     let mut home = Household::found(2).await;
     home.save(NAS, "notes", "text").await;

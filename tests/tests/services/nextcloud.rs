@@ -1,4 +1,5 @@
-//! What Nextcloud's clients rely on: tags, listings that never lack anything, parts, and the login page.
+//! Tests the behaviour that Nextcloud clients rely on: ETags, listings that are never incomplete, multi-part uploads,
+//! and the login page.
 
 use std::time::Duration;
 
@@ -29,7 +30,7 @@ impl SyncClient {
         self.0.http(login, &line.replace('~', FILES).replace('^', UPLOADS), body.to_owned()).await
     }
 
-    /// Returns a property of a folder and of all that is in it.
+    /// Returns a property of a folder and of each of its entries.
     async fn list(&self, folder: &str, property: &str) -> Vec<String> {
         let body = format!(
             "<d:propfind xmlns:d='DAV:' xmlns:oc='http://owncloud.org/ns'><d:prop><{property}/></d:prop></d:propfind>"
@@ -42,7 +43,7 @@ impl SyncClient {
             .collect()
     }
 
-    /// Returns the tags of the top, `School`, `Taxes` and `School/essays`.
+    /// Returns the ETags of the root, `School`, `Taxes` and `School/essays`.
     async fn tags(&self) -> Vec<String> {
         [&self.list("", "d:getetag").await[..], &self.list("School", "d:getetag").await[1..]].concat()
     }
@@ -88,7 +89,7 @@ async fn every_folder_offers_uploads_and_a_read_only_one_refuses_them_with_403()
     home.wait_for_file("Taxes/text", "abc").await;
     assert_eq!(guest.list("Taxes", "oc:permissions").await, ["GCK", "G"]);
     assert_eq!(status(guest.send("PUT ~/Taxes/text", "mine").await), 403);
-    // FIPS 180-2, A.1.
+    // The expected checksum is the SHA-1 test vector of FIPS 180-2, A.1.
     assert_eq!(
         guest.list("Taxes/text", "oc:checksums").await,
         ["<oc:checksum>SHA1:a9993e364706816aba3e25717850c26c9cd0d89d"]

@@ -1,4 +1,5 @@
-//! Whole nodes in an office where machines and containers come and go. `simulator/src/year.rs` has one of full size.
+//! Simulates an office of complete nodes in which machines and containers regularly join and leave.
+//! `simulator/src/year.rs` simulates such an office at full size.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -14,7 +15,8 @@ use crate::{
 
 const WEEK: Duration = Duration::from_secs(7 * 86_400);
 
-/// Idle machines cost processor time, so a week is a jump of the date and one trash period of running time.
+/// Simulating idle machines costs processor time, so each week consists of a jump of the date and one trash period of
+/// running time.
 #[test]
 fn year_loses_nothing_and_keeps_nothing_of_the_machines_that_have_gone() {
     with_date(async |date| {
@@ -37,7 +39,7 @@ fn year_loses_nothing_and_keeps_nothing_of_the_machines_that_have_gone() {
                     forget(&home, machines[0], old).await.unwrap();
                 }
             }
-            // A repair that the jump interrupts would have taken a week.
+            // Let repairs finish before the date jumps. Otherwise they would appear to have taken a week.
             for client in machines.iter().map(|machine| home.on(*machine)) {
                 until("no copy is missing", async || client.status().await.replication.under_replicated == 0).await;
             }
@@ -76,13 +78,14 @@ fn year_loses_nothing_and_keeps_nothing_of_the_machines_that_have_gone() {
                 chunks,
             ]);
         }
-        // 109 machines have gone. A container's tombstone and note stay for some weeks after its build.
+        // The state must stay bounded although 109 machines have left. A container's tombstone and membership note are
+        // kept for some weeks after its build.
         println!("{sizes:?}");
         assert!(sizes.iter().all(|week| week.iter().zip([7, 7, 32, 34, 12]).all(|(size, most)| *size <= most)));
     });
 }
 
-/// More writers than a lineage names, and more versions than an answer holds.
+/// The name has more writers than a lineage can list, and more versions than fit in one response.
 #[tokio::test(start_paused = true)]
 async fn name_with_a_hundred_writers_is_read_fresh_and_pruned() {
     let mut home = Household::found(2).await;

@@ -1,4 +1,5 @@
-//! Nextcloud's phone apps: statuses that make them retry, their default folders, and access to files by id.
+//! Tests the behaviour that Nextcloud's phone apps need: HTTP statuses that make them retry, their default folders, and
+//! access to files by id.
 
 use std::time::Duration;
 
@@ -27,7 +28,8 @@ impl App {
         Self { client, password, agent }
     }
 
-    /// In `line`, `~` is the top of the drive and `^` is the directory of uploads in parts.
+    /// Sends a request as the app. In `line`, `~` stands for the root of the drive and `^` for the directory of
+    /// multi-part uploads.
     async fn send(&self, line: &str, body: &str) -> Answer<String> {
         let line = line.replace('~', "/remote.php/dav/files/me").replace('^', "/remote.php/dav/uploads/me");
         let login = Login::Agent { password: &self.password, agent: self.agent };
@@ -97,7 +99,8 @@ async fn default_folder_of_each_app_is_the_only_folder_of_its_login() {
         assert_eq!(status(app.send(&format!("DELETE ~/{default}"), "").await), 403);
         assert_eq!(status(app.send(&format!("PUT ~/{foreign}/a.jpg"), "x").await), 403);
     }
-    // A sync client that mirrored an empty `Photos` onto the alias would delete everything.
+    // `Photos` is an alias only for phone apps. A desktop client that mirrored an empty `Photos` onto it would delete
+    // everything.
     let desktop = App::new(home.on(NAS), DESKTOP, scope);
     assert_eq!(status(desktop.send("DELETE ~/Photos/a.jpg", "").await), 403);
 }

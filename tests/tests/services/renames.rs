@@ -1,4 +1,5 @@
-//! Law 16: a renamed folder keeps its history, and the changes of a machine that was away follow it.
+//! Tests that a renamed folder keeps its history, and that changes made on an offline machine are applied to it under
+//! its new name.
 
 use p2p_node::{
     api::commands::{edit::MvRequest, pin::PinRequest},
@@ -89,11 +90,12 @@ async fn a_drive_ends_no_history_by_moving_a_name_into_a_folder() {
 
 const TRIP: [(&str, &str); 3] = [("monday/photo", "monday"), ("friday/photo", "friday"), ("text", "friday")];
 
-/// Returns a household whose second machine is away, and has left [`TRIP`] in its mount of `photos`.
+/// Returns a household whose second machine is offline, and has written the [`TRIP`] files to its mount of `photos`.
 async fn on_a_trip(role: MachineRole) -> Household {
     let mut home = Household::found(2).await;
     home.restart_with(DESK, |settings| settings.role = role).await;
-    // A light machine lacks the manifest of so many, so its writes stay in the journal.
+    // With this many files the folder has a manifest. A light machine does not store that manifest, so its offline
+    // writes stay in the journal.
     for number in 0..20 {
         home.write(NAS, &format!("photos/old/{number}"), &number.to_string());
     }
@@ -110,7 +112,7 @@ async fn on_a_trip(role: MachineRole) -> Household {
     }
     mounted.write("photos/blurred", "blurred").await.unwrap();
     mounted.remove("photos/blurred", false).await.unwrap();
-    // A full machine makes versions of them meanwhile.
+    // A storing machine publishes the writes as versions during this time.
     tokio::time::sleep(std::time::Duration::from_secs(15)).await;
     home
 }

@@ -1,4 +1,4 @@
-//! Requests as people and scripts send them.
+//! Tests requests in the forms in which users and scripts send them.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Law 18: what survives can be got out.
+//! Tests that surviving data can be recovered from any replica, pin, cache or synced folder, and that one lost file
+//! does not block the others.
 
 use std::{fs, time::Duration};
 
@@ -19,7 +20,7 @@ use crate::{
     machines::{Machine, REPAIR_DELAY},
 };
 
-/// Writes so many photos that their list of chunks is a manifest.
+/// Writes enough photos that their chunks are listed in a manifest.
 fn write_photos(home: &Household, machine: Machine) {
     for number in 0..60 {
         home.write(machine, &format!("photos/{}/{number}", number % 3), &format!("photo {number}"));
@@ -36,7 +37,7 @@ async fn root_of(home: &Household, folder: &str, name: &str) -> String {
     lines.into_iter().find(|line| line.name == name).expect("it is listed").cid
 }
 
-/// Gets the photos to `back`, and returns the paths that were left out.
+/// Retrieves the photos into `back`, and returns the paths that could not be retrieved.
 async fn get(home: &Household, mut request: Value) -> Answer<Vec<String>> {
     request["reference"] = json!("photos");
     request["output"] = json!(home.machines.home(NAS, "back"));
@@ -117,7 +118,7 @@ async fn a_get_keeps_the_older_copy_of_what_is_lost() {
     assert!((1050..1100).contains(&files_in(&back.join("many")).len()), "only one shard's files are lost");
 }
 
-/// Starts `nas`, and light machines.
+/// Starts `nas` and `count` light machines.
 async fn with_laptops(count: usize) -> Household {
     let mut home = Household::found(1 + count).await;
     for machine in 1..=count {
@@ -152,7 +153,7 @@ async fn repair_uses_a_pin_as_soon_as_its_laptop_is_back() {
     home.machines.kill(NAS).await;
     home.machines.kill(PI).await;
     home.restart_with(DESK, |settings| settings.role = MachineRole::Full).await;
-    // The next attempt at the manifest is then over ten minutes away.
+    // After this wait, backoff has put the next attempt to fetch the manifest more than ten minutes away.
     sleep(10 * REPAIR_DELAY).await;
     home.machines.start(PI).await;
     sleep(REPAIR_DELAY).await;
@@ -163,7 +164,7 @@ async fn repair_uses_a_pin_as_soon_as_its_laptop_is_back() {
 async fn a_synced_folder_sends_lost_files_again() {
     for (two_way, encrypt) in [(true, false), (true, true), (false, false)] {
         let mut home = Household::found(2).await;
-        // Without capacity it has no cache, from which repair could take the chunks.
+        // With a capacity of 0, `desk` has no cache from which repair could take the chunks.
         home.restart_with(DESK, |settings| settings.capacity_bytes = Some(0)).await;
         write_photos(&home, DESK);
         let path = home.machines.home(DESK, "photos");
@@ -175,7 +176,7 @@ async fn a_synced_folder_sends_lost_files_again() {
         let all = home.stored(NAS).await;
 
         lose(&home, [root_of(&home, "photos/0", "3").await]).await;
-        // Unlike damage, a chunk that a test takes away is noticed only at a start.
+        // Unlike damage, a chunk that the test has removed from the store is noticed only at start-up.
         home.restart_with(NAS, |_| ()).await;
         home.on(DESK).command::<SyncStartRequest>(request).await.expect("it is synced");
         assert!(lost_files(&home).await.is_empty(), "two-way: {two_way}");
@@ -198,7 +199,8 @@ async fn a_synced_folder_refills_a_new_nas() {
         let all = home.stored(NAS).await;
 
         home.machines.replace_disk(NAS, Default::default()).await;
-        // The NAS tries the lost manifest again only after a while, and must not free the chunks before that.
+        // The NAS retries the lost manifest only after a while. The long grace period keeps it from freeing the chunks
+        // before then.
         home.machines.settings(NAS).duty.grace = std::time::Duration::from_secs(86_400);
         home.machines.start(NAS).await;
         until("all is back without a command", async || home.stored(NAS).await.is_superset(&all)).await;
@@ -271,14 +273,15 @@ async fn lost_files_do_not_each_wait_for_a_dead_publisher() {
     assert!(began.elapsed() < Duration::from_secs(60), "{:?}", began.elapsed());
 }
 
-/// The folder's machine has the last copy of the state in memory. After a restart only the user can give it up.
+/// The folder's machine holds the last copy of the two-way state in memory. If it restarts, that copy is lost, and only
+/// the user can decide to continue without it.
 #[tokio::test(start_paused = true)]
 async fn a_two_way_folder_saves_again_after_a_commit_has_met_the_loss() {
     for restarts in [false, true] {
         let mut home = Household::found(2).await;
         home.restart_with(DESK, |settings| settings.capacity_bytes = Some(0)).await;
         write_photos(&home, DESK);
-        // It has a leaf below its root.
+        // This file is large enough to have a leaf chunk below its root.
         home.write(DESK, "photos/0/3", &"large".repeat(2000));
         let path = home.machines.home(DESK, "photos");
         let mut request = json!({ "path": path, "options": {}, "confirm": false, "replace": false, "two_way": true });

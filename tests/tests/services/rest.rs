@@ -1,4 +1,5 @@
-//! An idle household leaves its disks alone, and the rare checkpoints mislead no machine after a crash.
+//! Tests that idle machines do not write to their disks, and that their infrequent checkpoints cause no wrong
+//! conclusions after a crash.
 
 use std::{
     collections::BTreeMap,
@@ -18,7 +19,7 @@ use crate::{
 
 const HOUR: Duration = Duration::from_secs(3600);
 
-/// Returns a machine's store, and when each file of its data directory and its folders was last written.
+/// Returns an image of a machine's store, and the mtime of each file in its data directory and its folders.
 fn disk(home: &mut Household, machine: Machine) -> (StoreImage, BTreeMap<PathBuf, SystemTime>) {
     let places = [home.machines.settings(machine).data_dir.clone(), home.machines.home(machine, "")];
     let dated = |file: PathBuf| Some((file.clone(), fs::metadata(file).ok()?.modified().ok()?));

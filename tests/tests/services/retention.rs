@@ -1,5 +1,5 @@
-//! Garbage collection, draining and unpinning never lose a chunk that may still be referenced. Runs the real services
-//! on the simulated network with a paused clock.
+//! Tests that garbage collection, draining and unpinning never lose a chunk that may still be referenced. Runs the real
+//! services on the simulated network with a paused clock.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -49,7 +49,7 @@ struct RetentionCluster {
 }
 
 impl RetentionCluster {
-    /// Starts `count` nodes on a LAN with `copies` wanted copies, and waits until they have greeted each other.
+    /// Starts `count` nodes on a LAN with `copies` wanted copies, and waits until they have exchanged handshakes.
     async fn start(seed: u64, count: usize, copies: u8, change: impl FnOnce(&mut replication::RepairConfig)) -> Self {
         Self::start_on(SimulatedNetwork::new(seed, Topology::Full, LinkProfile::LAN), count, copies, change).await
     }
@@ -191,7 +191,7 @@ async fn publish(node: &Services, root: Cid, chunks: u64, listing: ChunkListing,
     node.publisher.publish(draft).await.expect("it is published")
 }
 
-/// This also holds when a user runs `gc`. The wait ends after seven grace periods.
+/// Even an explicit `gc` must wait for the offline peer. The wait ends after seven grace periods.
 #[tokio::test(start_paused = true)]
 async fn nothing_is_freed_while_an_offline_peer_may_reference_it() {
     let mut net = RetentionCluster::start(1, 4, 3, |_| {}).await;
@@ -230,7 +230,7 @@ async fn both_sides_date_a_catalogue_sync_by_its_start() {
     let (mut opened, mut served, asked) = (own.catalogue_sync.subscribe(), other.catalogue_sync.subscribe(), now());
     own.catalogue_sync.request(net.order[1]);
     for result in [&mut opened, &mut served] {
-        // An earlier catch-up may still have been running.
+        // An earlier catalogue sync may still have been running.
         let begun = loop {
             let begun = result.recv().await.expect("the catch-up is reported").started;
             if begun >= asked {
@@ -242,7 +242,7 @@ async fn both_sides_date_a_catalogue_sync_by_its_start() {
     }
 }
 
-/// This also holds when a user runs `gc`.
+/// Even an explicit `gc` must free nothing during that time.
 #[tokio::test(start_paused = true)]
 async fn unreadable_manifest_blocks_gc_for_seven_grace_periods() {
     let net = RetentionCluster::start(2, 4, 3, |_| {}).await;
@@ -421,7 +421,8 @@ async fn repeated_add_during_eviction_reaches_all_k_holders() {
     let alone = RetentionCluster::start(8, 1, 1, |_| {}).await;
     alone.add(0, chunks).await;
     let capacity = alone.node(0).store.usage().bytes * 100 / 92;
-    // High latency makes adds and evictions overlap. Any higher, and an offer would be given up for a substitute.
+    // High latency makes adds and evictions overlap. With an even higher latency, an offer would time out and go to a
+    // substitute peer.
     let fabric = SimulatedNetwork::new(
         8,
         Topology::Full,

@@ -1,4 +1,4 @@
-//! What edits leave of a name after a day and after the trash period, on a paused clock.
+//! Tests which versions of an edited name remain after a day and after the trash period, on a paused clock.
 
 use std::time::Duration;
 
@@ -53,7 +53,7 @@ async fn an_idle_name_is_pruned_and_a_deleted_path_stays_for_the_trash_period() 
     idle(22).await;
     assert_eq!(versions(&node).await.len(), 15);
     idle(3).await;
-    // A test that runs at midnight has a snapshot of the day too.
+    // If the test runs across midnight, a daily snapshot is kept too.
     let kept = versions(&node).await;
     assert!(kept.len() <= 12 && kept[9] == 6 && kept.ends_with(&[1]), "version 1 has both folders: {kept:?}");
     node.fs.resolve("docs@1/1/in 1", false).await.expect("it can be read");

@@ -1,4 +1,5 @@
-//! Many files that a synced folder rewrites are reported with a command that works, and other changes are not.
+//! Tests the detection of mass rewrites, such as by ransomware, in a synced folder. They must be reported with a
+//! recovery command that works, and ordinary changes must not be reported.
 
 use std::{fs, ops::Range, path::PathBuf, time::SystemTime};
 
@@ -15,7 +16,7 @@ use crate::{
     machines::Machine,
 };
 
-/// A control character makes a file binary.
+/// Content that is classified as binary, because it contains a control character.
 const SCRAMBLED: &str = "\0scrambled";
 
 /// A household in which `desk` syncs its folder `docs`.
@@ -143,7 +144,7 @@ async fn rewriting_is_added_up_reported_until_dismissed_and_undone_by_the_printe
 async fn files_that_get_new_names_with_their_new_content_count() {
     for two_way in [false, true] {
         let docs = SyncedDocs::with(30, two_way, json!({})).await;
-        // These are too few for the deletion guard.
+        // Too few files are deleted here to trigger the deletion guard.
         let scramble = |path: PathBuf, number| {
             fs::write(path.with_extension("locked"), format!("{SCRAMBLED} {number}"))?;
             fs::remove_file(path)
@@ -253,7 +254,7 @@ async fn encryption_of_any_part_is_reported_and_text_that_stays_text_is_not() {
             docs.sync(DESK, json!({ "confirm": true })).await;
             docs.home.on(DESK).command::<DismissRequest>(json!({})).await.expect("it runs");
 
-            // So few are renamed that the deletion guard, which would keep the old files, does not step in.
+            // Only a few files are renamed, so as not to trigger the deletion guard, which would keep the old files.
             let attack = |path: PathBuf, number| {
                 fs::remove_file(&path)?;
                 let is_renamed = renames && number < 15;

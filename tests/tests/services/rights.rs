@@ -1,4 +1,4 @@
-//! Every route is in the table of rights, and the guard obeys that table.
+//! Tests that every HTTP route is listed in the table of access rights, and that the guard enforces that table.
 
 use p2p_node::web::rights::{Credential, credentials_for};
 

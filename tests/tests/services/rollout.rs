@@ -1,5 +1,6 @@
-//! Prefix-tree manifests begin by themselves once every machine reads them, and an older machine loses nothing. Runs on
-//! the simulated network, where a node without the feature bit skips such publications as the older program does.
+//! Tests that nodes start writing prefix-tree manifests automatically once every machine can read them, and that a
+//! machine with an older release loses no data. Runs on the simulated network, where a node without the feature bit
+//! skips such publications as the older release does.
 
 use std::{collections::BTreeMap, fs, time::Duration};
 
@@ -24,11 +25,11 @@ use p2p_protocol::{
 use p2p_tests::process::{ScratchDir, tree::seeded_bytes};
 use tokio::{sync::watch, time::sleep};
 
-/// The features of the older and of this release.
+/// The feature bits of the older release (`OLD`) and of this release (`NEW`).
 const OLD: u64 = 0;
 const NEW: u64 = PREFIX_TREES;
 const GRACE: Duration = Duration::from_secs(120);
-/// Simulated time in which greetings, catch-ups and introductions finish.
+/// Simulated time in which handshakes, catalogue syncs and introductions finish.
 const SETTLE: Duration = Duration::from_secs(30);
 const CAPACITY: u64 = 64 << 20;
 
@@ -141,7 +142,7 @@ async fn node_that_can_ask_no_peer_does_not_begin() {
     sleep(SETTLE).await;
     net.stop(1).await;
     let store = net.stop(0).await;
-    // Joining deletes the members, as a month of sleep does.
+    // Rejoining clears the node's list of members, as a month offline would.
     net.join(0, NEW, store).await;
     assert_eq!(net.form(0).await, Flat, "a founder that has forgotten its members");
 }
@@ -200,7 +201,7 @@ async fn sleeper_keeps_its_chunks_costs_no_sessions_and_returns_after_its_upgrad
     sleep(GRACE).await;
     net.fabric.take_offline(id(2));
     let offline = net.add(2, "offline", 10, Flat).await;
-    // Only the prefix tree lists the sleeper's chunks after these changes.
+    // After these changes, only the prefix tree lists the offline node's chunks.
     let tree = net.add(0, "tree", 30, PrefixTree).await;
     net.nodes[&0].publisher.remove(removed.key()).await.expect("it is removed");
     net.add(0, "replaced", 1, Flat).await;
@@ -241,7 +242,7 @@ async fn format_is_raised_before_the_first_prefix_tree_is_saved() {
     let (work, mut net) = (ScratchDir::new("rollout"), MixedNetwork::start(&[]).await);
     let files = ["0/format", "1/format"].map(|path| work.join(path));
     let formats = || files.each_ref().map(|file| fs::read_to_string(file).unwrap_or_default());
-    // A compressed chunk raises the format too, so the second node has room for none.
+    // Storing a compressed chunk also raises the format, so the second node has no space for any chunk.
     for (number, capacity) in [(0, CAPACITY), (1, 1)] {
         net.join(number, NEW, Store::open(&work.join(number.to_string()), Some(capacity)).expect("it opens")).await;
     }
@@ -250,7 +251,7 @@ async fn format_is_raised_before_the_first_prefix_tree_is_saved() {
     net.nodes[&1].catalogue.flush_migrated().await.expect("it is saved");
     assert_eq!(formats(), ["4\n", "2\n"]);
 
-    // A directory in its place makes the file unwritable, even for root.
+    // Replacing the `format` file with a directory makes it unwritable, even for root.
     fs::remove_file(&files[1]).and_then(|()| fs::create_dir(&files[1])).expect("it is replaced");
     let tree = net.add(0, "tree", 21, PrefixTree).await;
     eventually("it spreads", GRACE, || net.has(1, &tree)).await;

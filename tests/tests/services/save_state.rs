@@ -1,7 +1,7 @@
-//! Crosses every command that says "saved" with every reason for doubt.
+//! Tests every command that can report data as saved, in every situation in which the data might not be saved.
 //!
-//! The oracle knows nothing of the product: if a command reports success, the desk is destroyed, and the data must be
-//! readable without it.
+//! The test oracle is independent of the implementation: if a command reports success, the machine `desk` is destroyed,
+//! and the data must still be readable without it.
 
 mod remembered;
 
@@ -25,11 +25,11 @@ use crate::{
     machines::{DiskImage, Machine, NEAR},
 };
 
-/// The thesis takes over a minute on it.
+/// A link on which the test file `docs/thesis` takes over a minute to transfer.
 const SLOW: LinkProfile = LinkProfile { latency: Duration::from_millis(1), bytes_per_second: 2_000 };
-/// Long enough for a folder to make its version, and for a healthy machine to take it.
+/// Long enough for a synced folder to publish a version, and for a healthy machine to receive it.
 const MOMENT: Duration = Duration::from_secs(20);
-/// A command that takes longer has not reported success.
+/// The time limit for a command. A command that takes longer counts as not having reported success.
 const PATIENCE: Duration = Duration::from_secs(300);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -42,7 +42,7 @@ enum Command {
     WhatIfElsewhere,
     BackupRun,
     Share,
-    /// The dashboard shows the same JSON.
+    /// The `status` command. This also covers the dashboard, which shows the same JSON.
     Status,
 }
 
@@ -63,7 +63,7 @@ enum Doubt {
     SkipsFile,
     Refused,
     InJournal,
-    /// On a light machine that is the outbox.
+    /// The file was written while offline. On a light machine it is then in the outbox.
     WrittenOffline,
 }
 
@@ -157,7 +157,8 @@ async fn arrange(home: &mut Household, doubt: Doubt) {
         reconnect_slowly(home).await;
     }
     if doubt == Doubt::Wiped {
-        // Before its handshake, a wiped machine cannot be told from one that is offline and intact.
+        // Wait for the handshake, because until then a wiped machine cannot be distinguished from an intact machine
+        // that is offline.
         let storing = || home.on(DESK).library.services().locate.storing();
         until("the NAS has greeted", async || storing().iter().any(|(_, is_connected, _)| *is_connected)).await;
     }
@@ -173,7 +174,7 @@ async fn reports_success(home: &mut Household, command: Command) -> bool {
     let desk = home.on(DESK);
     match command {
         Command::Sync => {
-            // A pause has exit code 0 by contract, and says so.
+            // A paused folder is documented to give exit code 0, so its reported state is checked too.
             let printed = try_run(home, DESK, "sync ~/docs --two-way").await;
             printed
                 .is_ok_and(|json| serde_json::from_str::<SyncLine>(&json).expect("a line").state != SyncState::Paused)
@@ -204,7 +205,7 @@ async fn reports_success(home: &mut Household, command: Command) -> bool {
     }
 }
 
-/// Destroys the desk, and returns whether the data that the command has vouched for can be read.
+/// Destroys `desk`, and returns whether the data that the command reported as saved can still be read.
 async fn survives(mut home: Household, command: Command) -> bool {
     home.machines.kill(DESK).await;
     home.machines.kill(NAS).await;
@@ -229,7 +230,7 @@ async fn check(command: Command, roles: &[MachineRole], doubts: &[Doubt]) {
         let mut home = with_docs(role).await;
         arrange(&mut home, doubt).await;
         let has_succeeded = timeout(PATIENCE, reports_success(&mut home, command)).await.unwrap_or(false);
-        // Two copies on one storing machine are never "Safe".
+        // With only one storing machine, two copies are impossible, so `status` never reports "Safe".
         let may_warn = command == Command::Status && role == MachineRole::Light;
         let saves_itself = matches!(command, Command::Sync | Command::Stop | Command::Drain | Command::BackupRun);
         let is_healthy =
@@ -243,7 +244,7 @@ async fn check(command: Command, roles: &[MachineRole], doubts: &[Doubt]) {
     assert!(faults.is_empty(), "{command:?}: {faults:#?}");
 }
 
-/// Each command gets one test with a few rows, and one with all rows that only CI runs.
+/// Defines two tests for each command: one with a few situations, and one with all situations, which only CI runs.
 macro_rules! table {
     ($($name:ident: $command:ident, $doubt:ident;)+) => {
         $(#[tokio::test(start_paused = true)]
@@ -275,7 +276,7 @@ table! {
     status: Status, InJournal;
 }
 
-/// A machine that is the only one to store needs no second, except to leave.
+/// The only storing machine of a network needs no second machine to report success, except in order to leave.
 #[tokio::test(start_paused = true)]
 async fn alone() {
     use Command::*;
@@ -291,7 +292,7 @@ async fn alone() {
     }
 }
 
-/// The other machine is off, so the new one has never heard of its folders.
+/// The other machine is off, so the newly joined machine does not know its folders.
 #[tokio::test(start_paused = true)]
 async fn newly_joined() {
     use Command::*;
@@ -313,7 +314,7 @@ async fn newly_joined() {
         assert_eq!(home.on(DESK).library.status().report().chunks, 0);
     }
 
-    // A command that waits goes on when the names arrive.
+    // A command that is waiting for the catalogue continues once it arrives.
     let desk = home.on(DESK);
     let request =
         json!({ "path": home.machines.home(DESK, "loose"), "shown": "loose", "options": { "name": "loose" } });

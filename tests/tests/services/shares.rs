@@ -1,4 +1,4 @@
-//! Links for friends on machines that are off, cut off or restored, and on names that change.
+//! Tests share links on machines that are off, disconnected or restored from a backup, and links to names that change.
 
 use p2p_node::{api::commands::share::ShareStopRequest, daemon::health::FindingKind, settings::MachineRole};
 use p2p_tests::nodes::follower::Follower;
@@ -118,7 +118,8 @@ async fn link_opens_no_successor_while_the_deletion_cannot_be_read() {
     let link = home.link("scans/scan").await;
     home.machines.kill(NAS).await;
     home.machines.kill(PI).await;
-    // The desk hides the link from itself, as a machine of release 0.3 would not follow it.
+    // Hide the link from `desk` during the changes, to simulate a machine of release 0.3, which would not track the
+    // link's file.
     home.machines.kill(DESK).await;
     let file = home.machines.settings(DESK).data_dir.join("shares.json");
     let links = std::fs::read(&file).unwrap();

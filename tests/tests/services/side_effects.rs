@@ -1,4 +1,5 @@
-//! What programs write by themselves in a drive holds up no other machine.
+//! Tests that the files that programs create automatically on a drive, such as lock files and trash folders, do not
+//! block other machines.
 
 use crate::{
     client::Login,

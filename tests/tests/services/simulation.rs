@@ -134,7 +134,7 @@ impl Simulation {
         }
     }
 
-    /// Waits until every node has been greeted by at least `others` peers.
+    /// Waits until every node has received a handshake from at least `others` peers.
     async fn wait_for_handshakes(&self, others: usize) {
         eventually("the nodes greet each other", TIMEOUT, || {
             self.nodes.values().all(|node| node.locate.reachable() >= others)
@@ -347,7 +347,7 @@ async fn catalogues_converge_after_a_partition(seed: u64) {
     };
     eventually("the catalogues become equal", TIMEOUT * 5, equal).await;
 
-    // A new node catches up, and its publication reaches every node.
+    // A new node syncs its catalogue, and its publication reaches every node.
     net.join(1).await;
     let root = chunks(&mut rng, 1).remove(0);
     net.node(30).publisher.publish(draft(&root, "last")).await.expect("published");

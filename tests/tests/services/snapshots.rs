@@ -1,4 +1,4 @@
-//! A year of a synced name, on a paused clock.
+//! Simulates a year of a synced folder's versions and snapshots on a paused clock.
 
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ async fn publish(node: &Services, day: u64) {
     transaction.commit(Durability::Copies).await.expect("it is published");
 }
 
-/// Returns the numbers of versions, of snapshots, and of rows that something references.
+/// Returns the numbers of versions, of snapshots, and of referenced rows in the reference table.
 fn counts(node: &Services) -> [usize; 3] {
     let shared = node.catalogue.named("docs");
     let line = shared.active().next().expect("a timeline");

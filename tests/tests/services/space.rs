@@ -1,4 +1,4 @@
-//! `du` and `forget`, and a growing file, on a paused clock.
+//! Tests `du` and `forget`, and the space that a growing file takes, on a paused clock.
 
 use std::{
     fs,
@@ -20,10 +20,11 @@ use crate::{
     machines::Machine,
 };
 
-/// Listings and manifests are far smaller than this.
+/// The unit of file sizes in these tests, in bytes. Listings and manifests are far smaller, so they disappear in
+/// rounding.
 const UNIT: usize = 100_000;
 
-/// Returns the space of the current version, the earlier ones and the trash, in whole units.
+/// Returns the space taken by the current version, the earlier versions and the trash, in multiples of `UNIT`.
 async fn usage(home: &Household, machine: Machine) -> [u64; 3] {
     let line = home.on(machine).command::<UsageRequest>(json!({})).await.expect("it is counted").remove(0);
     [line.current, line.versions, line.trash].map(|bytes| bytes / UNIT as u64)
@@ -34,7 +35,7 @@ async fn forget(home: &Household, machine: Machine, before: u128) -> ForgetRepor
     home.on(machine).command::<ForgetRequest>(request).await.expect("it is allowed").remove(0)
 }
 
-/// Returns a time in Unix milliseconds between the versions so far and those to come.
+/// Returns a time in Unix milliseconds that separates the existing versions from later versions.
 fn moment() -> u128 {
     std::thread::sleep(Duration::from_millis(2));
     UNIX_EPOCH.elapsed().expect("a later time").as_millis()

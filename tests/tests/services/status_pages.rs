@@ -1,4 +1,5 @@
-//! Snapshots of what `status` prints on ordinary days and in trouble. `UPDATE_REFERENCE=1` rewrites them.
+//! Snapshot tests of the output of `status`, both for healthy networks and for networks with problems.
+//! `UPDATE_REFERENCE=1` rewrites the snapshots.
 
 use std::{env, fs, io::ErrorKind, path::Path, time::Duration};
 

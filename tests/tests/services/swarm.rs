@@ -1,4 +1,4 @@
-//! Real swarms, in memory and on 127.0.0.1: discovery, streams, gossip, the DHT and misbehaving peers.
+//! Tests real libp2p swarms, in memory and on 127.0.0.1: discovery, streams, gossip, the DHT and misbehaving peers.
 
 use std::{
     io::{Read as _, Write as _},

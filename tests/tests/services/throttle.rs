@@ -1,4 +1,4 @@
-//! Background work gives way to readers. Runs on the simulated network with a paused clock.
+//! Tests that background work is throttled while a user is reading. Runs on the simulated network with a paused clock.
 
 use std::{io::Cursor, time::Duration};
 
@@ -17,7 +17,7 @@ use tokio::{
 };
 
 const CHUNKS: u64 = 600;
-/// Long enough that round trips limit repair, which starts at most one fetch per millisecond.
+/// A latency high enough that round trips limit the speed of repair, which starts at most one fetch per millisecond.
 const LATENCY: Duration = Duration::from_millis(35);
 
 async fn start(fabric: &SimulatedNetwork, seed: u64) -> Services {
@@ -50,7 +50,7 @@ async fn add_file(node: &Services) {
     node.publisher.publish(draft).await.expect("publish");
 }
 
-/// Returns the round trips of simulated time in which a new node fetches its replicas.
+/// Returns the simulated time that a new node takes to fetch its replicas, in round trips.
 async fn round_trips_to_repair(with_reader: bool) -> u32 {
     let fabric = SimulatedNetwork::new(1, Topology::Full, LinkProfile { latency: LATENCY, ..LinkProfile::LAN });
     let holder = start(&fabric, 1).await;

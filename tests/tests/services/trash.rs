@@ -1,4 +1,5 @@
-//! What leaves the trash, and what stays. `daemons/trash.rs` has the commands' texts, and restarts.
+//! Tests which data is freed from the trash, and which is kept. `daemons/trash.rs` tests the commands' output and
+//! restarts.
 
 use serde_json::json;
 
@@ -27,7 +28,8 @@ async fn a_name_that_was_added_anew_stays_whole() {
     }
 }
 
-/// A chunk with over sixteen references wants the copies that they ask for, not sixteen.
+/// A chunk with more than sixteen references must keep the number of copies that they ask for, rather than sixteen
+/// copies.
 #[tokio::test(start_paused = true)]
 async fn a_file_in_many_versions_has_its_copies_and_is_freed_with_the_last() {
     let home = Household::found(3).await;
@@ -56,7 +58,7 @@ async fn restore_undoes_the_last_removal_on_a_machine_that_made_the_first() {
     home.wait_for_file("documents/text", "new").await;
 }
 
-/// A removed timeline is freed, whatever lies below it in its publisher's entry.
+/// A removed timeline is freed, whichever older timelines its publisher's entry also contains.
 #[tokio::test(start_paused = true)]
 async fn a_history_leaves_the_trash_although_an_earlier_one_was_restored() {
     let home = Household::found(2).await;
@@ -69,7 +71,7 @@ async fn a_history_leaves_the_trash_although_an_earlier_one_was_restored() {
         home.rm(NAS, name).await;
         home.restore(restorer, &format!("nas/{name}@3")).await;
     }
-    // Here the mark of the NAS lies above its own folder of the same name.
+    // In this case the NAS's trash marker for the desk's folder is newer than the NAS's own folder of the same name.
     home.save(NAS, "namesake", "kept").await;
     gone.push(home.save(DESK, "namesake", "removed").await);
     home.rm(NAS, "desk/namesake").await;

@@ -1,4 +1,4 @@
-//! Two-way folders on a paused clock: `desk` and `pi` have the folder `docs`, and `nas` only stores copies.
+//! Tests two-way folders on a paused clock. `desk` and `pi` sync the folder `docs`, and `nas` only stores copies.
 
 mod backlog;
 mod cuts;
@@ -44,11 +44,11 @@ use crate::{
     machines::Machine,
 };
 
-/// Longer than any machine waits before it merges.
+/// A time longer than any machine waits before it merges concurrent versions.
 const MERGE_TIME: Duration = Duration::from_secs(100);
 
 impl Household {
-    /// Starts with the files that the script `setup` makes in both folders.
+    /// Starts a household in which both folders have the files that the script `setup` creates.
     async fn two_way(setup: &str) -> Self {
         Self::two_way_with(setup, json!({})).await
     }
@@ -94,7 +94,7 @@ impl Household {
         self.sync_with(machine, json!({})).await.expect("it is synced")
     }
 
-    /// Changes a folder in one step, and syncs it.
+    /// Runs `script` while the folder is paused, so that its changes are seen together, and then syncs the folder.
     async fn change(&self, machine: Machine, script: &str) -> SyncLine {
         self.pause_docs(machine).await;
         self.sh(machine, script);
@@ -109,7 +109,7 @@ impl Household {
         self.on(machine).command::<SyncStopRequest>(json!({ "path": self.docs(machine) })).await.expect("it stops");
     }
 
-    /// Returns the files of the name.
+    /// Returns a summary of the files stored in `docs`.
     async fn stored_docs(&self) -> String {
         summary(&self.on(NAS).tree("docs").await.expect("it is whole"))
     }
@@ -119,7 +119,7 @@ impl Household {
         sleep(Duration::from_secs(5)).await;
     }
 
-    /// Lets both work without contact.
+    /// Disconnects `pi`, and runs one script in each machine's folder.
     async fn apart(&mut self, on_desk: &str, on_pi: &str) {
         self.cut_off(PI).await;
         self.change(DESK, on_desk).await;
@@ -130,7 +130,8 @@ impl Household {
         self.on(NAS).history("docs").await.expect("it exists")[0].version
     }
 
-    /// Lets all meet, and returns the files on which the folders and the name agree. No version may follow.
+    /// Reconnects all machines, and returns the files on which both folders and the stored name agree. It also checks
+    /// that no further version is published.
     async fn meet(&mut self) -> String {
         for machine in [NAS, DESK, PI] {
             self.machines.move_to(machine, 0);

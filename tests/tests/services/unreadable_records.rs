@@ -1,4 +1,5 @@
-//! Law 22 in whole nodes: a record that cannot be read is reported, and costs nothing until a person gives it up.
+//! Tests unreadable local records on complete nodes. Such a record must be reported, and no data may be freed because
+//! of it until the user gives it up.
 
 use std::{collections::BTreeSet, fs, path::PathBuf, time::Duration};
 
@@ -25,7 +26,7 @@ const NOISE: &str = "?";
 /// Several trash periods, and many more grace periods.
 const LONG: Duration = Duration::from_secs(600);
 
-/// Restarts the NAS with noise in all records of these kinds, and returns their number.
+/// Restarts the NAS with all records of these kinds overwritten with garbage, and returns their number.
 async fn spoil(home: &mut Household, kinds: &[RecordKind]) -> usize {
     let store = home.machines.store(NAS);
     let mut changes = Vec::new();
@@ -57,7 +58,8 @@ fn read(home: &Household, name: &str) -> String {
 }
 
 async fn assert_stays_until_given_up(home: &mut Household, chunk: String) {
-    // That is the advice for other findings, which name no such loss.
+    // Dismissing must not give up the record, because it is the remedy for other findings, which do not warn of that
+    // loss.
     home.on(NAS).command::<DismissRequest>(json!({})).await.expect("it runs");
     sleep(LONG).await;
     assert!(home.stored(NAS).await.contains(&chunk));
@@ -172,13 +174,14 @@ async fn add_backup(home: &Household) {
     let location = json!({ "target": home.machines.home(NAS, "usb"), "directory": "/" });
     let request = json!({ "name": "usb", "location": location, "choices": { "only": [] } });
     home.on(NAS).command::<BackupAddRequest>(request).await.expect("it is added");
-    // The schedule's own run may queue behind the first, and its thread would outlive a simulated kill.
+    // The backup runs twice, because a scheduled run may be queued behind the first run, and its thread would outlive a
+    // simulated kill.
     for _ in 0..2 {
         home.on(NAS).command::<BackupRunRequest>(json!({ "name": "usb" })).await.expect("it runs");
     }
 }
 
-/// Restarts the NAS with noise in these files of its data directory.
+/// Restarts the NAS with these files of its data directory overwritten with garbage.
 async fn spoil_files(home: &mut Household, names: &[&str]) {
     let paths: Vec<_> = names.iter().map(|name| data_file(home, name)).collect();
     home.machines.kill(NAS).await;

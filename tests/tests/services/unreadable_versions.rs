@@ -1,4 +1,5 @@
-//! Law 22: a machine frees nothing while it cannot read a live version, and each way out of that wait.
+//! Tests that a machine frees no chunks while it cannot read a live version, and tests each way in which that wait can
+//! end.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -11,12 +12,13 @@ use tokio::time::sleep;
 
 use crate::household::{DESK, Household, NAS, PI, until};
 
-/// Thirty of the household's grace periods.
+/// Thirty of the fixture's grace periods, which corresponds to a month with the default settings.
 const MONTH: Duration = Duration::from_secs(600);
 const NAMES: [&str; 12] = ["a", "b", "c", "d", "e", "f", "g", "h", "i", "j", "k", "l"];
 const FILES: usize = 20;
 
-/// Spreads one copy of each name over nas and desk. Then desk goes off, and nas loses its reference table.
+/// Spreads a single copy of each name over `nas` and `desk`. Then `desk` is switched off, and `nas` loses its reference
+/// table.
 async fn with_unreadable_versions() -> Household {
     let mut home = Household::found(3).await;
     home.restart_with(PI, |settings| settings.role = p2p_node::settings::MachineRole::Light).await;
@@ -58,7 +60,7 @@ async fn only_copies_outlast_a_month_without_their_manifest() {
 #[tokio::test(start_paused = true)]
 async fn manifest_that_arrives_in_the_store_is_read_before_its_backoff_ends() {
     let home = with_unreadable_versions().await;
-    // The next try is then a quarter of an hour away.
+    // After this wait, backoff has put the next attempt a quarter of an hour away.
     sleep(Duration::from_secs(1000)).await;
     let desk = home.machines.store(DESK);
     for entry in desk.scan(None, 1000).expect("an open store") {

@@ -1,4 +1,5 @@
-//! `sync DIR --verify` and its periodic form, against an engine that works and one that is broken.
+//! Tests `sync DIR --verify` and the periodic verification, with both a working sync engine and a deliberately broken
+//! one.
 
 use std::{fs, time::Duration};
 
@@ -98,7 +99,7 @@ async fn an_engine_that_misses_a_new_file_an_edit_or_a_deletion_is_reported() {
         home.write(DESK, "docs/deep/er/edited", &large);
         home.sh(DESK, "put deep/added 1; rm deleted; put ordinary 1");
 
-        // A one-way walk lists what exists, so it has no deletion to miss.
+        // A one-way folder's scan lists all existing files, so it cannot miss a deletion.
         let mut expected = vec!["added store", "edited detected", "deleted disk"];
         expected.retain(|line| !line.starts_with("deleted") || !options.is_empty());
         assert_eq!(unexplained(&verify(&home).await), expected, "{options}");

@@ -1,5 +1,6 @@
-//! Rolling upgrades: nodes of the current and the next version connect, share files and catch up without banning each
-//! other. Uses real swarms, in both directions (`protocol/SPEC.md`, "How this may change").
+//! Tests rolling upgrades: nodes of the current and the next protocol version must connect, share files and sync their
+//! catalogues without banning each other. Uses real swarms, in both directions (`protocol/SPEC.md`, "How this may
+//! change").
 
 use std::time::Duration;
 
@@ -199,7 +200,7 @@ async fn check_interoperation(first: ProtocolSupport, second: ProtocolSupport) {
         eventually("the publication is there too", || to.has(&published)).await;
     }
 
-    // A later version may send a longer greeting and unknown frame kinds.
+    // A later version may send a longer handshake and unknown frame kinds.
     let handshake = frame(1, 0, &[2; 200]);
     let own = older.services.transfer.own_handshake();
     let request = [handshake.clone(), frame(0x55, 1, &[9; 5000])].concat();
@@ -209,7 +210,8 @@ async fn check_interoperation(first: ProtocolSupport, second: ProtocolSupport) {
     assert_eq!((answer[0], answer[HEADER_BYTES], own.hello.version), (1, 1, 1));
     assert_eq!(answer[greeted.len()..], frame(UNSUPPORTED, 1, &[]));
 
-    // Catch-up tolerates them too. It skips an entry of unknown format and accepts the rest of the frame.
+    // Catalogue sync also tolerates a longer handshake and unknown frames. It skips an entry of unknown format and
+    // accepts the rest of the frame.
     let (extended, unknown) = future_publications(newer);
     let push = CatalogueSyncFrame::Push(vec![Bytes::from(unknown.clone()), Bytes::copy_from_slice(extended.bytes())]);
     let request = [handshake, frame(0x55, 1, &[9; 5000]), push.encode(2)].concat();
@@ -217,10 +219,11 @@ async fn check_interoperation(first: ProtocolSupport, second: ProtocolSupport) {
     let expected = [frame(UNSUPPORTED, 1, &[]), CatalogueSyncFrame::Taken(1).encode(2)].concat();
     assert_eq!(answer[HEADER_BYTES + 9..], expected);
     assert!(older.has(extended.publication()));
-    // The older node forwards the extended publication unchanged through catch-up.
+    // The older node forwards the extended publication unchanged through catalogue sync.
     eventually("the extension comes back", || newer.has(extended.publication())).await;
 
-    // The newer node gossips an unknown format, twice as often as would get a sender of invalid messages penalised.
+    // The newer node gossips messages of an unknown format. It sends twice the number that would get a sender of
+    // invalid messages penalised.
     let topic = protocol_name(NETWORK, "catalogue", 1);
     for seed in 0..40_u8 {
         let message = [&[1], &unknown[..], &[seed]].concat();

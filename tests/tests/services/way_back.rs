@@ -1,4 +1,5 @@
-//! Law 15 on a paused clock: deleted files outlast their versions, and dropped versions can be restored.
+//! Tests recovery from mistakes on a paused clock. Deleted files must stay in the trash after their versions are
+//! pruned, and dropped versions must be restorable.
 
 use std::{
     fs,
@@ -39,21 +40,21 @@ fn delete(home: &Household, path: &str) {
     deleted.expect("it exists");
 }
 
-/// Adds `docs` until all its versions so far are thinned.
+/// Adds new versions of `docs` until all its existing versions have been pruned.
 async fn outdate(home: &Household) {
     for number in 0..11 {
         home.save(NAS, "docs", &format!("later {number}")).await;
     }
 }
 
-/// Adds `docs` with the file `path`, and deletes that on the disk.
+/// Adds `docs` with the file `path`, and then deletes that file from the disk.
 async fn add_and_delete(home: &Household, path: &str, options: Value) {
     home.write(NAS, path, &format!("content of {path}"));
     home.add(NAS, "docs", options).await;
     delete(home, path);
 }
 
-/// Returns a time in Unix milliseconds between the versions so far and those to come.
+/// Returns a time in Unix milliseconds that separates the existing versions from later versions.
 fn moment() -> u64 {
     std::thread::sleep(Duration::from_millis(2));
     UNIX_EPOCH.elapsed().expect("a later time").as_millis() as u64
@@ -179,7 +180,7 @@ async fn a_synced_folder_keeps_the_last_content_of_a_deleted_file_for_weeks() {
 #[tokio::test(start_paused = true)]
 async fn versions_stay_while_their_deleted_files_cannot_be_linked() {
     let mut home = Household::found(2).await;
-    // A first manifest shows for good that all machines know snapshots.
+    // Publishing a first manifest establishes permanently that all machines support snapshots.
     for number in 0..20 {
         home.write(NAS, &format!("large/{number}"), &number.to_string());
     }

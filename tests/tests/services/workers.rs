@@ -1,4 +1,4 @@
-//! Law 20: background work ends, or is reported.
+//! Tests that a background worker that crashes, hangs or keeps failing is reported as a finding.
 
 use std::{
     collections::BTreeSet,
@@ -40,7 +40,7 @@ use crate::{
 const MINUTE: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(3600);
 
-/// Each worker on the driver, a machine that has it, and what its finding says is not done.
+/// The supervised workers. Each has its name, a machine that runs it, and the description of its work in its finding.
 const WORKERS: &[(&str, Machine, &str)] = &[
     ("retention", NAS, "freeing old versions and deleted files"),
     ("trash", NAS, "emptying the trash"),
@@ -79,7 +79,7 @@ async fn stalls(client: &Client) -> BTreeSet<String> {
     found.into_iter().map(|finding| finding.report.summary).collect()
 }
 
-/// Collects the messages about workers.
+/// Collects a machine's alert messages about workers.
 fn receive_alerts(client: &Client) -> Arc<Mutex<Vec<String>>> {
     let inbox = Arc::new(Mutex::new(Vec::new()));
     let messages = inbox.clone();
@@ -128,7 +128,7 @@ async fn each_worker_is_reported_and_recovers(fault: WorkerFault, after: Duratio
         set_fault(&home.on(*machine), worker, Some(fault));
     }
 
-    // Those that only answer to events get some work.
+    // Trigger some work for the workers that run only in response to events.
     let nas = home.on(NAS);
     nas.http(Login::Drive, "PUT /dav/drive/new", "new").await.expect("it is acknowledged");
     home.put(NAS, "edited/new", "new").await;
@@ -174,7 +174,7 @@ async fn each_worker_is_reported_and_recovers(fault: WorkerFault, after: Duratio
 
 #[tokio::test(start_paused = true)]
 async fn each_worker_that_hangs_is_reported() {
-    // A backup has the longest limit.
+    // The wait exceeds the longest time limit of any worker, which is that of a backup.
     each_worker_is_reported_and_recovers(Hang, 6 * HOUR + MINUTE, "the task is stuck").await;
 }
 
@@ -235,7 +235,7 @@ async fn work_that_has_long_waited_for_machines_names_them() {
     for machine in [NAS, DESK, PI] {
         home.machines.kill(machine).await;
     }
-    // The first catch-up after a start is the one wait that time does not end.
+    // The wait for the first catalogue sync after a start is the only wait that has no time limit.
     home.machines.start(NAS).await;
     sleep(HOUR).await;
     assert_eq!(stalls(&home.on(NAS)).await, BTreeSet::new());
@@ -244,8 +244,9 @@ async fn work_that_has_long_waited_for_machines_names_them() {
     assert_eq!(finding.report.summary, summary);
 }
 
-/// Idle machines cost processor time, so a day has one hour of running time, and the periods count in those days. The
-/// limits for hanging and failing are the real ones, and each night is longer than both.
+/// Simulating idle machines costs processor time, so each day has one hour of running time, and the periods are scaled
+/// to such days. The time limits for hanging and failing workers are the real limits, and each night is longer than
+/// both.
 #[test]
 fn healthy_month_with_sleeping_laptops_raises_nothing() {
     let date = SimulatedDate::default();

@@ -24,12 +24,12 @@ pub fn oversized_header(kind: u8, request: u32) -> Vec<u8> {
     out
 }
 
-/// Encodes the transfer greeting of an up-to-date storing peer with 1 TiB of free space.
+/// Encodes the transfer handshake of an up-to-date storing peer with 1 TiB of free space.
 pub fn handshake() -> Vec<u8> {
     handshake_reply(0)
 }
 
-/// Encodes the same greeting as the reply to `request`.
+/// Encodes the transfer handshake as the reply to `request`.
 pub fn handshake_reply(request: u32) -> Vec<u8> {
     let mut bytes = vec![1, 0, 0, 0, 0, 0, 0, 0, 1, 1];
     bytes.extend_from_slice(&(1_u64 << 40).to_be_bytes());
@@ -37,7 +37,7 @@ pub fn handshake_reply(request: u32) -> Vec<u8> {
     frame(HANDSHAKE, request, &bytes)
 }
 
-/// Encodes the catch-up greeting: version and features.
+/// Encodes the catalogue sync handshake: version and features.
 pub fn hello() -> Vec<u8> {
     frame(HANDSHAKE, 0, &[1, 0, 0, 0, 0, 0, 0, 0, 1])
 }
@@ -53,7 +53,7 @@ const HAVE: u8 = 0x20;
 const HOLDINGS: u8 = 0x21;
 const OFFER: u8 = 0x30;
 const REFUSED: u8 = 0x35;
-/// A frame kind of the catch-up protocol.
+/// A frame kind of the catalogue sync protocol.
 const DIFFERENCE: u8 = 0x11;
 
 /// Reads a frame and returns its kind, request id and body (at most 4 MiB).
@@ -144,9 +144,9 @@ async fn respond_with_tactic(stream: &mut Stream, tactic: Tactic, request: u32) 
     }
 }
 
-/// Serves one catch-up stream, never with a valid response.
+/// Serves one catalogue sync stream, never with a valid response.
 pub(super) async fn serve_catalogue_sync(mut stream: Stream, tactic: Tactic) -> io::Result<()> {
-    // The buffer holds the daemon's greeting and the header of its first request.
+    // The buffer holds the daemon's handshake and the header of its first request.
     let mut opening = [0; 9 + 9 + 9];
     stream.read_exact(&mut opening).await?;
     stream.write_all(&hello()).await?;

@@ -1,4 +1,4 @@
-//! Fills a daemon's catalogue over the catch-up protocol.
+//! Fills a daemon's catalogue over the catalogue sync protocol.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use super::{Daemon, EvilPeer};
 const PUSH_TIMEOUT: Duration = Duration::from_secs(300);
 
 impl EvilPeer {
-    /// Pushes publications to a daemon over the catch-up protocol and returns how many it accepted.
+    /// Pushes publications to a daemon over the catalogue sync protocol and returns how many it accepted.
     pub fn push_publications(&self, to: &Daemon, publications: impl IntoIterator<Item = Bytes>) -> u64 {
         let mut requests = CatalogueSyncFrame::PeerHandshake(Hello { version: 1, features: 0 }).encode(0);
         let (mut entries, mut packed, mut request) = (Vec::new(), 0, 0);
@@ -32,7 +32,7 @@ impl EvilPeer {
             entries.push(publication);
         }
         frame(&mut entries);
-        // The response is the stream's accept byte, the greeting, and one count per frame.
+        // The response is the stream's accept byte, the handshake, and one count per frame.
         const PREFIX_BYTES: usize = 1 + 18;
         let responses = self.exchange(to, "catalogue", requests, PREFIX_BYTES + 11 * request as usize, PUSH_TIMEOUT);
         let kept = responses.get(PREFIX_BYTES..).unwrap_or_default().chunks_exact(11);

@@ -1,4 +1,5 @@
-//! Laws 3 to 5: a machine that was restored, offline or left without its holders loses nothing and sets nothing back.
+//! Tests that a machine with an outdated view neither loses its acknowledged writes nor reverts newer versions. The
+//! machine was restored from a backup, was offline, or could not reach the holders of its chunks.
 
 use std::fs;
 
@@ -9,7 +10,7 @@ use super::{
     NODE, cat, change, put, wait_for_notice, write,
 };
 
-/// Lets the laptop do something while the others are off, and then lets all meet.
+/// Runs `action` while only the laptop (the first machine) is running, and then reconnects all machines.
 fn while_alone(cluster: &mut Cluster, action: impl FnOnce(&Cluster)) {
     cluster.nodes[1..].iter_mut().for_each(|node| _ = node.terminate());
     cluster.nodes[0].restart();
@@ -42,7 +43,8 @@ fn offline_edits_join_the_head_and_a_conflict_is_reported() {
         node.wait_for_file("docs/gone", None);
         node.wait_for_file("docs/old/a", None);
     }
-    // Both machines were without a quorum, so either may find that the other's version is current.
+    // Both machines wrote without a quorum, so either version may become current, and either machine may report the
+    // conflict.
     let reporter = wait_until("a machine reports the conflict", TIMEOUT, || {
         cluster.nodes.iter().find(|node| node.status()["notices"][0]["kind"] == "conflict").ok_or("none does")
     });
@@ -56,7 +58,8 @@ fn offline_edits_join_the_head_and_a_conflict_is_reported() {
 
 #[test]
 fn an_offline_edit_of_a_freed_name_keeps_only_its_own_files() {
-    // Without a founder, a machine cannot know for minutes that it has met all others, and takes nothing for lost.
+    // The network needs a founder. Without one, a machine cannot tell for minutes whether it knows all other machines,
+    // and until then it treats no chunk as lost.
     let arguments = ["--gc-grace", "1s", "--trash-period", "1s", "--replicas", "1"];
     let joining = |code: &str| NODE.daemon().arguments(arguments).environment("P2P_NODE_JOIN", code);
     let mut cluster = Cluster::start_with(NODE, 1, |_, _| joining(""));
@@ -67,7 +70,7 @@ fn an_offline_edit_of_a_freed_name_keeps_only_its_own_files() {
     cluster.nodes.iter_mut().for_each(Daemon::keep_addresses);
     let work = ScratchDir::new("freed");
     let held = |node: &Daemon| node.json_lines(["stat", "--local"]);
-    // Finds a folder that the laptop can edit alone, and of which it lacks a file.
+    // Find a folder that the laptop can edit while alone, although it does not store all of the folder's files.
     let is_partly_held = |name: &String| {
         (0..4).for_each(|number| write(&work.join(format!("{name}/{number}")), &format!("{name} {number}")));
         let before = held(&cluster[0]).len();

@@ -1,4 +1,5 @@
-//! Law 8: a writer's claim binds every way in.
+//! Tests that once a one-way folder, restic or a WebDAV drive has claimed a name, every frontend refuses changes from
+//! other writers.
 
 use std::fs;
 
@@ -12,7 +13,7 @@ use super::{super::shared_names::machines, alone, cat, change, put, restic_init,
 
 const LOCK: &str = "<lockinfo xmlns='DAV:'><lockscope><exclusive/></lockscope><locktype><write/></locktype></lockinfo>";
 
-/// Asserts that every way of changing `name`, which has the file `keys`, is refused with this `cause`.
+/// Asserts that every way of changing `name` is refused with this `cause`. `name` must contain the file `keys`.
 #[track_caller]
 fn assert_closed(node: &Daemon, name: &str, cause: &str) {
     let work = ScratchDir::new("closed");
@@ -57,7 +58,7 @@ fn a_synced_folder_and_a_repository_refuse_every_other_way_in() {
     assert_closed(&cluster[1], "docs", "is a backup of a folder on laptop");
     cluster.nodes.iter().for_each(|node| assert_closed(node, "backup", "restic"));
 
-    // What the next scan leaves out can be removed, on the folder's machine alone.
+    // Paths that the next scan would exclude can be removed, but only on the machine that syncs the folder.
     write(&folder.join("sub/.p2pignore"), "cache\n");
     change(&cluster[0], &["sync", utf8(&folder), "--exclude", "build/"]);
     cluster[1].run_json(["rm", "docs/build"]).failure(6, "refused");
@@ -113,7 +114,7 @@ fn a_lock_claims_a_name_for_its_drive() {
     let locked = DriveClient::new(&cluster[0]).dav("LOCK team/doc", &[], LOCK, 200);
     assert!(DriveClient::new(&cluster[1]).dav("LOCK team/doc", &[], LOCK, 403).text().contains("laptop"));
 
-    // A drive that has changed nothing gives the name up with its last lock.
+    // A drive that has changed nothing releases its claim on the name when its last lock is released.
     DriveClient::new(&cluster[0]).dav("UNLOCK team/doc", &[("Lock-Token", locked.header("lock-token"))], "", 204);
     DriveClient::new(&cluster[1]).dav("LOCK team/doc", &[], LOCK, 200);
 }

@@ -1,4 +1,5 @@
-//! What the drive tells its clients is true, and what it acknowledges can be published.
+//! Tests that the WebDAV drive gives its clients accurate answers, and that every write that it acknowledges can be
+//! published.
 
 use std::os::unix::fs::symlink;
 
@@ -18,7 +19,7 @@ fn status_is_not_safe_while_a_write_is_only_here() {
     let drive = DriveClient::new(&cluster[0]);
     drive.dav("MKCOL photos", &[], "", 201);
     let status = || cluster[0].json(["status", "--check"]);
-    // A write is published after two seconds, which a slow machine can miss.
+    // A write stays unpublished for only two seconds. A slow machine can miss that window, so the check is retried.
     wait_until("a write is seen before it is published", TIMEOUT, || {
         drive.request("PUT", "/dav/photos/1.jpg", &[], b"wedding");
         let status = status();
@@ -71,7 +72,7 @@ fn an_unchanged_file_keeps_its_date_when_its_versions_are_gone() {
     write(&work.join("notes/sub/list"), "list");
     add("0");
     let (first, mut plans) = (date("sub/list"), vec![date("plan")]);
-    // The versions span several seconds, or each would have the date of the first.
+    // Versions are added until they span several seconds. Otherwise all would have the same date as the first.
     wait_until("a later second has a version", TIMEOUT, || {
         add(&plans.len().to_string());
         assert!(!plans.contains(&date("plan")), "other content has another date");

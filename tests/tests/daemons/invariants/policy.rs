@@ -1,4 +1,5 @@
-//! Laws 6 and 7: a name's policy travels with it, and what leaves the current version can be had back.
+//! Tests that a name's settings, such as retention and copies, are stored in its versions and apply to every writer,
+//! and that replaced or removed files can be restored.
 
 use std::fs;
 
@@ -20,7 +21,7 @@ fn every_writer_inherits_the_policy_of_a_name() {
     change(&cluster[0], &["add", "--name", "docs", "--keep", "0", "--replicas", "2", "--preserve", utf8(&folder)]);
     (1..12).for_each(|number| drop(save(&cluster[0], "docs", &folder, &number.to_string())));
 
-    // The machine keeps nothing but its identity.
+    // Wipe the machine, keeping only its identity and its network membership.
     cluster[0].terminate();
     for entry in fs::read_dir(cluster[0].data_dir()).expect("list").map(|entry| entry.expect("list").path()) {
         if !entry.ends_with("identity.key") && !entry.ends_with("network.toml") {
@@ -50,7 +51,7 @@ fn every_writer_inherits_the_policy_of_a_name() {
 #[test]
 fn a_replaced_or_removed_file_stays_for_the_trash_period() {
     let (node, work) = (alone(&[]), ScratchDir::new("replaced"));
-    // Snapshots begin with the first folder of more than eight chunks.
+    // Snapshots are kept only once a folder has more than eight chunks.
     (0..10).for_each(|number| write(&work.join(format!("photos/{number}")), &number.to_string()));
     change(&node, &["add", "--name", "photos", utf8(&work.join("photos"))]);
     assert!(!put(&node, "photos/picture", "wedding").to_string().contains("replaced"));

@@ -1,4 +1,4 @@
-//! What a friend's link and a phone's login open, and what they do not.
+//! Tests which resources a share link and a phone's login give access to.
 
 use std::{
     fs,
@@ -177,7 +177,8 @@ fn zip_has_times_in_any_zone_and_is_refused_before_it_begins() {
         request(client.address, "GET", &format!("{}{rest}", &url[url.find("/s/").expect("a path")..]), &[], b"")
     };
     let archive = visit("Trip", "?download=1").body;
-    // The id and length of the field, its flag and the time: before the folder and the file, and in the directory.
+    // The ZIP extended timestamp field: id, length, flag and time. The folder and the file each have it twice, in their
+    // local header and in the central directory.
     let field = [&b"UT\x05\0\x01"[..], &1_777_838_400_u32.to_le_bytes()].concat();
     assert_eq!(archive.windows(field.len()).filter(|bytes| *bytes == field).count(), 4);
     assert!(visit("Trip", "").text().contains("1 item "), "the systems' litter is not listed");

@@ -1,4 +1,4 @@
-//! The routes behind the page's files: rows, thumbnails, ZIP and resumable uploads.
+//! Tests the HTTP routes of the dashboard's file browser: listings, thumbnails, ZIP downloads and resumable uploads.
 
 use std::{collections::BTreeMap, fs, io::Write as _, net::TcpStream};
 
@@ -28,7 +28,7 @@ impl DashboardClient {
         self.browse(query)["entries"].as_array().expect("rows").iter().map(|row| text(&row["name"])).collect()
     }
 
-    /// Sends a file for the folder `album` in one part.
+    /// Uploads a file into the folder `album` in a single request.
     fn send(&self, id: usize, path: &str, content: &[u8]) -> String {
         let address = format!("/api/v1/uploads/{id}?into=album&path={path}&size={}&modified={id}000", content.len());
         assert_eq!(self.request("PUT", &address, &[], content).json_lines()[0]["done"], true);

@@ -1,4 +1,5 @@
-//! Each kind of a repository's files with each fault, met first by each command. restic is the judge.
+//! Tests every combination of repository file type, fault, and the backup command that first encounters the fault. The
+//! real restic verifies the results.
 
 use std::collections::BTreeSet;
 
@@ -20,11 +21,11 @@ enum RepositoryFault {
     Missing,
     Empty,
     Damaged,
-    /// A disk gives an I/O error.
+    /// Reading the file from disk fails with an I/O error.
     Unreadable,
-    /// A server lists it, and does not deliver it.
+    /// The server lists the file, but does not deliver it.
     Undelivered,
-    /// The same during one command.
+    /// Like `Undelivered`, but only for the duration of one command.
     Brief,
     Full,
     ReadOnly,
@@ -32,7 +33,8 @@ enum RepositoryFault {
 
 const FILES: [&str; 4] = ["files/old/a", "files/new/b", "files/new/c", "other/d"];
 
-/// The repository `usb` has two snapshots of `files`, and one of `other`. `whole` is a copy of it.
+/// The test fixture. The repository `usb` has two snapshots of `files` and one of `other`, and `whole` is an intact
+/// copy of the repository.
 struct FaultBench {
     writer: UserHome,
     /// A machine of another network.
@@ -59,7 +61,8 @@ fn table() -> Result<(), String> {
 }
 
 impl FaultBench {
-    /// Also returns a file of each kind. Those that the second run has written stand for theirs.
+    /// Creates the fixture, and also returns one repository file of each type. Where possible, that is a file written
+    /// by the second backup run.
     fn new() -> (Self, Vec<String>) {
         let writer = UserHome::new(founder().start(), "mkdir -p files/old other; echo a >files/old/a; echo d >other/d");
         quick_repository(&writer, "usb");
@@ -80,7 +83,8 @@ impl FaultBench {
         (Self { writer, heir: UserHome::new(founder().start(), "echo secret >password"), server }, objects)
     }
 
-    /// Begins with a whole backup, gives it the fault, and returns its target.
+    /// Resets the repository to its intact state, applies `fault` to the file `object`, and returns the backup's
+    /// target.
     fn cause(&self, object: &str, fault: RepositoryFault) -> String {
         use RepositoryFault::{Brief, Damaged, Empty, Full, Missing, ReadOnly, Undelivered, Unreadable};
         let home = &self.writer;
@@ -89,7 +93,8 @@ impl FaultBench {
         *self.server.faults() = ServerFaults::default();
         home.shell("rm -r usb; cp -a whole usb");
         back_up(home, &target);
-        // The first run by the schedule may come second.
+        // The first scheduled run may start only after the manual run above, so run once more before injecting the
+        // fault.
         home.run("backup run usb").ok();
         let file = format!("usb/{object}");
         if object.starts_with("locks") {
@@ -100,7 +105,8 @@ impl FaultBench {
             Missing => drop(home.shell(&format!("rm {file}"))),
             Empty => drop(home.shell(&format!(": >{file}"))),
             Damaged => drop(home.shell(&format!("printf damage | dd of={file} bs=1 seek=50 conv=notrunc 2>&1"))),
-            // No process has anything at its lowest addresses.
+            // Reading `/proc/self/mem` from the start fails with an I/O error, because no process maps its lowest
+            // addresses.
             Unreadable => drop(home.shell(&format!("ln -sf /proc/self/mem {file}"))),
             Undelivered | Brief => faults.undelivered = Some(home.path(&file)),
             Full => faults.upload_status = Some(507),
@@ -112,7 +118,8 @@ impl FaultBench {
         target
     }
 
-    /// Returns the files that restic gets out with its own means of repair, from a copy that lacks what cannot be read.
+    /// Returns the files that restic can restore with its own repair commands, from a copy of the repository without
+    /// the unreadable file.
     fn restorable(&self, object: &str, fault: RepositoryFault) -> BTreeSet<&'static str> {
         let is_gone = !object.is_empty() && (fault != RepositoryFault::Damaged || !object.starts_with("data"));
         let gone = if is_gone { object } else { "nothing" };
@@ -140,7 +147,7 @@ impl FaultBench {
             let by_restic = self.restorable(object, fault);
             assert!(back.is_superset(&by_restic), "{back:?} and {by_restic:?}");
             assert!(object.starts_with("keys") || by_restic.contains("other/d"), "restic has not worked");
-            // Nothing tells of a snapshot that is gone, and the one before it is restored in full.
+            // A missing snapshot leaves no trace, so the restore succeeds with the previous snapshot.
             let is_earlier = object.starts_with("snapshots") && fault == RepositoryFault::Missing;
             assert_eq!(said.code == 0, is_earlier, "{}", said.text());
         }
@@ -161,7 +168,7 @@ impl FaultBench {
         match command {
             "verify" => assert_eq!(said.code == 0, is_harmless, "{}", said.stderr),
             _ if refuses_writes => assert!(said.code != 0, "{}", said.text()),
-            // Only reading everything shows the other faults.
+            // The excluded faults can be detected only by reading all data, which `backup run` does not do.
             "run" if !matches!(fault, Damaged | Undelivered | Brief) => {
                 said.ok();
                 self.assert_whole();

@@ -1,4 +1,5 @@
-//! After each fault there is a clear message, and the last complete snapshot can be restored.
+//! Tests faults during backups. Each fault must produce a clear message, and the last complete snapshot must remain
+//! restorable.
 
 use libtest_mimic::Trial;
 use p2p_tests::process::{TIMEOUT, UserHome, mounts::SmallDisk, tree, utf8, wait::check, wait_until};
@@ -66,7 +67,7 @@ fn full_prune() -> Result<(), String> {
     quick_repository(&home, &repository);
     back_up(&home, &repository);
     let fill = || home.shell(&format!("cat /dev/zero 2>&1 >>{top}/other || true"));
-    // The second round needs the reserve that the first has put back.
+    // The second round needs the reserve file, which the first prune must have recreated.
     for name in ["film1", "film2"] {
         home.run(&format!("rm {name}")).ok();
         fill();
@@ -74,7 +75,7 @@ fn full_prune() -> Result<(), String> {
         home.run("backup prune usb").ok();
         home.shell(&format!("head -c 2M /dev/zero >>{top}/other"));
     }
-    // A server has no reserve.
+    // Removing the reserve file simulates a repository on a server, which has no reserve.
     home.shell(&format!("rm {repository}/.p2p-node-reserve"));
     home.run("rm film3").ok();
     fill();
@@ -128,7 +129,7 @@ fn damaged_files() -> Result<(), String> {
     home.run("backup verify usb").ok();
     judge(&home, "usb");
 
-    // A restore that has lacked a file takes it once it is there.
+    // A restore that skipped a file because of a missing pack restores that file once the pack is back.
     new.run("mv files first").ok();
     home.shell("mkdir aside; for pack in whole/data/*/*; do [ $(stat -c %s $pack) -gt 150 ] || mv $pack aside; done");
     assert!(restore("whole").expect_code(7).text().contains("\n  a\n"));
@@ -159,7 +160,8 @@ fn foreign_snapshot() -> Result<(), String> {
 fn twin_tree() -> Result<(), String> {
     let setup = r#"mkdir -p files/empty; printf '{"nodes":[]}\n' >files/a; echo secret >password"#;
     let home = UserHome::new(NODE.daemon().start(), setup);
-    // The library works on the files ahead of the directory, so it takes several packs for the first to be indexed.
+    // The backup library processes files before their directory. Enough data for several packs ensures that the first
+    // file's blob is already indexed when the identical tree is written.
     for seed in 0..12 {
         tree::write_random(&home.path(&format!("files/between-{seed}")), seed, 8 * MIB);
     }

@@ -1,4 +1,5 @@
-//! A REST server of a directory that fails as it is told. Like restic's own, it overwrites no file.
+//! A restic REST server that serves a directory and injects configurable faults. Like restic's own server, it never
+//! overwrites a file.
 
 use std::{
     fs,
@@ -14,14 +15,15 @@ use serde_json::json;
 
 #[derive(Default)]
 pub struct ServerFaults {
-    /// A file that is listed, and answers 404 until it is deleted.
+    /// A file that appears in listings, but whose download fails with 404 until it is deleted.
     pub undelivered: Option<PathBuf>,
-    /// The answer to each upload and deletion, apart from those of locks if `takes_locks` is set.
+    /// The HTTP status with which uploads fail. `deletion_status` does the same for deletions. If `takes_locks` is set,
+    /// lock files are exempt from both.
     pub upload_status: Option<u16>,
     pub deletion_status: Option<u16>,
     pub takes_locks: bool,
     pub redirects: bool,
-    /// What it has sent of packs.
+    /// The total bytes of pack files that the server has sent.
     pub pack_bytes: usize,
 }
 

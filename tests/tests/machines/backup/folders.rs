@@ -1,4 +1,5 @@
-//! A folder's snapshots through renames, namesakes, a new network and damage.
+//! Tests what happens to a folder's backup snapshots after renames, reuse of its name, a move to a new network, and
+//! damage.
 
 use libtest_mimic::Trial;
 use p2p_tests::process::{UserHome, tree, utf8};
@@ -54,7 +55,8 @@ fn renames() -> Result<(), String> {
     let new = UserHome::new(founder().start(), "");
     assert_eq!(new.fields(&restore(&home), &["name"]), ["Albums"]);
     run_all(&home, &["rm Albums", "add --name other other"]);
-    // Its files may have gone into a folder that the backup leaves out.
+    // The snapshots of the removed name are kept, because its files may have been moved into a folder that the backup
+    // excludes.
     assert_eq!(home.fields("backup prune usb", &["snapshots"]), ["0"]);
     back_up(&home, "usb --only other");
     assert_eq!(home.fields("backup prune usb", &["snapshots", "names"]), [r#"3 ["Albums"]"#]);
@@ -79,7 +81,7 @@ fn moved_while_full() -> Result<(), String> {
     server.faults().upload_status = Some(507);
     server.faults().takes_locks = true;
     run_all(&home, &["mv Pictures Media/", "rm Media/Pictures/kept", "rm other"]);
-    // This server does not even take the new index.
+    // This server refuses even the new index that the prune must write.
     assert!(home.run("backup prune usb").stderr.contains("is full"));
     let listed = restic(&home, "usb", "snapshots");
     assert!(listed.contains("/Pictures") && !listed.contains("/other"), "{listed}");
@@ -149,7 +151,7 @@ fn unmendable() -> Result<(), String> {
     run_all(&home, &["rm Pictures/deleted", "backup run usb"]);
     damage_largest_pack(&home);
     home.run("backup verify usb").expect_code(1);
-    // The history still has it.
+    // The damaged data is still in the name's history, so the next run can repair the backup.
     run_all(&home, &["backup run usb", "backup verify usb", "forget Pictures --before now"]);
 
     let pack = damage_largest_pack(&home);

@@ -1,4 +1,4 @@
-//! Jobs that are killed at a chosen request to their server, or lose the server there.
+//! Tests backup jobs that are killed, or lose their server, at a chosen request.
 
 use std::{
     io::{self, BufRead as _, BufReader, Read as _, Write as _},
@@ -31,18 +31,18 @@ pub fn trials() -> Vec<Trial> {
 struct Traffic {
     requests: AtomicU64,
     answered_bytes: AtomicU64,
-    /// The number of the last request that reaches the server, and gets no answer. 0 for none.
+    /// The number of the last request that is passed to the server. Its response is withheld. 0 disables this.
     last: AtomicU64,
     outage: Mutex<ProviderOutage>,
 }
 
-/// Downloads that get status 404, as from an rclone whose provider fails.
+/// Makes downloads fail with status 404, as rclone does when its storage provider has an outage.
 #[derive(Default)]
 struct ProviderOutage {
-    /// The start of their paths.
+    /// The path prefix of the downloads that fail.
     path: String,
     count: u64,
-    /// Whether all downloads fail from the first of them on.
+    /// Whether all downloads fail, whatever their path, once the first matching download has failed.
     spreads: bool,
 }
 
@@ -123,7 +123,8 @@ impl CountingServer {
         Self { _server: server, address, traffic }
     }
 
-    /// Runs a command, and kills the daemon at the request with this `number`. Returns `false` if it makes fewer.
+    /// Runs a command, and kills the daemon when it makes request `number`. Returns `false` if the command makes fewer
+    /// requests.
     fn kill_at(&self, number: u64, home: &mut UserHome, arguments: &[&str]) -> bool {
         let Traffic { requests, last, .. } = &*self.traffic;
         last.store(requests.load(SeqCst) + number, SeqCst);
@@ -186,7 +187,7 @@ fn killed_runs() -> Result<(), String> {
 fn killed_prunes() -> Result<(), String> {
     let (mut home, server) = start();
     for number in 1.. {
-        // What stays shares a pack with what goes, so it is written again.
+        // Data that is kept shares a pack with data that is deleted, so the prune must repack it.
         home.shell(&format!("rm -rf gone; mkdir gone; echo {number} | tee gone/count >files/count"));
         tree::write_random(&home.path("gone/film"), number, MIB / 4);
         for line in ["add --name gone gone", "backup run usb", "add --name files files", "backup run usb", "rm gone"] {

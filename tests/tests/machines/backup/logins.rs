@@ -1,4 +1,5 @@
-//! Servers with certificates and logins of their own, and what they refuse.
+//! Tests backup targets that have their own TLS certificates and logins, including the cases in which access is
+//! refused.
 
 use libtest_mimic::Trial;
 use p2p_tests::{
@@ -28,7 +29,8 @@ pub fn trials() -> Vec<Trial> {
     ]
 }
 
-/// Passes connections with TLS 1.2 on. Its arguments are its port, the other port, and a file with key and certificate.
+/// A Python proxy that terminates TLS 1.2. Its arguments are its own port, the upstream port, and a file with the key
+/// and certificate.
 const TLS_PROXY: &str = "
 import asyncio, ssl, sys
 async def copy(source, sink):
@@ -94,7 +96,7 @@ fn tls() -> Result<(), String> {
 fn sftp() -> Result<(), String> {
     let home = with_note();
     let [port] = free_ports();
-    // Started by root, sshd needs that directory.
+    // When started by root, sshd needs the directory `/run/sshd`.
     home.shell(&format!(
         r#"mkdir -p /run/sshd 2>/dev/null || true
         for key in host user; do ssh-keygen -q -t ed25519 -N '' -f $key; done

@@ -1,4 +1,4 @@
-//! `backup restore` after the loss of a whole network.
+//! Tests `backup restore` after the loss of a whole network.
 
 use libtest_mimic::Trial;
 use p2p_tests::process::{TIMEOUT, UserHome, utf8, wait::check, wait_until};
@@ -18,7 +18,7 @@ fn new_network() -> Result<(), String> {
     for line in ["sync --two-way docs", "add --encrypt --replicas 2 --name secret hidden"] {
         old.run(line).ok();
     }
-    // Debian's restic cannot restore such a link.
+    // Debian's restic cannot restore a symbolic link whose target is not UTF-8.
     old.shell(r"ln -s $'\xff' files/no-text");
     old.run("add --name files files").ok();
     let unnamed = old.text("add -q u");
@@ -44,7 +44,7 @@ fn new_network() -> Result<(), String> {
     let code = nas.fields("network code", &["code"]).concat();
     let laptop = UserHome::new(NODE.daemon().environment("P2P_NODE_JOIN", &code).bootstrap(&nas.node).start(), &copy);
     laptop.node.wait_for_peers(1);
-    // Until then it cannot tell that no other machine has the folder's old versions.
+    // Until its catalogue is complete, the laptop cannot tell that no other machine has the folder's old versions.
     wait_until("it is introduced", TIMEOUT, || check(laptop.node.status()["complete"] == true, "not yet"));
     assert!(laptop.run("sync --two-way docs").expect_code(6).stderr.contains("is synced with another network"));
     assert!(laptop.run("sync --two-way docs --confirm").expect_code(1).text().contains("continue without them"));
@@ -53,7 +53,7 @@ fn new_network() -> Result<(), String> {
     assert_eq!(laptop.shell("echo docs/*"), "docs/a docs/b docs/c docs/long");
     assert_eq!(laptop.fields("conflicts", &["path"]), [""; 0]);
 
-    // The new network goes on with the repository, and leaves the old one's snapshots alone.
+    // The new network continues to use the repository, and does not prune the old network's snapshots.
     nas.run("rm files/no-text").ok();
     back_up(&nas, &usb);
     nas.run("backup prune usb").ok();

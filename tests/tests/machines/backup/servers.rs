@@ -1,4 +1,4 @@
-//! Targets behind a server, and runs that are slow enough to be disturbed.
+//! Tests backups to targets behind a server, including runs that are slow enough to be interrupted.
 
 use std::{
     net::{TcpListener, TcpStream},
@@ -29,7 +29,7 @@ pub fn with_rclone(name: &str, body: fn() -> Result<(), String>) -> Trial {
     trial_with(&format!("backup::{name}"), &["restic", "python3", "rclone"], body)
 }
 
-/// A program that ends with the test.
+/// A server process, which is stopped when the test ends.
 pub struct Server(Child);
 
 impl Server {
@@ -73,7 +73,7 @@ fn rest_server() -> Result<(), String> {
     drop(server);
     let away = home.run("backup run usb").expect_code(1).stderr;
     assert!(away.contains("cannot be used now"), "{away}");
-    // A browser gets the status, and no command that could show a secret.
+    // Over HTTP, a browser can read the backup's status, but cannot run any command that could reveal a secret.
     let browser = DriveClient::new(&home.node);
     let bearer = format!("Bearer {}", browser.password);
     let headers = [("Authorization", &*bearer), ("Content-Type", "application/json")];
@@ -117,7 +117,7 @@ fn slow_run() -> Result<(), String> {
     assert_eq!(restic(&home, "served", "snapshots --json --no-lock --path /files"), "[]");
     home.node.restart();
     home.run("backup run usb").ok();
-    // What was sent before is used again.
+    // Data that was uploaded before the restart is reused instead of being uploaded again.
     assert!(home.shell("du -sm served | cut -f1").parse::<u64>().expect("a size") < 84 + 8);
     home.run("backup rm usb").ok();
     judge(&home, &address);
@@ -166,7 +166,7 @@ fn bucket() -> Result<(), String> {
     let settings = ScratchDir::new("bucket");
     let config = settings.join("rclone.conf");
     std::fs::write(&config, remote).expect("write");
-    // Debian's rclone cannot use S3 if it is given certificates.
+    // Debian's rclone cannot use S3 if `AWS_CA_BUNDLE` is set.
     let options = NODE.daemon().environment("AWS_CA_BUNDLE", "");
     let home = with_sample(options.environment("RCLONE_CONFIG", &config.to_string_lossy()));
     home.shell(&format!("mkdir -p .config/rclone; cp {} .config/rclone/", config.display()));

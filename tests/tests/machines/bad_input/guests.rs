@@ -1,5 +1,5 @@
-//! A node runs as its own Unix user and serves other users, whose files are read and written with their own
-//! permissions.
+//! Tests a node that runs as its own Unix user and serves other users. Their files must be read and written with their
+//! own permissions.
 
 use std::{
     env,
@@ -44,7 +44,7 @@ fn run_as<S: AsRef<OsStr>>(
     let prefix = setpriv_prefix(user, group);
     let mut command = Command::new(&prefix[0]);
     isolate(&mut command);
-    // Folder records go to the guest's home.
+    // The client keeps its scan cache in the other user's home directory.
     command.envs(program.parent().map(|work| ("XDG_CACHE_HOME", work.join("home/.cache"))));
     command.args(&prefix[1..]).arg(program).arg("--data-dir").arg(data_dir).args(args).current_dir("/");
     CommandOutput::run(command)
@@ -99,7 +99,7 @@ pub fn test() -> Result<Completion, Failed> {
     let options = options.data_dir(&data_dir).prefix(setpriv_prefix(SERVICE, GROUP)).arguments(["--group", &group]);
     let node = options.fast_repair("4s").start();
 
-    // Files that only the guest can read are added, and the retrieved copies belong to the guest.
+    // Files that only the other user can read are added, and the retrieved copies belong to that user.
     let private = home.join("private");
     tree::generate(&private, 77, 20);
     symlink("exact", private.join("another")).expect("symlink");
@@ -119,7 +119,7 @@ pub fn test() -> Result<Completion, Failed> {
     let refused = run_as(guest, &program, &data_dir, ["backup", "add", "usb", utf8(&var.join("usb"))]).expect_code(6);
     assert!(refused.stderr.contains("can add a backup") && refused.stderr.contains("sudo"), "{refused}");
 
-    // A lost file is named, and stops no other.
+    // `get` reports a lost file by name, and still retrieves the other files.
     let photos = work.join("photos");
     fs::create_dir(&photos).expect("create dir");
     tree::write_random(&photos.join("lost"), 900_001, 5000);
@@ -137,7 +137,7 @@ pub fn test() -> Result<Completion, Failed> {
     assert!(node.run(["verify", "photos"]).expect_code(1).text().contains("photos/lost"));
     node.run(["rm", "--now", "photos"]).ok();
 
-    // The guest keeps its own folder record, and reads its files again if their chunks are gone.
+    // The other user has a separate scan cache, and rereads the files if their chunks have been deleted.
     assert!(home.join(".cache/p2p-node-scans").is_dir());
     let add_again =
         || run_as(guest, &program, &data_dir, ["add", "--json", "--name", "film", utf8(&private)]).ok().json();
@@ -163,7 +163,7 @@ pub fn test() -> Result<Completion, Failed> {
             .ok();
         run_as(guest, &program, &data_dir, ["get", name, utf8(&copy)]).ok();
         tree::assert_same(&source, &copy);
-        // The guest has no key, but its record lets it reuse the chunks of the old file.
+        // The other user does not have the key, but the scan cache lets the client reuse the chunks of the old file.
         fs::File::options().append(true).open(&source).and_then(|mut file| file.write_all(b"more")).expect("append");
         run_as(guest, &program, &data_dir, ["add", "--encrypt", "--chunker=size-1024", "--name", name, utf8(&source)])
             .ok();
@@ -195,7 +195,7 @@ pub fn test() -> Result<Completion, Failed> {
     }
     assert!(run(&["add", utf8(&var)]).ok().stderr.contains("own data directory"));
 
-    // The daemon cannot read the guest's files, and refuses to write files at a guest's request.
+    // The daemon cannot read the other user's files, and refuses to write files at that user's request.
     node.run_json(["add", utf8(&private)]).failure(1, "failed");
     let test_binary = copy_binary(&env::current_exe().expect("current exe"), "asks");
     let prefix = setpriv_prefix(GUEST, GROUP);
@@ -207,7 +207,7 @@ pub fn test() -> Result<Completion, Failed> {
     // Users outside the group are refused.
     let refused = run_as((NON_MEMBER, NON_MEMBER), &program, &data_dir, ["ls", "--json"]);
     refused.failure(6, "refused");
-    // A guest cannot read the network key.
+    // The other user cannot read the network key.
     let prefix = setpriv_prefix(GUEST, GROUP);
     let read = Command::new(&prefix[0]).args(&prefix[1..]).arg("cat").arg(data_dir.join("network.toml")).output();
     assert!(read.is_ok_and(|output| !output.status.success() && output.stdout.is_empty()));

@@ -1,4 +1,4 @@
-//! A machine with the packaged service: commands act on the service or print the command to run.
+//! Tests a machine with the packaged service. Commands must either act on the service or print the command to run.
 //!
 //! Each process runs in a mount namespace with the test's own `/var/lib` and `/etc`.
 

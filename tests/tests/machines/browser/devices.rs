@@ -1,4 +1,4 @@
-//! Logins with limits, and the settings that the dashboard changes.
+//! Tests limited logins, and changing settings in the dashboard.
 
 use std::{fs, net::TcpStream};
 
@@ -164,7 +164,7 @@ fn settings() {
     let webhook = Webhook::start(None);
     let browser = Browser::start(&work.join("profile"), 1200, 800);
     browser.open(&text(&node.json(["web"])["url"]));
-    // A listener on 127.0.0.1 alone refuses this address.
+    // Connecting to 127.0.0.2 succeeds only if the daemon listens on more than 127.0.0.1.
     let is_open = || TcpStream::connect(format!("127.0.0.2:{port}")).is_ok();
     let saved = || fs::read_to_string(&config).expect("read file");
     browser.open_view("This machine");

@@ -1,4 +1,4 @@
-//! The rows of a folder: order, selection, edits and the search.
+//! Tests the dashboard's folder listing: sorting, selection, edits and search.
 
 use std::{
     fs,
@@ -33,7 +33,7 @@ pub(super) fn trials() -> Vec<(&'static str, fn())> {
     ]
 }
 
-/// Two machines, and the dashboard of the NAS on a phone.
+/// Two machines, and a phone-sized browser that shows the NAS's dashboard.
 struct PhoneAtHome {
     browser: Browser,
     cluster: Cluster,
@@ -60,7 +60,7 @@ impl PhoneAtHome {
         path
     }
 
-    /// Writes a file, and adds the top of its path under `name`.
+    /// Writes a file, and adds the first component of its path under `name`.
     fn add(&self, machine: usize, name: &str, path: &str, content: &str) {
         self.write(path, content);
         let top = self.work.join(path.split('/').next().expect("a name"));
@@ -100,7 +100,8 @@ impl PhoneAtHome {
         self.browser.press(&format!("{name}{ENTER}"));
     }
 
-    /// Returns the archive that `start` makes the browser save. Its files are not compressed, so their text shows.
+    /// Returns the ZIP archive that the browser downloads when `start` runs. The archive is not compressed, so the text
+    /// of its files can be searched.
     fn saved_zip(&self, start: impl FnOnce()) -> String {
         let downloads = ScratchDir::new("downloads");
         let folder = downloads.join("saved");
@@ -114,7 +115,7 @@ impl PhoneAtHome {
         String::from_utf8_lossy(&archive).into_owned()
     }
 
-    /// Follows the page's download link, and returns the disposition and the content.
+    /// Fetches the page's download link, and returns the `Content-Disposition` header and the content.
     fn download(&self) -> String {
         text(&self.browser.run(
             "return fetch(document.querySelector('#download').href)
@@ -180,7 +181,7 @@ fn edit_folder() {
     browser.press(&format!("ill{ENTER}"));
     home.wait_for_names(&[folder, "a.txt", "b.txt", "bill.txt"]);
 
-    // The selection and the focus outlast another machine's change.
+    // The selection and the focus are preserved when another machine changes the folder.
     home.select("a.txt");
     home.cluster[LAPTOP].json(["mv", "papers/bill.txt", "papers/c.txt"]);
     home.wait_for_names(&[folder, "a.txt", "b.txt", "c.txt"]);
@@ -203,7 +204,7 @@ fn edit_folder() {
     home.wait_for_names(&[folder, "c.txt"]);
     assert_eq!(home.read(&format!("papers/{folder}/a.txt")), "second");
 
-    // Undo does not take back a later change.
+    // Undo does not revert a change that was made after the undone action.
     home.select("c.txt");
     browser.press(DELETE);
     browser.wait_for_text("#notice", "Removed c.txt.");

@@ -1,4 +1,4 @@
-//! A friend's link, a phone's login and the viewer, in the other two browser engines.
+//! Tests share links, a phone's login and the file viewer in Firefox and WebKit.
 
 use std::{fs, path::Path, process::Command};
 
@@ -48,7 +48,7 @@ fn visit(start: fn(&Path) -> Browser) -> Result<(), String> {
         .some((video) => (video.muted = true, video.play(), video.played.length > 0 && video.videoWidth > 0))";
     browser.wait("a friend's film plays", plays);
 
-    // To a browser, these two names of the loopback are different sites.
+    // A browser treats `localhost` and `127.0.0.1` as different sites, so the login is a cross-site navigation.
     browser.open(&origin.replace("127.0.0.1", "localhost"));
     browser.wait_for_text("h1", "You are not logged in");
     let login = link_of(&["web", "--phone", "--only", "Trip"]);

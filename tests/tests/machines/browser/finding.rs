@@ -1,4 +1,4 @@
-//! Finding files by their path, and photos by folder, name, month and year.
+//! Tests searching in the dashboard: files by path, and photos by folder, name, month and year.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! New machines get to a shared folder with `open` and the browser alone.
+//! Tests the first run, in which new machines set up a shared folder using only `p2p-node open` and the browser.
 
 use p2p_protocol::admission::RecoveryCode;
 use p2p_tests::{
@@ -21,7 +21,7 @@ fn close_tab_and_open(browser: &Browser, machine: &mut Newcomer) {
     browser.open(&machine.open());
 }
 
-/// Returns the join code and the recovery code.
+/// Founds a new network through the browser, and returns its join code and recovery code.
 fn found(browser: &Browser, desk: &mut Newcomer) -> (String, String) {
     browser.open(&desk.open());
     browser.click("button", "Continue");
@@ -119,7 +119,7 @@ fn mistake() {
     laptop.count_processes();
     assert!(!has_button(&browser, "Join it instead"), "the user has just chosen a new network");
 
-    // Only the tab in which the choice was made remembers it.
+    // Only the tab in which the user chose a new network remembers that choice, so a new tab offers to join instead.
     browser.open("about:blank");
     browser.open_in_tab(&laptop.open());
     browser.click("button", "Join it instead");
@@ -147,7 +147,7 @@ fn failed_start() {
     browser.click("button", "Continue");
     browser.wait_for_text("[role=alert]", "replicas");
 
-    // The tab stays open while a command answers.
+    // The tab stays open while the network is created from the command line instead.
     desk.write(".data/config.toml", &settings);
     desk.run("network create home").ok();
     desk.open();

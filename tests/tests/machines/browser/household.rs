@@ -1,4 +1,4 @@
-//! Synced folders, the checks on the machines' page, a phone's login and a friend's link.
+//! Tests the dashboard's views of synced folders and machine health, a phone's login, and share links.
 
 use std::fs;
 
@@ -13,7 +13,8 @@ use super::{
     past::{LAPTOP, NAS, NasDashboard},
 };
 
-/// The dashboard's address behind an imagined proxy. The browser asks for the same paths on loopback.
+/// The dashboard's public address behind a fictitious reverse proxy. The browser requests the same paths on the
+/// loopback interface.
 const ORIGIN: &str = "http://nas.invalid";
 
 pub(super) fn trials() -> Vec<(&'static str, fn())> {

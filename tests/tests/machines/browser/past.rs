@@ -1,4 +1,4 @@
-//! A file's past, the versions of a folder, the trash, conflicts and space.
+//! Tests the dashboard's views of file history, folder versions, the trash, conflicts and disk space.
 
 use std::{fs, path::PathBuf};
 
@@ -22,7 +22,7 @@ pub(super) fn trials() -> Vec<(&'static str, fn())> {
     ]
 }
 
-/// Two machines, and the dashboard of the NAS at a phone's width.
+/// Two machines, and a phone-width browser that shows the NAS's dashboard.
 pub(super) struct NasDashboard {
     pub(super) browser: Browser,
     pub(super) cluster: Cluster,
@@ -50,7 +50,7 @@ impl NasDashboard {
         path
     }
 
-    /// Writes a file, and adds the top of its path under `name`.
+    /// Writes a file, and adds the first component of its path under `name`.
     fn add(&self, machine: usize, name: &str, path: &str, content: &str) {
         self.write(path, content);
         let top = self.work.join(path.split('/').next().expect("a name"));
@@ -72,7 +72,7 @@ impl NasDashboard {
             .wait(&format!("{names:?} are shown"), &format!("`${{{shown}.sort()}}` == {}.sort()", json!(names)));
     }
 
-    /// Asserts that the view is accessible, and that its controls fit the phone.
+    /// Asserts that the view is accessible, and that its controls fit on a phone's screen.
     #[track_caller]
     pub(super) fn assert_usable(&self, view: &str) {
         let outside = "return [...document.querySelectorAll(':is(main, dialog) :is(a, button, input)')]
@@ -81,7 +81,7 @@ impl NasDashboard {
         self.browser.assert_accessible(view);
     }
 
-    /// Clicks Undo in the notice that says `done`, and waits for the one that says `undone`.
+    /// Clicks Undo in the notice that says `done`, and waits for a notice that says `undone`.
     #[track_caller]
     fn undo(&self, done: &str, undone: &str) {
         self.browser.wait_for_text("#notice", done);
@@ -115,7 +115,7 @@ fn conflicting_versions(home: &NasDashboard) {
     browser.wait_for_text("#versions li:last-child", "laptop");
     browser.click("#back", "");
 
-    // The laptop's folder lacks the budget, so its version is the newest but not the current one.
+    // The laptop's folder lacks `budget.txt`, so its version conflicts: it is the newest, but does not become current.
     home.add(LAPTOP, "documents", "first/travel.txt", "travel");
     browser.wait_for_text(".row", "changed on laptop");
     home.wait_for_names(&["documents"]);
@@ -143,7 +143,7 @@ fn conflicting_versions(home: &NasDashboard) {
     assert_eq!(home.read("documents/travel.txt"), "travel");
 }
 
-/// Changes two texts and a database of the two-way folder `lists` on both machines.
+/// Makes conflicting changes on both machines to two text files and a database in the two-way folder `lists`.
 fn edit_apart(home: &NasDashboard) {
     let sync = |machine: usize, option: &str| {
         let folder = home.work.join(format!("{machine}/lists"));
@@ -203,7 +203,7 @@ fn keeping_both() {
 fn restoring_several() {
     let home = NasDashboard::start();
     let browser = &home.browser;
-    // More than the versions that a name retains.
+    // There are more files than a name retains versions.
     let bills: Vec<_> = (0..12).map(|number| format!("papers/bill {number}")).collect();
     for path in bills.iter().map(String::as_str).chain(["papers/old/first", "papers/old/second"]) {
         home.write(path, path);
@@ -264,7 +264,7 @@ fn conflicting_files(home: &NasDashboard) {
     assert_eq!(home.cluster[NAS].json_lines(["ls", "lists"]).len(), 4);
 }
 
-/// Namesakes stay separate, even once the same machine has written both.
+/// Checks that two unrelated folders with the same name stay separate, even after one machine has written to both.
 fn namesakes(home: &NasDashboard) {
     let browser = &home.browser;
     home.add(LAPTOP, "home", "laptop/a.txt", "a");

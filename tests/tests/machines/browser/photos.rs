@@ -1,4 +1,4 @@
-//! The grid of photos, the viewer, and the previews of other files.
+//! Tests the dashboard's photo grid, its viewer, and the previews of other files.
 
 use std::{
     fs,
@@ -20,9 +20,10 @@ const ESCAPE: &str = "\u{e00c}";
 const LEFT: &str = "\u{e012}";
 const RIGHT: &str = "\u{e014}";
 
-/// More than the page fetches at once. Removing one does not shorten a grid of three columns.
+/// The number of photos, which is more than the page fetches at once. Removing one photo does not change the number of
+/// rows in a three-column grid.
 const PHOTOS: usize = 122;
-/// Enough for a screen without repeats.
+/// The number of distinct images, which is enough to fill a screen without repeats.
 const SCENES: u32 = 15;
 /// The scene that is stored sideways.
 const PORTRAIT: u32 = 1;
@@ -34,7 +35,7 @@ pub(super) fn trials() -> Vec<(&'static str, fn())> {
     ]
 }
 
-/// The newest photo has the lowest number, so the names do not give the order.
+/// Returns a photo's file name. The newest photo has the lowest number, so sorting by name would give the wrong order.
 fn photo_name(position: usize) -> String {
     format!("IMG_{} #&.jpg", 2000 + position)
 }
@@ -137,7 +138,7 @@ fn grid_and_viewer() {
     browser.wait_for_text("#entry .row", &photo_name(0));
 }
 
-/// Returns the bytes of a short WebM film.
+/// A script that records a short WebM video and returns its bytes.
 const RECORD_FILM: &str = "
     const canvas = document.createElement('canvas');
     const context = canvas.getContext('2d');
@@ -156,7 +157,7 @@ const BLANK_PDF: &[u8] = b"%PDF-1.4\n1 0 obj<</Type/Catalog/Pages 2 0 R>>endobj\
     2 0 obj<</Type/Pages/Kids[3 0 R]/Count 1>>endobj\n\
     3 0 obj<</Type/Page/Parent 2 0 R/MediaBox[0 0 595 842]>>endobj\ntrailer<</Root 1 0 R>>\n%%EOF";
 
-/// Announces 8,000 samples of one byte, which last a second.
+/// A WAV header for 8,000 one-byte samples, which last one second.
 const WAV_HEADER: &[u8] =
     b"RIFF\x64\x1f\0\0WAVEfmt \x10\0\0\0\x01\0\x01\0\x40\x1f\0\0\x40\x1f\0\0\x01\0\x08\0data\x40\x1f\0\0";
 

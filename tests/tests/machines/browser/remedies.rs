@@ -1,4 +1,4 @@
-//! The verdict's advice as buttons.
+//! Tests the dashboard's buttons for the remedies that `status` recommends.
 
 use std::fs;
 
@@ -9,10 +9,11 @@ use p2p_tests::{
 
 use super::NODE;
 
-/// Without it no phone gets a code. The browser never goes there.
+/// The dashboard's configured public address, without which the daemon issues no login code for a phone. The browser
+/// never connects to it.
 const ORIGIN: &str = "https://nas.example.org";
 
-/// Returns the link of `web` with these options, at the daemon's own address.
+/// Returns the link that `web` prints with these options, rewritten to the daemon's own address.
 fn link(node: &Daemon, options: &[&str]) -> String {
     let own = text(&node.json(["web"])["url"]);
     let (origin, _) = own.split_once("/login").expect("a login link");

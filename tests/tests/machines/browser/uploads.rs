@@ -1,4 +1,4 @@
-//! The Add button, drag and drop, and uploads over a connection that breaks.
+//! Tests uploads in the dashboard: the Add button, drag and drop, and unreliable connections.
 
 use std::{
     fs::{self, File},
@@ -29,7 +29,7 @@ pub(super) fn trials() -> Vec<(&'static str, fn())> {
     ]
 }
 
-/// Machines that each store a copy, and the first one's dashboard on a phone.
+/// A cluster in which each machine stores a copy, and a phone-sized browser that shows the first machine's dashboard.
 struct Uploader {
     browser: Browser,
     cluster: Cluster,
@@ -81,7 +81,7 @@ impl Uploader {
         }
     }
 
-    /// Gives the page the object `connection` of `connection.js`, until it is reloaded.
+    /// Injects `connection.js`, whose `connection` object simulates network faults until the page is reloaded.
     fn control_connection(&self) {
         self.browser.wait("the page takes files", "!!document.getElementById('files')");
         self.browser.run(include_str!("connection.js"));
@@ -178,7 +178,7 @@ fn taken_names() {
     home.choose("#files", &[picture("one")]);
     browser.wait_for_text("#uploads", "Already there. Safe on 2 machines");
 
-    // The question's 30 seconds pass only when the test says so.
+    // Intercept the dialog's 30-second timer, so that it expires only when the test calls `expire`.
     browser.run(
         "const real = setTimeout;
         window.setTimeout = (run, delay) => (delay === 30000 ? void (window.expire = run) : real(run, delay));",
@@ -219,7 +219,7 @@ fn taken_names() {
     browser.wait_for_text("#uploads .good", "10 of 10 files safe in album; 9 under a numbered name");
     assert_eq!(home.read("album@2/image (10).jpg"), "9", "all make one version");
 
-    // A phone dates a picture anew each time that it is chosen.
+    // A phone gives a picture a new mtime each time it is selected, so duplicates must be recognised by content.
     home.choose("#photo-files", &[picture("4"), picture("7")]);
     browser.wait_for_text("#uploads .good", "2 already there");
     browser.click("#uploads summary", "Each file");
@@ -289,6 +289,7 @@ fn photos() {
     home.browser.wait_for_text("#uploads .good", "300 of 300 files safe in Photos; 5 already there");
     assert_eq!(home.count("ls", "Photos"), 300, "no picture is there twice");
     assert_eq!(home.read("Photos/IMG_299.jpg"), "picture 299");
-    // The folder, the first five, the rest, and on a slow machine one after a minute.
+    // The versions are the empty folder, the first five photos, and the remaining photos. A slow machine publishes one
+    // more version after a minute.
     assert!(home.count("history", "Photos") <= 4);
 }

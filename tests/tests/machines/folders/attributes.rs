@@ -1,4 +1,4 @@
-//! Owners, hard links, extended attributes and access control lists.
+//! Tests that owners, hard links, extended attributes and access control lists are stored and restored.
 
 use std::{collections::BTreeMap, fs, os::unix::fs::MetadataExt as _, path::Path};
 
@@ -18,7 +18,7 @@ fn access_list() -> Vec<u8> {
     [2_u32.to_le_bytes().to_vec(), entries.map(encode).concat()].concat()
 }
 
-/// Returns a home with the folder `docs`, which has an entry of each sort.
+/// Returns a home directory with the folder `docs`, which contains one entry of each kind under test.
 fn furnished() -> Result<UserHome, String> {
     if !rustix::process::geteuid().is_root() {
         return Err("giving files to other users needs root".into());
@@ -39,7 +39,7 @@ fn furnished() -> Result<UserHome, String> {
     Ok(home)
 }
 
-/// Describes all that is to come back of an entry, except its content.
+/// Describes all the metadata of an entry that must be restored.
 fn describe(path: &Path) -> String {
     let found = fs::symlink_metadata(path).expect("it exists");
     let values = ATTRIBUTES.map(|name| {
@@ -78,7 +78,7 @@ pub fn come_back() -> Result<(), String> {
     home.text("get synced/team/own own");
     assert_eq!(describe(&home.path("own")), describe(&home.path("docs/team/own")));
 
-    // These change neither content nor time, and so not the CID.
+    // These changes affect neither content nor mtime, so the CID stays the same.
     home.shell("chown 61004 docs/tagged docs/team/empty");
     setxattr(home.path("docs/team/own"), ATTRIBUTES[0], b"later", XattrFlags::empty()).expect("set an attribute");
     home.text("sync docs");

@@ -1,4 +1,5 @@
-//! Compares exclude patterns with `git check-ignore`, for drawn pattern files at two depths of a fixed tree.
+//! Compares the matching of exclude patterns with `git check-ignore`, using random pattern files at two depths of a
+//! fixed tree.
 
 use std::{collections::BTreeSet, fs, path::Path};
 
@@ -14,7 +15,8 @@ use proptest::{prelude::*, test_runner::TestRunner};
 
 const FILES: [&str; 14] =
     ["b", "ab", "a.c", "#a", "!a", "a ", "*", "{a}", "a/a", "a/b.c", "a/b/a", "a/b/ab/b", "c/a/b", "c/b/a.c"];
-/// Braces with commas and Synology's folders are left out, because they mean more than in git.
+/// The fragments from which patterns are built. They omit braces with commas and Synology's folder names, which have a
+/// special meaning here but not in git.
 const PARTS: [&str; 20] = [
     "a",
     "b",

@@ -1,4 +1,4 @@
-//! Versions that are made while SQLite, git or a memory map writes to the folder.
+//! Tests that versions are consistent when they are saved while SQLite, git or a memory map writes to the folder.
 
 use std::thread;
 
@@ -6,8 +6,8 @@ use p2p_tests::process::UserHome;
 
 const VERSIONS: usize = 6;
 
-/// Saves `docs` several times while the script `writer` runs, and gets each version into `copies`. The script makes the
-/// file `ready`, and ends when it finds the file `stop`.
+/// Saves `docs` several times while the script `writer` runs, and retrieves each version into `copies`. The script must
+/// create the file `ready` once it has started, and exit when the file `stop` appears.
 fn save_while(home: &UserHome, writer: &str) {
     thread::scope(|scope| {
         let writing = scope.spawn(|| home.shell(writer));
@@ -23,7 +23,8 @@ fn save_while(home: &UserHome, writer: &str) {
     }
 }
 
-/// Each transaction moves an amount between two rows on different pages, so half of one changes the sum.
+/// A script in which each transaction moves an amount between two rows on different pages, so a partly saved
+/// transaction changes the sum.
 const SQLITE_WRITER: &str = r#"python3 - <<'END'
 import os, random, sqlite3, time
 def connect(name):
@@ -71,7 +72,7 @@ pub fn git() -> Result<(), String> {
         git checkout -qb topic$n; echo $n >>1; git commit -qam $n; git checkout -q main; git merge -q topic$n
         git branch -qd topic$n; [ $((n % 2)) = 1 ] || git gc -q --prune=now; sleep 0.1; done; git gc -q";
     save_while(&home, writer);
-    // A version opens, has every commit of the version before, and takes a further one.
+    // Each version must be a valid repository that has every commit of the previous version and accepts a new commit.
     home.shell(
         "before=0; for version in $(ls copies | sort -n); do cd ~/copies/$version; git fsck --full --no-dangling
         commits=$(git rev-list --count main); [ $commits -ge $before ]; before=$commits
@@ -82,7 +83,8 @@ pub fn git() -> Result<(), String> {
 
 pub fn memory_map() -> Result<(), String> {
     let home = super::home("mkdir docs; printf old >docs/mapped");
-    // Only the first write to a page sets the file's time, so the second leaves no trace but the closing.
+    // Only the first write to a mapped page updates the file's mtime, so the second write can be detected only when the
+    // file is closed.
     let writer = r#"python3 - <<'END'
 import mmap, os, time
 with open("docs/mapped", "r+b") as file, mmap.mmap(file.fileno(), 0) as view:

@@ -1,4 +1,5 @@
-//! The requests of Nextcloud's Android app, as its source has them. The comments name its classes.
+//! Replays the requests of Nextcloud's Android app, as derived from its source code. The comments name the app's
+//! classes that send them.
 
 use std::io::Cursor;
 
@@ -38,13 +39,14 @@ pub fn run() {
 }
 
 fn log_in(bench: &GuestBench) -> DriveClient {
-    // AuthenticatorActivity
+    // `AuthenticatorActivity` parses the login code.
     let code = bench.home.fields("web --new-password phone --only docs", &["app_code"]).remove(0);
     let fields =
         Vec::from_iter(code.strip_prefix("nc://login/").expect(&code).split('&').filter_map(|it| it.split_once(':')));
     let [("user", _), ("password", password), ("server", server)] = fields[..] else { panic!("{code}") };
     let address = server.strip_prefix("https://").expect(server).parse().expect("an address");
-    // GetStatusRemoteOperation, DetectAuthenticationMethodOperation and ConnectivityServiceImpl
+    // These are the requests of `GetStatusRemoteOperation`, `DetectAuthenticationMethodOperation` and
+    // `ConnectivityServiceImpl`.
     let status = request(address, "GET", "/status.php", &[], b"").json_lines().remove(0);
     assert!(status["installed"] == true && text(&status["version"]).split('.').count() == 4);
     assert_eq!(status["extendedSupport"], true);
@@ -60,7 +62,7 @@ fn log_in(bench: &GuestBench) -> DriveClient {
     assert!(
         user["meta"]["statuscode"] == 200 && user["data"]["id"] == "anyone" && user["data"]["quota"]["free"].is_i64()
     );
-    // GetCapabilitiesRemoteOperation throws without these.
+    // `GetCapabilitiesRemoteOperation` throws an exception if any of these fields is missing.
     let all = ocs("capabilities");
     for field in [
         "version/edition",
@@ -79,7 +81,7 @@ fn log_in(bench: &GuestBench) -> DriveClient {
 fn photo(bench: &GuestBench, app: &DriveClient) {
     let mut jpeg = Cursor::new(Vec::new());
     image::RgbImage::new(64, 48).write_to(&mut jpeg, image::ImageFormat::Jpeg).expect("it is in memory");
-    // UploadFileOperation takes 403 for a file that is there.
+    // Missing paths must give 404, because `UploadFileOperation` interprets 403 as "the file exists".
     for absent in ["InstantUpload/a.jpg", "Photos/a.txt", "taxes", "docs/2026/05/"] {
         ask(app, &format!("HEAD ~/{absent}"), &[], b"", 404);
     }
@@ -90,13 +92,13 @@ fn photo(bench: &GuestBench, app: &DriveClient) {
     let put = ask(app, "PUT ~/docs/2026/05/IMG_0001.jpg", &times, jpeg.get_ref(), 201);
     bench.home.wait_for("[ $(stat -c %Y docs/2026/05/IMG_0001.jpg) = 1777777777 ]");
 
-    // RemoteFile.isSame compares these after a reinstallation.
+    // `RemoteFile.isSame` compares these properties after the app is reinstalled.
     let details = ask(app, "PROPFIND ~/docs/2026/05/IMG_0001.jpg", &[("Depth", "0")], DETAILS.as_bytes(), 207).text();
     for part in ["<nc:creation_time>1777777770<", "<nc:metadata-photos-size><width>64</width><height>48</height><"] {
         assert!(details.contains(part), "{part} in {details}");
     }
 
-    // WebdavEntry reads the first group of properties.
+    // `WebdavEntry` reads only the first group of properties in each response.
     let listing = ask(app, "PROPFIND ~/docs/2026/05/", &[("Depth", "1")], LISTING.as_bytes(), 207).text();
     let found = Vec::from_iter(listing.split("<d:response>").skip(1).filter_map(|it| Some(it.split_once("200 OK")?.0)));
     assert!(found[0].starts_with("<d:href>/remote.php/dav/files/anyone/docs/2026/05/<") && found[0].contains("CK<"));
@@ -116,7 +118,7 @@ fn photo(bench: &GuestBench, app: &DriveClient) {
     }
 }
 
-/// ChunkedFileUploadRemoteOperation
+/// Uploads a video in parts, as `ChunkedFileUploadRemoteOperation` does.
 fn video(bench: &mut GuestBench, app: &DriveClient) {
     let video = seeded_bytes(1, PART_BYTES + 1000);
     let address = format!("{}/remote.php/dav/files/anyone/docs/VID%200001.mp4", bench.server);
@@ -137,7 +139,7 @@ fn video(bench: &mut GuestBench, app: &DriveClient) {
     ask(app, "MOVE ^/.file", &[to, ("If", &format!("<{address}> ([\"other\"])"))], b"", 412);
     let moved = ask(app, "MOVE ^/.file", &[to, ("Overwrite", "T"), ("X-OC-Mtime", "1777777777")], b"", 201);
 
-    // StreamMediaFileOperation. The player sends no password.
+    // `StreamMediaFileOperation` requests a direct link, because the video player sends no password.
     ask(app, "PROPFIND ~/docs/", &[("Depth", "1")], LISTING.as_bytes(), 207);
     let form = format!("fileId={}", moved.header("oc-fileid"));
     let direct = ask(app, "POST /ocs/v2.php/apps/dav/api/v1/direct?format=json", &[], form.as_bytes(), 200);
@@ -146,7 +148,7 @@ fn video(bench: &mut GuestBench, app: &DriveClient) {
         request(app.address, "GET", url.strip_prefix(&bench.server).expect(&url), &[("Range", "bytes=5-9")], b"");
     assert_eq!((played.status, &played.body[..]), (206, &video[5..10]));
 
-    // The other clients say more about the whole.
+    // Other clients also send the checksum or length of the whole file, and a mismatch must be refused.
     for wrong in [("OC-Checksum", "SHA1:00"), ("OC-Total-Length", "10241000")] {
         begin();
         ask(app, "MOVE ^/.file", &[to, wrong], b"", 400);

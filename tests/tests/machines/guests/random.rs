@@ -1,6 +1,7 @@
-//! A guest and two members edit one folder at random, while any of them is killed or asleep.
+//! A randomised test in which a guest and two members edit one folder, while any of them may be killed or suspended.
 //!
-//! A content may go only if a user has replaced or deleted it on a disk that had it. `P2P_TEST_SEED` picks another story.
+//! Content may disappear only if a user has replaced or deleted it on a disk that had it. `P2P_TEST_SEED` selects
+//! another random sequence.
 
 use std::{collections::BTreeSet, fs, io::Write as _, path::Path, time::Duration};
 
@@ -18,7 +19,8 @@ use super::{GuestBench, NODE, end};
 const STEPS: usize = 120;
 const PATHS: [&str; 8] = ["a.txt", "c", "d", "sub/b", "sub/e", "sub/deep/f", "new/g", "new/h"];
 
-/// Takes a file away, and returns what it had. A daemon may replace it at any moment, so it is read afterwards.
+/// Moves `file` to `aside`, and returns its content. It is read after the move, because a daemon may replace it at any
+/// moment.
 fn take(file: &Path, aside: &Path) -> Option<String> {
     fs::rename(file, aside).and_then(|()| fs::read_to_string(aside)).ok()
 }
@@ -48,7 +50,8 @@ pub fn run() {
         match action {
             0..13 => {
                 saved.remove(&take(&file, &aside).unwrap_or_default());
-                // The client tells a changed file by its size and second.
+                // The client detects changes only by size and by mtime in whole seconds, so each step writes a
+                // different length.
                 let content = format!("{step}{}", ".".repeat(step + 2));
                 if action > 1 && create(&file, &content) {
                     saved.insert(content);
@@ -85,7 +88,8 @@ pub fn run() {
     });
     println!("{} contents are owed", saved.len());
     saved.retain(|content| files.values().all(|found| found != content));
-    // The client sends no condition with a new file or a deletion, so it can hit what has arrived since its listing.
+    // The client sends no precondition when it creates or deletes a file, so it can overwrite content that arrived
+    // after its listing. Such content must still be in the history.
     for line in bench.home.node.json_lines(["history", "docs"]).windows(2) {
         if !saved.is_empty() && line[0]["device"] == "laptop" {
             let old = format!("{}/docs@{}", line[1]["publisher"].as_str().expect("an id"), line[1]["version"]);

@@ -1,4 +1,4 @@
-//! How the command starts and ends, who may use it, and how other commands treat its directory.
+//! Tests how `p2p-node mount` starts and exits, which users may run it, and how other commands treat the mount point.
 
 use std::{
     fs::{self, Permissions},
@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use super::{lone_home, mount_store};
 use crate::NODE;
 
-/// The id of the standard unprivileged account, because fusermount3 wants a user with a name.
+/// The user id of `nobody`. An arbitrary id would not do, because fusermount3 requires a user that has a name.
 const USER: u32 = 65_534;
 
 fn is_mounted(directory: &Path) -> bool {
@@ -42,7 +42,7 @@ pub fn life_cycle() -> Result<(), String> {
         assert!(!is_mounted(mount.path()));
     }
 
-    // The tests themselves may run under `nohup`.
+    // SIGHUP is reset to its default action, because the tests themselves may run under `nohup`.
     let mut in_terminal = NODE.in_terminal(r#"exec env --default-signal=HUP "$PROGRAM" mount Store"#);
     in_terminal.env("P2P_NODE_DATA_DIR", home.node.data_dir()).current_dir(home.path(""));
     let mut mount = Mount::spawn(in_terminal, &home.path("Store"));
@@ -69,7 +69,7 @@ pub fn life_cycle() -> Result<(), String> {
     home.text("get inside -o above/Store/docs/back");
     assert_eq!(home.text("cat docs/back/f"), "1");
 
-    // Another test's new namespace may have a copy of the mount, which goes when the directory is removed.
+    // Another test's new mount namespace may hold a copy of the mount. Removing the directory unmounts that copy.
     home.shell("fusermount3 -u above/Store; rm -df above/Store");
     assert_eq!(mount.wait().code(), Some(0));
     Ok(())
@@ -85,7 +85,7 @@ pub fn ordinary_user() -> Result<(), String> {
     let home = ScratchDir::new("user");
     fs::set_permissions(reaper::root(), Permissions::from_mode(0o755)).expect("chmod");
     chown(home.path(), Some(USER), Some(USER)).expect("chown");
-    // The build directory may be closed to the user.
+    // The binary is copied because the unprivileged user may not have access to the build directory.
     let program = home.join("p2p-node");
     fs::hard_link(NODE.0, &program).or_else(|_| fs::copy(NODE.0, &program).map(drop)).expect("copy the program");
     let id = USER.to_string();

@@ -1,11 +1,12 @@
-//! SQLite writes in a mount and in a two-way folder, while both machines sync the name and things are killed.
+//! Tests SQLite databases that are written in a mount and in a two-way folder, while both machines sync the name and
+//! processes are killed.
 
 use p2p_tests::process::{Cluster, UserHome};
 
 use super::{mount_store, python::Python};
 use crate::NODE;
 
-/// Each database has one writer, which counts its commits in a file outside of the store.
+/// Python helpers for the test. Each database has one writer, which counts its commits in a file outside the store.
 const HELPERS: &str = r#"import glob, shutil, sqlite3, tempfile, threading, time
     MODES = ['wal', 'delete', 'truncate']
     def committed(name):
@@ -76,7 +77,7 @@ pub fn one_writer() -> Result<(), String> {
         homes[killed].node.restart();
         progress();
         let pids = writers.each_ref().map(Python::pid);
-        // That kills them, wherever they are.
+        // Dropping the writers kills them, possibly in the middle of a transaction.
         drop(writers);
         for pid in pids {
             homes[0].wait_for(&format!("test ! -e /proc/{pid}"));
@@ -88,7 +89,7 @@ pub fn one_writer() -> Result<(), String> {
         for mode in ["wal", "delete", "truncate"] {
             let name = format!("{prefix}-{mode}.db");
             let committed = writer.shell(&format!("stat -c %s {name}.count"));
-            // A writer may have been killed between its commit and its count.
+            // A writer may have been killed after a commit but before counting it, so one extra row is allowed.
             let check = |folder| format!("assert rows('{folder}', '{name}') - {committed} in (0, 1)");
             readers[0].wait_for(&check("Store/docs"));
             readers.iter().for_each(|reader| reader.wait_for(&check("docs")));

@@ -1,4 +1,4 @@
-//! A killed daemon, a killed mount, a power cut and a full disk.
+//! Tests the mount under faults: a killed daemon, a killed mount process, a power cut and a full disk.
 
 use p2p_tests::{
     mount::Mount,
@@ -39,7 +39,7 @@ pub fn kills() -> Result<(), String> {
     home.text("rm docs/closed");
     python.wait_for("same(ls('Store/docs'), 'dirty film meanwhile')");
 
-    // The open file keeps the dead mount busy.
+    // This open file keeps the mount point busy after the mount process is killed.
     python.run("synced = os.open('Store/docs/synced', os.O_CREAT | os.O_WRONLY); os.write(synced, b'synced')");
     python.run("os.fsync(synced)");
     killed.stop(Signal::KILL);
@@ -61,7 +61,7 @@ fn home_on(disk: &SmallDisk) -> UserHome {
     UserHome::new(disk.on(NODE.daemon().capacity("16MiB").arguments(["--replicas", "1"])).start(), "")
 }
 
-/// Mounts outside of the disk's namespace, in which the daemon's other commands run.
+/// Mounts the store outside the disk's mount namespace, in which the daemon's other commands run.
 fn mount_from(disk: &SmallDisk, home: &UserHome) -> Mount {
     let data_dir = disk.external_path().join("d");
     let directory = home.path("Store");
@@ -89,13 +89,14 @@ pub fn disk() -> Result<(), String> {
     python.wait_for("write('Store/docs/later', b'fits')");
     home.node.wait_for_file("docs/later", Some("fits"));
 
-    // This exceeds the capacity, and not the disk.
+    // This write exceeds the store's configured capacity, although it would fit on the disk.
     python.run("fails('ENOSPC', write, 'Store/docs/film', random.Random(3).randbytes(24 * MIB))");
     python.run("same(read('Store/docs/later'), b'fits')");
     Ok(())
 }
 
-/// Leaves the image `cut`: a copy of the disk of a frozen machine, which has only what was synced.
+/// Simulates a power cut by freezing a machine and copying its disk to the image `cut`, which then holds only the data
+/// that was synced.
 fn write_and_cut_power(images: &ScratchDir) -> Result<(), String> {
     let disk = ext4(images, "image", 256)?;
     let home = home_on(&disk);

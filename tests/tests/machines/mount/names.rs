@@ -1,4 +1,4 @@
-//! What a mount shows: the names at its top, their earlier versions, and the parts that cannot be written.
+//! Tests the layout of a mount: the names at its top level, their earlier versions, and its read-only parts.
 
 use p2p_tests::{drive::DriveClient, process::UserHome};
 

@@ -1,4 +1,4 @@
-//! Everyday programs at work in a mount. A second mount checks what they have stored.
+//! Tests common programs in a mount. A second mount checks what they have stored.
 
 use super::{lone_home, mount_store, python::Python};
 
@@ -8,7 +8,7 @@ const GIT: &str = "git config --global user.name test; git config --global user.
     git checkout -qb topic; git mv run go; git commit -qm second
     git checkout -q main; echo 2 >>a; git commit -qam third; git merge -q --no-edit topic; git gc -q --prune=now";
 
-/// `backupcopy` chooses between overwriting the file and replacing it.
+/// A script that edits a file with vim. The `backupcopy` option selects whether vim overwrites the file or replaces it.
 const VIM: &str = r#"mkdir Store/code/vim; cd Store/code/vim; echo text >letter; chmod 640 letter
     for copy in yes no; do
         vim.tiny -Nes -u NONE -i NONE --cmd "set backupskip= backupcopy=$copy updatecount=1" \

@@ -1,4 +1,5 @@
-//! A Python process that makes a test's system calls, and keeps files open between them. `python.py` has its helpers.
+//! Runs a Python process that makes a test's system calls, and keeps files open between them. Its helper functions are
+//! in `python.py`.
 
 use std::{
     io::{BufRead as _, BufReader, Write as _},
@@ -15,13 +16,13 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 pub struct Python {
-    /// Present until the drop.
+    /// The Python process. It is `None` only during `drop`.
     child: Option<Child>,
     answers: Receiver<String>,
 }
 
 impl Python {
-    /// Starts it in the directory of `home`.
+    /// Starts Python in the directory of `home`.
     pub fn start(home: &UserHome) -> Self {
         let mut command = local_command("python3", &home.path(""));
         command.args(["-c", include_str!("python.py")]).stdin(Stdio::piped()).stdout(Stdio::piped());
@@ -37,14 +38,14 @@ impl Python {
         self.child().id()
     }
 
-    /// Runs `code`, which must raise nothing. The indentation that its later lines share is removed.
+    /// Runs `code`, which must not raise an exception. The common indentation of its second and later lines is removed.
     #[track_caller]
     pub fn run(&self, code: &str) {
         self.begin(code);
         self.finish();
     }
 
-    /// Repeats `code` until it raises nothing.
+    /// Repeats `code` until it does not raise an exception.
     #[track_caller]
     pub fn wait_for(&self, code: &str) {
         wait_until(code, TIMEOUT, || {
@@ -59,7 +60,7 @@ impl Python {
         writeln!(input, "{}", Value::from(code)).expect("Python reads");
     }
 
-    /// Waits for the code that was begun, which must raise nothing.
+    /// Waits for the code that `begin` started, which must not raise an exception.
     #[track_caller]
     pub fn finish(&self) {
         if let Err(traceback) = self.outcome() {
@@ -67,7 +68,7 @@ impl Python {
         }
     }
 
-    /// Sends the signal of Ctrl-C.
+    /// Sends SIGINT to the Python process.
     pub fn interrupt(&self) {
         kill_process(Pid::from_child(self.child()), Signal::INT).expect("send signal");
     }
@@ -88,7 +89,8 @@ impl Drop for Python {
         if let Some(mut child) = self.child.take() {
             let _ = child.kill();
             reaper::unregister_process(child.id());
-            // If a call hangs, the process ends only with the mount, which may be dropped later.
+            // Wait on another thread, because a process that hangs in a system call exits only when the mount does, and
+            // the mount may be dropped later.
             thread::spawn(move || child.wait());
         }
     }

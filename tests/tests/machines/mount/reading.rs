@@ -1,4 +1,5 @@
-//! What a light laptop fetches from a NAS, what it caches, and what it does without the NAS.
+//! Tests reads through the mount of a light laptop: what it fetches from a NAS, what it caches, and how it behaves when
+//! the NAS is offline.
 
 use std::{collections::BTreeSet, fs, ops::Range};
 
@@ -8,7 +9,8 @@ use rustix::process::Signal;
 use super::{MIB, mount_store, python::Python, wait_for_message};
 use crate::NODE;
 
-/// Returns a NAS that stores `files` (name/file, bytes), and a laptop that has the originals in its home.
+/// Returns a NAS that stores `files`, given as `name/file` paths with their sizes in bytes, and a laptop that has the
+/// originals in its home directory.
 fn nas_and_laptop(files: &[(&str, u64)]) -> (Daemon, UserHome) {
     let nas = NODE.daemon().arguments(["--replicas", "1"]).start();
     let options = NODE.daemon().capacity("256MiB").arguments(["--role", "light", "--replicas", "1"]);
@@ -59,7 +61,7 @@ pub fn traffic() -> Result<(), String> {
     let python = Python::start(&laptop);
     assert_eq!(laptop.shell("find Store -type f -printf '%f %s\\n' | sort"), "long 25165824\nposter 524288");
     assert_below(received(&laptop), MIB / 4);
-    // Only the NAS has that much room.
+    // `statvfs` must report the NAS's free space, which exceeds the laptop's capacity of 256 MiB.
     python.wait_for("df = os.statvfs('Store'); assert 256 * MIB < df.f_bavail * df.f_frsize <= 2048 * MIB, df");
 
     python.run("same(read('Store/films/long', 15 * MIB + 9, 100), read('films/long', 15 * MIB + 9, 100))");
@@ -93,7 +95,7 @@ pub fn traffic() -> Result<(), String> {
     laptop.shell("cmp films/long Store/films/long");
     wait_for_bytes("the cache is within its size", MIB..4 * MIB + 1, || cached(&laptop));
 
-    // Of a film that would flood the cache, only the blocks before the read-ahead get in.
+    // For a file that is too large for the cache, only the blocks that are read before read-ahead starts are cached.
     drop(mount);
     let _mount = mount_store(&laptop, &[]);
     laptop.shell("truncate -s 300M Store/films/long; cmp -n 24M films/long Store/films/long");
@@ -109,7 +111,7 @@ pub fn absent_holder() -> Result<(), String> {
     laptop.shell("ls -l Store/films; cmp films/seen Store/films/seen");
     wait_for_bytes("the film is cached", 2 * MIB..u64::MAX, || cached(&laptop));
 
-    // Python's own reads start again after a signal.
+    // The test calls libc's `read` directly, because Python's own reads restart after a signal.
     let python = Python::start(&laptop);
     python.run(
         "signal.signal(signal.SIGINT, lambda *_: None)
@@ -124,7 +126,8 @@ pub fn absent_holder() -> Result<(), String> {
         same(errno.errorcode[ctypes.get_errno()], 'EINTR')",
     );
     laptop.wait_for(&format!("[ -e reading ] && grep '^State:.[SD]' /proc/{}/status", python.pid()));
-    // If these waited for the slow read, that would end with EIO before the signal.
+    // These commands must not wait for the slow read. If they did, that read would fail with EIO before the signal is
+    // sent.
     laptop.shell("ls -l Store/films; cmp films/seen Store/films/seen; cmp papers/pinned Store/papers/pinned");
     python.interrupt();
     python.finish();

@@ -1,4 +1,4 @@
-//! Two machines that mount the same names.
+//! Tests two machines that mount the same names.
 
 use p2p_tests::process::{Cluster, UserHome};
 

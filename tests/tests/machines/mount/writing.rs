@@ -1,4 +1,5 @@
-//! The system calls that change files. A second mount checks what was stored, because the kernel caches for the first.
+//! Tests the system calls that change files in a mount. A second mount checks what was stored, because reads from the
+//! first could come from the kernel's cache.
 
 use super::{lone_home, mount_store, python::Python};
 
@@ -39,7 +40,7 @@ const DELETED_WHILE_OPEN: &str = "write('reused', b'stored')
         same(file.read(), b'stored and more')
         same(os.fstat(file.fileno()).st_nlink, 0)";
 
-/// Python's `mmap` keeps a descriptor of its own.
+/// A script that writes through a memory map. Python's `mmap` keeps its own file descriptor open.
 const MEMORY_MAP: &str = "write('mapped', bytes(10_000))
     with open('mapped', 'r+b') as file:
         view = mmap.mmap(file.fileno(), 0)
@@ -89,7 +90,8 @@ const STORED: &str = r"same(ls('.'), 'dangling deep f link mapped moved reused t
     same(read('reused'), b'another')
     same(read('mapped', 4095, 3), b'abc')";
 
-/// Random operations on a file and on a copy in memory, in the manner of fsx. They cluster at the edges of chunks.
+/// A script that applies the same random operations to a file and to a copy in memory, like the fsx tool. The offsets
+/// cluster around chunk boundaries.
 const RANDOM_STEPS: &str = "rng = random.Random(1)
     model = bytearray()
     fd = os.open('Store/docs/random', os.O_CREAT | os.O_RDWR)

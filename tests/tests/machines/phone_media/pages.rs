@@ -1,4 +1,5 @@
-//! A phone's photos and videos in a browser: the Photos view, Live Photos, and a machine without the converters.
+//! Tests a phone's photos and videos in a browser: the Photos view, Live Photos, and a machine without the converter
+//! programs.
 
 use p2p_tests::{
     browser::Browser,
@@ -60,7 +61,7 @@ pub(super) fn photos_view() {
     browser.reload();
     wait_for_picture(&browser, "/thumbnail/Phone/IMG_1.HEIC");
     browser.run("addEventListener('playing', ({ target }) => { window.played = target.src; }, { capture: true })");
-    // A browser plays nothing after a click that a script has made.
+    // The button is activated with a key press, because a browser does not start playback after a scripted click.
     browser.wait_for_text(".viewer button:not([hidden])", "Live");
     browser.run("document.querySelector('.viewer [title*=Live]').focus()");
     browser.press(ENTER);

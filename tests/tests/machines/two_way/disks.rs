@@ -1,4 +1,5 @@
-//! Disks that refuse names or bytes, and names that must not be written.
+//! Tests two-way folders on disks that reject certain file names or are full, and with received names that are unsafe
+//! to write.
 
 use libp2p::identity::Keypair;
 use p2p_protocol::catalogue::{Lineage, Publication, SignedPublication, TimelineOrigin};
@@ -114,7 +115,7 @@ pub fn confinement() -> Result<(), String> {
 
 pub fn malformed() -> Result<(), String> {
     let [desk, lap] = pair("echo 0 >f");
-    // The blocks of a state in which the writer 7 has made a directory called `..`.
+    // Forge the blocks of a folder state in which writer 7 has created a directory called `..`.
     desk.shell(
         r"mkdir -p state/%state; cd state; printf '\1\2\7\1x' >%seen0
         printf '\1\2\7\1\2\7\1\0\0\0\2..\1\2\7\1\0\0' >%state/2.7.1-0000",

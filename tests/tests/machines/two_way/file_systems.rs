@@ -1,4 +1,5 @@
-//! One scenario on the file systems that people have, and the rules of directories on a shared machine.
+//! Runs one two-way sync scenario on each common file system, and tests that received files inherit groups and ACLs on
+//! a multi-user machine.
 
 use std::{ffi::OsString, process::Command};
 
@@ -8,7 +9,8 @@ use p2p_tests::process::{
 
 use super::{start, versions};
 
-/// Runs a daemon as an ordinary user, who owns root's files and has root's group, but has no privileges.
+/// A command prefix that runs a daemon as an ordinary user, who owns root's files and has root's group, but has no
+/// privileges.
 const UNPRIVILEGED: [&str; 3] = ["unshare", "--map-user=4242", "--map-group=4242"];
 const COMMIT: &str = "git -c user.name=a -c user.email=a@example.org commit -q --allow-empty -m";
 
@@ -17,9 +19,9 @@ pub enum FolderPlace {
     Ext4,
     Exfat,
     Ntfs,
-    /// `.p2p-sync` and the directory `far` are on different disks of the pool.
+    /// A mergerfs pool, in which `.p2p-sync` and the directory `far` are on different disks.
     Mergerfs,
-    /// The daemon may write to the folder only through its group.
+    /// A folder that another user owns. The daemon may write to it only through its group.
     OtherUser,
 }
 
@@ -132,7 +134,7 @@ pub fn scenario(place: FolderPlace) -> Result<(), String> {
     assert_eq!(versions(&folder.desk), settled);
     assert_eq!(metadata("near"), before);
 
-    // A crash leaves such a copy.
+    // Simulate a partial temporary copy, as a crash would leave behind.
     folder.on_disk("echo half >far/.p2p-sync-1800000000000000");
     wait_until("only the user's files are left", TIMEOUT, || {
         folder.sync("--two-way");
@@ -143,14 +145,16 @@ pub fn scenario(place: FolderPlace) -> Result<(), String> {
     Ok(())
 }
 
-/// Compares what arrives with what the system gives to entries that are created in the same place.
+/// Checks that received entries get the same group and permissions as entries that are created locally in the same
+/// directory.
 pub fn inheritance() -> Result<(), String> {
     for is_unprivileged in [false, true] {
         let setup = "mkdir team staff closed plain; for d in *; do echo one >$d/edited; done";
         let folder = FolderOnDisk::begin(SmallDisk::new(32)?, is_unprivileged, setup);
         // The namespace of the unprivileged daemon has only root's ids.
         let [top_group, team_group, other_user] = if is_unprivileged { [0; 3] } else { [4001, 4002, 4003] };
-        // The private directory inherits these, and `plain` must not get them from there.
+        // The daemon's private `.p2p-sync` directory inherits this group and ACL. Files that are moved from there into
+        // `plain` must not keep them.
         folder.on_disk(&format!("{setup}; chgrp {top_group} .; chmod g+s .; setfacl -m d:u:{other_user}:rwx ."));
         folder.on_disk(&format!("chgrp {team_group} team; chmod g+s team"));
         folder.on_disk(&format!("setfacl -m d:u:{other_user}:--- staff; setfacl -m d:o::--- closed"));

@@ -1,4 +1,5 @@
-//! Kills and saves at chosen steps of a swap. `strace` holds the daemon at the system call.
+//! Tests kills and concurrent saves at chosen steps while a received file is swapped into place. `strace` stops the
+//! daemon at the chosen system call.
 
 use std::{
     fs,
@@ -10,11 +11,12 @@ use p2p_tests::process::{TIMEOUT, UserHome, wait::check, wait_until};
 
 use super::{pair, versions};
 
-/// Dropping it lets the daemon go on.
+/// An `strace` process that is attached to the daemon. Dropping it lets the daemon continue.
 struct Tracer(Child);
 
 impl Tracer {
-    /// Does `action` at the daemon's calls of `call` that concern the folder, and logs them in the file `trace`.
+    /// Attaches `strace`, which injects `action` whenever the daemon makes the system call `call` on the folder, and
+    /// logs those calls to the file `trace`.
     fn attach(home: &UserHome, call: &str, action: &str) -> Result<Self, String> {
         let mut strace = Command::new("strace");
         strace.args(["-f", "-p", &home.node.pid().to_string(), "-e", &format!("trace={call}")]);
@@ -38,7 +40,7 @@ impl Drop for Tracer {
 
 pub fn kills() -> Result<(), String> {
     let [desk, mut lap] = pair("mkdir d0; echo 0 | tee f g g-wal n0 >d0/f");
-    // Calls are counted for each thread, and one thread takes a whole batch: the move, the removal, or the new files.
+    // `strace` counts calls per thread, and one thread applies a whole batch: the move, the removal, or the new files.
     let steps = (1..=7).map(|nth| ("renameat2", nth)).chain((1..=5).map(|nth| ("fsync", nth)));
     for (new, (call, nth)) in (1..).zip(steps) {
         let old = new - 1;
@@ -46,7 +48,7 @@ pub fn kills() -> Result<(), String> {
         desk.run("sync --pause docs").ok();
         desk.shell(&format!("cd docs; mv d{old} d{new}; rm n{old}; echo {new} | tee f g g-wal >n{new}"));
         let tracer = Tracer::attach(&lap, call, &format!("signal=KILL:when={nth}"))?;
-        // The kill may come before the copy is confirmed.
+        // The exit code is not checked, because `lap` may be killed before it confirms its copy.
         desk.run("sync --resume docs");
         let before = versions(&desk);
         wait_until(&format!("the kill at {call} {nth}"), TIMEOUT, || check(!lap.node.is_alive(), "it runs"));

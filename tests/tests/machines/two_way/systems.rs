@@ -1,4 +1,4 @@
-//! Systems that give no lease or no event.
+//! Tests two-way folders on systems where file leases or change notifications are unavailable.
 
 use std::{fs::OpenOptions, process::Command};
 
@@ -6,7 +6,7 @@ use p2p_tests::process::{TIMEOUT, mounts::SmallDisk, utf8, wait::check, wait_unt
 
 use super::{pair, start};
 
-/// Root then gets no lease on the files of other users.
+/// A command prefix that drops `CAP_LEASE`, so that root cannot take leases on other users' files.
 const NO_LEASES: [&str; 5] = ["setpriv", "--bounding-set", "-lease", "--inh-caps", "-lease"];
 
 fn check_prefix(prefix: &[&str]) -> Result<(), String> {
@@ -53,7 +53,7 @@ pub fn open_database() -> Result<(), String> {
 pub fn leased() -> Result<(), String> {
     let [desk, lap] = pair("echo 0 >k");
     desk.run("sync --pause docs").ok();
-    // As Samba does, it takes a moment to give the lease back.
+    // Like Samba, this script holds a lease and takes a moment to release it.
     desk.shell(
         r#"echo 1 >docs/f; python3 -c "if True:
             import fcntl, os, signal, time

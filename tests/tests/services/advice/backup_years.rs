@@ -1,4 +1,4 @@
-//! Three years of two disks in turn, with renames, removals and thinning.
+//! Simulates three years of backups to two disks that are used in rotation, with renames, removals and pruning.
 
 use std::collections::BTreeMap;
 
@@ -9,14 +9,15 @@ use super::*;
 const DAY: u64 = 86_400;
 const STEP: Duration = Duration::from_secs(7 * DAY);
 const STEPS: u64 = 157;
-/// The steps after which the disks change places. The one that is away would be behind after two.
+/// The number of steps after which the disks are swapped. The unplugged disk would be reported as outdated after two
+/// such turns.
 const TURN: u64 = 3;
 const DISKS: [&str; 2] = ["red", "blue"];
 
 /// A snapshot of the folder that changes.
 struct WrittenSnapshot {
     month: String,
-    /// A time after it and before the next, in Unix seconds.
+    /// A time between this snapshot and the next, in Unix seconds.
     at: u64,
     name: String,
     step: u64,
@@ -33,7 +34,8 @@ async fn wait_until_idle(home: &Household) {
     }
 }
 
-/// Leaves out the workers: one over whose round the clock has jumped seems to hang.
+/// Returns the NAS's findings about backups. Findings about workers are ignored, because a worker appears to hang when
+/// the clock jumps during its round.
 async fn backup_warnings(home: &Household) -> Vec<String> {
     let found = findings(&home.on(NAS)).await.into_iter();
     found.map(|it| it.report.summary).filter(|summary| summary.starts_with("The backup")).collect()
@@ -52,7 +54,7 @@ fn each_promised_snapshot_of_three_years_is_restored_and_no_alert_is_false() {
             wait_until_idle(&home).await;
             move_disk(&home, "usb", disk);
         }
-        // At noon, most zones have the date of UTC.
+        // At noon UTC, most time zones have the same date.
         let first_noon = Duration::from_secs(date::since_epoch().as_secs() / DAY * DAY + DAY / 2);
         let mut name = "docs".to_owned();
         let mut written = BTreeMap::<_, Vec<_>>::new();

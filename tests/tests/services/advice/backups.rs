@@ -1,15 +1,16 @@
-//! Advice about backups.
+//! Tests the remedies for findings about backups.
 
 use p2p_tests::process::tree::write_random;
 
 use super::*;
 
-/// Adds the backup `usb`, which runs too rarely to end a finding by itself.
+/// Adds the backup `usb`. Its scheduled runs are too rare to resolve a finding without the remedy.
 pub(super) async fn add_backup(home: &mut Household, machine: Machine) {
     plug_in_new(home, machine, "red");
     run(home, machine, "backup add usb ~/usb --password-file ~/password --every 2d").await;
     run(home, machine, "backup run usb").await;
-    // A job of the schedule follows, and must not see the test change the disk. It holds the clock until it has ended.
+    // Wait for the scheduled job that follows, so that it does not see the test change the disk. The paused clock does
+    // not advance until that job has ended.
     sleep(Duration::from_secs(5)).await;
 }
 
@@ -111,7 +112,7 @@ fn a_backup_whose_checks_do_not_end() {
         // As in `add_backup`, the new schedule's first job must not see the broken disk.
         sleep(Duration::from_secs(5)).await;
         let [usb, drawer] = ["usb", "drawer"].map(|path| home.machines.home(NAS, path));
-        // The disk still seems to be there, so its return starts no check.
+        // The disk appears to be connected throughout, so undoing the damage does not trigger a new check.
         fs::rename(usb.join("keys"), &drawer).and_then(|()| fs::write(usb.join("keys"), "")).expect("it is there");
         try_run(&mut home, NAS, "backup verify usb").await.expect_err("it cannot be listed");
         fs::remove_file(usb.join("keys")).and_then(|()| fs::rename(&drawer, usb.join("keys"))).expect("it is there");

@@ -1,4 +1,4 @@
-//! Who may press a remedy's button, and how far a dismissal reaches.
+//! Tests which logins may press a remedy's button, and the scope of dismissing a finding.
 
 use p2p_node::api::commands::space::ForgetRequest;
 

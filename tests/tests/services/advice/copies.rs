@@ -1,4 +1,4 @@
-//! Advice about absent machines, the number of copies, pins and archives.
+//! Tests the remedies for findings about offline machines, the number of copies, pins and archives.
 
 use super::*;
 use crate::machines::LAPTOP;
@@ -33,11 +33,11 @@ async fn a_gone_machine_whose_successor_has_its_label() {
 #[tokio::test(start_paused = true)]
 async fn a_machine_that_has_left() {
     let mut home = with_docs(4).await;
-    // Repair waits out its delay for a machine that is excluded after more than an hour's absence.
+    // Repair waits for the full repair delay if a machine is locked out after being offline for more than an hour.
     home.restart_with(NAS, |settings| settings.duty.repair_delay = Duration::from_secs(70 * 60)).await;
     home.machines.kill(PI).await;
     sleep(Duration::from_secs(62 * 60)).await;
-    // Any change among the peers makes nas forget the old greeting.
+    // Any change among its peers makes `nas` forget the stale handshake of `pi`.
     home.restart_with(DESK, |_| ()).await;
     run(&mut home, NAS, "network rotate --without pi --recovery-file ~/../data/recovery.txt").await;
     user(&mut home, NAS).cure(FindingKind::MachineLeft).await;

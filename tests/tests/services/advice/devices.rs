@@ -1,4 +1,4 @@
-//! Devices that are silent or refused, and certificates that end.
+//! Tests the remedies for findings about inactive or refused devices, and about expiring certificates.
 
 use super::*;
 use crate::{

@@ -1,4 +1,4 @@
-//! Advice about disks that are full, broken or damaged.
+//! Tests the remedies for findings about disks that are full, broken or damaged.
 
 use std::io::ErrorKind;
 
@@ -34,7 +34,7 @@ async fn a_machine_that_fails_an_audit() {
     }
     home.add(NAS, "docs", json!({ "name": "docs", "replicas": 2 })).await;
     home.machines.store(DESK).damage(b"rotting");
-    // The day of the advice is the probation.
+    // The remedy says to wait a day, which is the probation period. The test shortens that period.
     home.restart_with(NAS, |settings| settings.duty.probation = Duration::from_secs(600)).await;
     let store = home.machines.store(DESK);
     let read_all = |act: &Act| {

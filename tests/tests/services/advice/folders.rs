@@ -1,4 +1,4 @@
-//! Advice about synced folders.
+//! Tests the remedies for findings about synced folders.
 
 use std::{ffi::OsStr, os::unix::ffi::OsStrExt as _};
 
@@ -10,7 +10,7 @@ use crate::{client::Login, machines::NEAR};
 const ONE_WAY: &str = "sync ~/mail";
 const TWO_WAY: &str = "sync ~/mail --two-way";
 
-/// Starts two machines, of which `desk` syncs so many files with this command.
+/// Starts two machines. `desk` uses `command` to sync a folder that has `files` files.
 async fn with_mail(command: &str, files: usize) -> Household {
     let mut home = Household::found(2).await;
     for number in 0..files {
@@ -85,7 +85,8 @@ async fn an_interrupted_first_sync_whose_name_a_drive_has_claimed() {
         tokio::time::timeout(MOMENT, syncing).await.expect_err("the line is slow");
         home.machines.kill(DESK).await;
         home.machines.set_link(NEAR);
-        // The check for losses does not look into a stopped folder.
+        // The file is moved out of the folder, because the test's check for lost files does not search a folder that is
+        // no longer synced.
         fs::rename(home.machines.home(DESK, "docs/scan"), home.machines.home(DESK, "scan")).expect("it is there");
         home.on(NAS).http(Login::Drive, "PUT /dav/docs/fax", "fax").await.expect("it has no writer yet");
         sleep(MOMENT).await;

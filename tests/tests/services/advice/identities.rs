@@ -1,4 +1,5 @@
-//! Advice about identities. It needs real daemons: the simulated network admits all, and has each identity once.
+//! Tests the remedies for findings about machine identities. They need real daemons, because the simulated network
+//! admits every peer and cannot have duplicate identities.
 
 use std::{fs, process::Command};
 
@@ -50,7 +51,7 @@ impl RealMachines {
         self.copy.as_ref().unwrap_or(&self.laptop)
     }
 
-    /// Types the command in the text of the advice, since a process shows no more than that.
+    /// Runs the command that appears in the remedy's text, because a real daemon exposes the remedy only as text.
     fn cure(mut self, kind: FindingKind) {
         let (reader, words) = match kind {
             FindingKind::Excluded => (&self.laptop, "was locked out of the network"),
@@ -89,7 +90,7 @@ fn an_excluded_machine() {
     let recovery = machines.work.join("nas/recovery.txt");
     let laptop = text(&machines.laptop.status()["peer_id"]);
     machines.nas.run(["network", "rotate", "--without", &laptop, "--recovery-file", utf8(&recovery)]).ok();
-    // It learns of that only with the new code.
+    // The laptop learns that it is locked out only when it tries to join with the new code.
     machines.laptop.terminate();
     machines.laptop = join(&machines.nas, &machines.work);
     machines.cure(FindingKind::Excluded);

@@ -1,10 +1,11 @@
-//! Advice about files that no connected machine has.
+//! Tests the remedies for findings about files that no connected machine has.
 
 use p2p_node::api::commands::what_if::WhatIfRequest;
 
 use super::*;
 
-/// Includes the first command, because the remedy for lost versions begins with the same condition.
+/// The text that selects the remedy for lost files. It includes the first command, because the remedy for lost versions
+/// begins with the same words.
 const GIVE_FILES_UP: &str = "To accept the loss, run `p2p-node verify";
 
 /// Starts two machines, and stores the folder `films` of `nas` with this command.
@@ -13,7 +14,7 @@ async fn with_films(command: &str) -> Household {
     for machine in [NAS, DESK] {
         let change = |settings: &mut p2p_node::Settings| {
             settings.replicas = 2;
-            // The trash must not end a finding by itself.
+            // The trash period is long, so that its expiry cannot resolve a finding without the remedy.
             settings.trash_period = Duration::from_secs(86_400);
         };
         home.restart_with(machine, change).await;
@@ -38,7 +39,7 @@ async fn is_stored_again(command: &str) {
     let mut home = with_films(command).await;
     let file = format!("{}/bad", home.on(NAS).ls().await[0].cid);
     if command.starts_with("sync") {
-        // A running folder may store the file again by itself.
+        // The folder is paused, because it might otherwise store the lost file again by itself.
         run(&mut home, NAS, "sync films --pause").await;
     }
     lose_a_film(&home);
@@ -77,7 +78,7 @@ async fn a_lost_file_is_given_up_and_then_its_versions() {
 #[tokio::test(start_paused = true)]
 async fn a_name_whose_directory_is_lost_is_begun_anew() {
     let mut home = with_films("add ~/films --name films").await;
-    // Only the directory has the name of a file.
+    // The file name `good` occurs only in the directory's chunk, so this damages the directory alone.
     for machine in [NAS, DESK] {
         home.machines.store(machine).damage(b"good");
     }
@@ -118,7 +119,7 @@ async fn files_on_a_machine_that_is_off_are_not_given_up() {
     assert_eq!(finding.report.advice, ["Bring pi back online."]);
 }
 
-/// The quorum drops a silent member after 30 days, which say nothing about its disk.
+/// An offline member stops counting towards the quorum after 30 days, but that does not prove that its disk is lost.
 #[test]
 fn files_on_a_machine_that_is_off_for_five_weeks_are_awaited_until_it_is_forgotten() {
     with_date(async |date| {

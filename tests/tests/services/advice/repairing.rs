@@ -1,11 +1,12 @@
-//! A backup gives a stored name its lost chunks back.
+//! Tests that `backup restore` repairs a stored name by recovering its lost chunks from a backup.
 
 use p2p_node::api::commands::backup::BackupRestoreRequest;
 use p2p_node::report::BackupRestoreLine;
 
 use super::{backups::add_backup, *};
 
-/// Starts `nas` with the only copies and the folder `films` in its home, and the light `desk`.
+/// Starts `nas`, which stores the only copies and has the folder `films` in its home directory, and the light machine
+/// `desk`.
 async fn with_one_copy() -> Household {
     let mut home = Household::found(2).await;
     make_light(&mut home, DESK).await;
@@ -23,7 +24,7 @@ async fn with_one_copy() -> Household {
     home
 }
 
-/// Lets `nas` die with all but its backup's disk, and starts a new one.
+/// Destroys `nas`, keeping only its backup disk, and starts a replacement.
 async fn replace_nas(home: &mut Household) {
     sleep(MOMENT).await;
     home.machines.kill(NAS).await;
@@ -33,7 +34,7 @@ async fn replace_nas(home: &mut Household) {
     sleep(MOMENT).await;
 }
 
-/// Restores on `nas`, from the disk in the home of `keeper`.
+/// Runs `backup restore` on `nas`, from the backup disk in the home directory of `keeper`.
 async fn restore(home: &Household, keeper: Machine) -> Vec<BackupRestoreLine> {
     let location = json!({ "target": home.machines.home(keeper, "usb"), "directory": "/", "password": "secret" });
     home.on(NAS).command::<BackupRestoreRequest>(json!({ "location": location, "only": [] })).await.expect("it runs")
@@ -53,7 +54,7 @@ async fn every_kind_of_name_comes_back_with_its_version_and_cid() {
         home.write(NAS, &format!("{folder}/a/empty"), "");
         home.write(NAS, &format!("{folder}/large"), &incompressible_text(folder, 1_200_000));
     }
-    // So many directories shard the list of a state's blocks, and need a manifest.
+    // With this many directories, the block list of the two-way folder's state is sharded and needs a manifest.
     for number in 0..300 {
         home.write(NAS, &format!("two/{number}/file"), "text");
     }
@@ -119,7 +120,7 @@ async fn a_newer_version_is_repaired_where_it_can_be_and_no_file_is_replaced() {
     for line in ["mv films/old films/moved", "forget films --before now", "mv films movies"] {
         run(&mut home, NAS, line).await;
     }
-    // The next folder called `films` then gets the origin of this one.
+    // Once the trash is empty, the next folder called `films` gets the same origin as the renamed folder.
     home.wait_for_empty_trash().await;
     home.machines.store(NAS).damage(b"rotting");
     let lines = restore(&home, NAS).await;
@@ -244,7 +245,8 @@ async fn a_survivor_that_was_off_neither_hides_nor_replaces_the_newer_snapshot()
     let said = try_run(&mut home, DESK, "backup run usb").await.expect("it runs");
     assert!(said.contains("films, whose newer files have not been restored"), "{said}");
 
-    // `--at` tells snapshots apart by their seconds, and the paused clock does not move the date.
+    // `--at` distinguishes snapshots only to the second, and the paused clock does not advance the date, so sleep in
+    // real time.
     std::thread::sleep(Duration::from_secs(1));
     home.put(DESK, "films/other", "a later cut").await;
     run(&mut home, DESK, "backup run usb").await;
@@ -292,7 +294,7 @@ async fn a_machine_that_uses_a_number_again_hides_no_snapshot() {
 
     let fs = home.on(NAS).library.fs().clone();
     assert_eq!(fs.current_named("films (restored)").await.unwrap().terms().policy.keep, Some(100));
-    // Release 0.3 wrote down neither origin nor publisher.
+    // Backups of release 0.3 recorded neither the origin nor the publisher.
     let trace = |version| p2p_node::vfs::FolderTrace { name: "films".to_owned(), origin: None, version };
     assert_eq!(
         [1, 2, 3].map(|number| fs.has_missed(&trace(number), None, |it| it.version == 1 && number == 1)),

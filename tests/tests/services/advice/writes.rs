@@ -1,4 +1,4 @@
-//! Advice about writes that are held up, or have met those of another machine.
+//! Tests the remedies for findings about writes that are delayed, or that conflict with another machine's writes.
 
 use super::*;
 use crate::client::Login;

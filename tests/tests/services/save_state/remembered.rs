@@ -1,4 +1,5 @@
-//! What still holds while the other machines are offline, and what their absence does not allow.
+//! Tests that a machine remembers which changes were confirmed as saved while the other machines are offline, and that
+//! it claims nothing beyond those changes.
 
 use p2p_node::{
     report::{BackupPruneReport, BackupRunReport, WhatIfReport},
@@ -35,7 +36,8 @@ async fn a_proof_outlasts_both_machines_being_off_and_covers_no_later_change() {
     assert!(!is_saved(&mut home).await);
     assert_eq!(home.on(DESK).status().await.machines[0].folders[0].summary, "waiting for a second copy");
 
-    // Repair brings it, and no command asks while the NAS is on.
+    // Repair copies the change to the NAS. The desk must learn of that by itself, because no command is run while the
+    // NAS is on.
     home.machines.start(NAS).await;
     sleep(3 * MOMENT).await;
     switch_off(&mut home, NAS).await;
@@ -57,7 +59,7 @@ async fn a_proof_ends_with_its_witness() {
     let mut home = with_docs(MachineRole::Full).await;
     switch_off(&mut home, NAS).await;
     assert!(is_saved(&mut home).await);
-    // A third machine is known to store, and has no room.
+    // Add a third storing machine that has no free space.
     home.machines.add(Some(DESK), |settings| settings.capacity_bytes = Some(1)).await;
     sleep(MOMENT).await;
     switch_off(&mut home, PI).await;

@@ -1,4 +1,4 @@
-//! A folder with more changes than one version takes sends them in batches.
+//! Tests that a folder with more changes than fit in one version sends them in batches.
 
 use serde_json::json;
 
@@ -52,7 +52,7 @@ async fn every_batch_of_a_first_contact_yields_to_the_stored_files() {
 async fn a_backlog_obeys_what_changes_meanwhile() {
     let mut home = Household::with_slow_lines().await;
     home.limit_batches();
-    // A batch takes seconds of the line, and the large files are last.
+    // Each batch takes seconds on the slow link, and the large files are sent last.
     home.sh(DESK, "mkdir d; for f in $(seq 60); do head -c 99K /dev/urandom | base64 >d/$f; done");
     home.sh(DESK, "for f in gone private; do seq 700000 >$f; done");
     tokio::join!(home.sync(DESK), async {

@@ -1,4 +1,5 @@
-//! Versions share their chunks through every front, and equal files are equal whatever their cuts are.
+//! Tests that versions share chunks whichever frontend wrote them, and that files with equal content count as equal
+//! even if their chunk boundaries differ.
 
 use p2p_node::api::commands::{pin::PinRequest, space::DiskUsageRequest};
 use p2p_node_mount::OpenMode;
@@ -8,7 +9,7 @@ use super::*;
 use crate::{client::Login, mounted::Mounted};
 
 const LENGTH: usize = 1_500_000;
-/// One chunk, with the nodes above it.
+/// An upper bound on the bytes that a small change adds: one chunk and its parent nodes.
 const SMALL_CHANGE: u64 = 300_000;
 
 fn dump(seed: u64) -> String {
@@ -16,7 +17,7 @@ fn dump(seed: u64) -> String {
 }
 
 impl Household {
-    /// Returns the plain bytes by which `work` makes the NAS's store grow.
+    /// Returns the uncompressed bytes by which `work` makes the NAS's store grow.
     async fn growth<T>(&self, work: impl Future<Output = T>) -> u64 {
         let before = self.on(NAS).status().await.bytes;
         Box::pin(work).await;

@@ -1,4 +1,5 @@
-//! A date that is set back is synced like a mode. Any other new time is not a change.
+//! Tests how mtimes are synced. An mtime that is set back is synced like a mode change, but any other change of the
+//! mtime alone does not trigger a sync.
 
 use crate::household::{DESK, Household, PI};
 

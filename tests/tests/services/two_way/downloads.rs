@@ -1,4 +1,5 @@
-//! A chunk that the disk has is not fetched, and nothing on the disk is trusted without its hash.
+//! Tests that downloads reuse the chunks that are already on the disk, and trust such data only after verifying its
+//! hash.
 
 use std::time::Duration;
 
@@ -50,7 +51,7 @@ async fn a_light_machine_fetches_only_what_an_edit_has_changed() {
 
 #[tokio::test(start_paused = true)]
 async fn a_download_resumes_after_a_kill_and_repairs_a_damaged_partial() {
-    // One film, or photos that are placed together.
+    // The cases are one large file, and many photos that are moved into place together.
     for (count, mebibytes) in [(1, 40), (20, 2)] {
         let mut home = Household::on_slow_lines().await;
         home.pause_docs(DESK).await;
@@ -66,7 +67,7 @@ async fn a_download_resumes_after_a_kill_and_repairs_a_damaged_partial() {
         home.machines.start(PI).await;
         home.until_pi_has_the_desks("$(seq -f %g.raw 0 $((COUNT - 1)))".replace("COUNT", &count.to_string()).as_str())
             .await;
-        // Beside the damaged chunk, a few may come from both holders.
+        // The bound allows for the damaged chunk, and for a few chunks that arrive from both holders.
         let received = home.received(PI).await;
         assert!(received < 40 * MIB - kept + 6 * MIB, "{received} bytes after {kept}");
         assert_eq!(home.sh(PI, "find .p2p-sync -name '*.part'"), "");

@@ -1,4 +1,4 @@
-//! What a machine leaves out is never sent or deleted without its user.
+//! Tests that files that a machine excludes are never uploaded or deleted without its user's consent.
 
 use p2p_node::{api::commands::rm::RmRequest, report::SyncState};
 use serde_json::json;

@@ -1,4 +1,4 @@
-//! What people do in two folders.
+//! Tests everyday changes in a two-way folder on two machines: edits, moves, deletions and conflicts.
 
 use p2p_node::{api::commands::conflicts::ConflictsRequest, report::SyncState};
 use serde_json::json;
@@ -31,7 +31,8 @@ async fn a_copy_can_replace_its_file_or_become_one() {
     assert_eq!(home.meet().await, "a=desk b=desk c=pi c(desk)=edited k=1");
 }
 
-/// The second machine either publishes out of contact, or scans only when it has heard of the first one's changes.
+/// The second machine either publishes while disconnected, or scans only after it has received the first machine's
+/// changes.
 #[tokio::test(start_paused = true)]
 async fn edits_beat_deletions_and_follow_folders() {
     let setup = "for f in 2/d/f 2/d/g 3/d/f 3/d/g 4/d/s/t/f 4/d/g 5/a/f 5/b/g 6/f 6/d/f 7/d/f; do put $f $f; done";

@@ -1,4 +1,4 @@
-//! The other ways in, on a machine that does not have the folder.
+//! Tests changes to a two-way folder through the other frontends, on a machine that does not sync the folder.
 
 use p2p_node::{
     api::commands::{add::AddRequest, edit::MvRequest, sync::SyncStopRequest},
@@ -180,7 +180,7 @@ async fn uploader_with_its_own_password_fills_a_folder_that_laptops_edit() {
 #[tokio::test(start_paused = true)]
 async fn file_that_is_sorted_into_a_new_folder_is_not_in_the_trash() {
     let home = Household::two_way("put moved 1; put deleted 2; put stays 3").await;
-    // Paused, so that the watcher makes no version between the steps.
+    // The folder is paused so that the watcher does not publish a version between the steps.
     home.sync_with(DESK, json!({ "paused": true })).await.expect("it pauses");
     home.sh(DESK, "mkdir -p new/deeper; mv moved new/deeper; rm deleted");
     home.sync_with(DESK, json!({ "paused": false })).await.expect("it goes on");
@@ -201,7 +201,7 @@ async fn an_untouched_folder_changes_nothing_of_a_database_that_is_open_on_a_dri
             let request = format!("PUT /dav/docs/{file}");
             home.on(NAS).http(Login::Drive, &request, content.to_owned()).await.expect("the drive writes");
             home.wait_for_file(&format!("docs/{file}"), content).await;
-            // The second round scans what the first has written.
+            // The second sync scans the files that the first sync has written.
             home.sync(PI).await;
             home.sync(PI).await;
         }

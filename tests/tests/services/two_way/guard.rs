@@ -1,4 +1,5 @@
-//! The deletion guard says what has vanished, and holds up nothing else.
+//! Tests the deletion guard, which asks for confirmation of mass deletions. It must report which files were deleted,
+//! and must not delay other changes.
 
 use p2p_node::report::SyncState;
 use serde_json::json;

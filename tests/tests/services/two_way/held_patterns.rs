@@ -1,4 +1,5 @@
-//! Patterns end only on purpose, in both kinds of folder.
+//! Tests that an exclude pattern stays in effect until the user deliberately removes it, in both one-way and two-way
+//! folders.
 
 use std::{fs::File, io::Write as _};
 

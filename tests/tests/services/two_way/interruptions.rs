@@ -1,4 +1,5 @@
-//! A pause or a pattern ends a first sync at 4 Mbit/s, in both kinds of folder.
+//! Tests that a pause or a new exclude pattern interrupts a first sync over a 4 Mbit/s link, in both one-way and
+//! two-way folders.
 
 use std::time::Duration;
 
@@ -13,12 +14,13 @@ use crate::{
     machines::NEAR,
 };
 
-/// A fifth of what the folder takes.
+/// How long the first sync runs before it is interrupted: a fifth of its total duration.
 const HEAD_START: Duration = Duration::from_secs(4);
 
 async fn before_first_sync(is_two_way: bool) -> DeskFolder {
     let mut home = Household::found_over(LinkProfile { bytes_per_second: 500_000, ..NEAR }, 2).await;
-    // On such a line, renewals take longer than a household's few seconds of grace.
+    // On this slow link, renewals take longer than the fixture's grace period of a few seconds, so the period is
+    // raised.
     for machine in [NAS, DESK] {
         home.restart_with(machine, |settings| settings.duty.grace = Duration::from_secs(86_400)).await;
     }
@@ -103,7 +105,7 @@ async fn a_pause_ends_the_round_of_a_command() {
 
 #[tokio::test(start_paused = true)]
 async fn an_edit_of_a_pattern_file_ends_the_round() {
-    // No event names the pattern file when the file behind its link is edited.
+    // If the pattern file is a symbolic link, editing its target produces no watcher event for the pattern file itself.
     for (is_two_way, file) in [(false, ".p2pignore"), (true, ".p2pignore"), (false, "list"), (true, "list")] {
         let folder = before_first_sync(is_two_way).await;
         if file == "list" {

@@ -1,4 +1,5 @@
-//! What a large folder keeps in files of the data directory: its use counts, and the entries of its state.
+//! Tests the data that a large two-way folder keeps in files in the data directory: its chunks' use counts, and the
+//! entries of its state.
 
 use std::{
     fs, io,
@@ -15,11 +16,12 @@ use super::{DESK, Household, PI, until};
 use crate::machines::Machine;
 
 const FILES: u64 = 1100;
-/// Long names make the state large with few files. The twins share all their chunks.
+/// A script that creates the large folder. Long names make the state large with only a few files. The `twin` files
+/// share all their chunks.
 const SETUP: &str = r#"long=$(printf 'secret%0200d' 0)
     for d in $(seq 11); do mkdir $d; for f in $(seq 100); do echo $d.$f >$d/$long$f; done; done
     seq 3000 >twin1; for twin in 2 3 4 5 6 7; do cp -p twin1 twin$twin; done"#;
-/// Longer than an unused state stays in memory.
+/// A time after which an unused state has been evicted from memory.
 const IDLE: Duration = Duration::from_secs(60);
 
 fn has_name(bytes: &[u8]) -> bool {
@@ -40,14 +42,14 @@ impl Household {
         entries.map(|entry| entry.expect("a readable directory").path()).collect()
     }
 
-    /// Restarts `desk`, and removes a twin there. Returns whether that has counted anew, which replaces the file at
-    /// `path` instead of extending it.
+    /// Restarts `desk`, and removes one `twin` file there. Returns whether the use counts were rebuilt, which replaces
+    /// the file at `path` instead of appending to it.
     async fn walks_after_restart(&mut self, path: &Path, twin: u8) -> bool {
         self.pause_docs(DESK).await;
         self.machines.kill(DESK).await;
         self.machines.start(DESK).await;
         self.settled().await;
-        // While it is open, no new file gets its inode.
+        // Keep the old file open, so that its inode number cannot be reused for a new file.
         let before = fs::File::open(path).ok();
         self.change(DESK, &format!("rm twin{twin}")).await;
 
@@ -59,7 +61,7 @@ impl Household {
         before.is_none_or(|before| inode(before.metadata()) != inode(fs::metadata(path)))
     }
 
-    /// Returns the one file without a name that a machine has in its scratch directory.
+    /// Opens the only unlinked temporary file in a machine's scratch directory, which holds the folder's state.
     fn shelf(&self, machine: Machine) -> fs::File {
         let scratch = self.on(machine).library.data_dir().join("tmp").canonicalize().expect("it exists");
         let open = fs::read_dir("/proc/self/fd").expect("Linux").flatten().map(|entry| entry.path());

@@ -1,4 +1,4 @@
-//! Machines that sleep, are restored, or are never on together.
+//! Tests two-way sync between machines that sleep, are restored from a backup, or are never online at the same time.
 
 use std::time::Duration;
 
@@ -74,7 +74,7 @@ async fn a_machine_without_the_folder_merges_when_it_is_alone() {
     let mut home = Household::two_way("put a 0; put b 0").await;
     home.apart("put a desk", "put b pi").await;
     home.machines.kill(DESK).await;
-    // A machine that cannot write hands its version over, and does not merge.
+    // A machine with a full disk passes its version to the others, but does not merge.
     home.machines.set_full(PI, true);
     home.machines.move_to(PI, 0);
     crate::household::until("the NAS has both", async || !home.on(NAS).ls().await[0].others.is_empty()).await;

@@ -1,4 +1,5 @@
-//! A folder belongs to one network, and a namesake is merged only after a word.
+//! Tests that a synced folder belongs to one network, and is merged with an unrelated folder of the same name only
+//! after the user confirms.
 
 use std::fs;
 
@@ -9,7 +10,7 @@ use tokio::time::sleep;
 use super::MERGE_TIME;
 use crate::household::{DESK, Household, NAS, PI};
 
-/// Removes the mark of the desk's folder, as version 0.3 does.
+/// Removes the record of its network from the settings of the desk's folder, as release 0.3 does.
 fn unmark(home: &Household) {
     let file = home.docs(DESK).join(".p2p-sync/settings");
     let mut settings: Value = serde_json::from_slice(&fs::read(&file).expect("it exists")).expect("JSON");
@@ -39,7 +40,7 @@ async fn a_second_network_is_refused_until_it_takes_the_folder_over() {
     home.sync_with(DESK, json!({ "paused": false })).await.expect_err("it is the club's");
     assert_eq!(home.stored_docs().await, "a=1");
 
-    // Its record has forgotten this network, so the merge is a question of its own.
+    // The folder's record no longer refers to this network, so the merge needs a separate confirmation.
     home.sync_with(DESK, json!({ "confirm": true, "yes": true })).await.expect("it is taken back");
     assert_eq!(home.stored_docs().await, "a=1 b=2");
 }

@@ -1,4 +1,4 @@
-//! Every option of a folder outlasts every way in which the folder can be stopped or moved.
+//! Tests that every option of a synced folder is preserved however the folder is stopped or moved.
 
 use std::{fs, path::PathBuf};
 
@@ -17,9 +17,9 @@ enum FolderEvent {
     Stop,
     Restart,
     Rename,
-    /// The same without a stop, after which a program makes a new directory at the old path.
+    /// The folder is renamed without being stopped, and a program then creates a new directory at the old path.
     RenameAndReplace,
-    /// The same, and the new directory is given other options.
+    /// Like `RenameAndReplace`, but the new directory is also synced with different options.
     RenameAndReplaceOptions,
     MoveToAnotherDisk,
     MoveBack,
@@ -41,7 +41,7 @@ const EVENTS: [FolderEvent; 10] = [
     FolderEvent::NewDirectory,
 ];
 
-/// A folder with every option set, and with a pattern that is only held.
+/// A folder with every option set, and with an exclude pattern that is still in effect although its source is gone.
 struct FolderWithOptions {
     desk: DeskFolder,
     path: PathBuf,
@@ -72,7 +72,8 @@ impl FolderWithOptions {
         self.desk.home.on(DESK).library.folders().stop(&self.path).await.expect("it stops");
     }
 
-    /// A copy has another identity, and a two-way folder may come without its own record.
+    /// Moves the folder by copying its files, as between disks. The copy has a new inode, and lacks a two-way folder's
+    /// `.p2p-sync`.
     fn copy_to(&mut self, place: &str) {
         let target = self.desk.home.machines.home(DESK, place);
         let script = format!("mkdir -p {0}; cp -a {1}/[ab] {0}", target.display(), self.path.display());
@@ -83,7 +84,7 @@ impl FolderWithOptions {
     fn rename_to(&mut self, place: &str) -> PathBuf {
         let target = self.desk.home.machines.home(DESK, place);
         fs::rename(&self.path, &target).expect("a writable directory");
-        // Otherwise a two-way folder would recall its options from its own disk.
+        // Remove `.p2p-sync`, because a two-way folder would otherwise read its options from there.
         let _one_way = fs::remove_dir_all(target.join(".p2p-sync"));
         std::mem::replace(&mut self.path, target)
     }

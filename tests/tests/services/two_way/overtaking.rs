@@ -1,4 +1,4 @@
-//! Small changes beside a film, at 4 Mbit/s.
+//! Tests that the transfer of a large file over a 4 Mbit/s link does not delay small changes.
 
 use std::{fs::File, io::Write as _, time::Duration};
 
@@ -10,7 +10,7 @@ use crate::{
     machines::{Machine, NEAR},
 };
 
-/// Returns the script that writes a film of about so many `megabytes`. Its chunks differ, and none compresses.
+/// Returns a script that writes a file of about `megabytes` MB. Its chunks are distinct and incompressible.
 fn film(megabytes: usize) -> String {
     format!("(printf first; for scene in $(seq {megabytes}); do cat ../scene; done; printf last) >d/film")
 }
@@ -18,14 +18,16 @@ fn film(megabytes: usize) -> String {
 impl Household {
     pub(super) async fn with_slow_lines() -> Self {
         let mut home = Self::found_over(LinkProfile { bytes_per_second: 500_000, ..NEAR }, 3).await;
-        // On such a line, renewals take longer than a household's few seconds of grace.
+        // On this slow link, renewals take longer than the fixture's grace period of a few seconds, so the period is
+        // raised.
         for machine in [NAS, DESK, PI] {
             home.restart_with(machine, |settings| settings.duty.grace = Duration::from_secs(86_400)).await;
         }
         home
     }
 
-    /// The Pi is light, so it fetches a file only once that is in a version.
+    /// Starts a household with slow links in which `pi` is a light machine, so that it fetches a file only once the
+    /// file is in a version.
     pub(super) async fn on_slow_lines() -> Self {
         let mut home = Self::with_slow_lines().await;
         home.restart_with(PI, |settings| settings.role = MachineRole::Light).await;
@@ -69,7 +71,8 @@ async fn an_upload_replaces_no_file_that_was_written_meanwhile() {
 async fn a_download_lets_changes_pass_and_follows_them() {
     for (change, films) in [("mv d e", "./e/film"), ("rm -r d", "")] {
         let mut home = Household::on_slow_lines().await;
-        // It comes from two holders at once, and each read of a small change waits behind one of its chunks.
+        // The file is large because it arrives from two holders at once, and each read of a small change waits behind
+        // one of its chunks.
         home.change(DESK, &film(75)).await;
         until("the download has begun", async || home.sh(PI, "ls .p2p-sync") != "record\nsettings").await;
         home.change(DESK, &format!("put a 1; {change}")).await;
@@ -117,7 +120,7 @@ async fn a_finished_download_is_placed_although_the_file_was_edited_again() {
     let mut home = Household::on_slow_lines().await;
     home.change(DESK, &film(75)).await;
     until("the download has begun", async || home.sh(PI, "ls .p2p-sync") != "record\nsettings").await;
-    // None of its chunks is on the Pi's disk, so the first film stays there for a while.
+    // The Pi has none of the new content's chunks, so the first download stays in place for a while.
     home.change(DESK, "(printf other; tr a b <d/film | head -c 10M) >../film; mv ../film d/film").await;
     assert_eq!(home.sh(PI, "ls d"), "k", "the film came first");
     until("a film has arrived", async || home.docs(PI).join("d/film").exists()).await;

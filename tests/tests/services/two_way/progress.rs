@@ -1,4 +1,5 @@
-//! One file stops no other, in either kind of folder: not a film, a half-written file, or one that does not fit.
+//! Tests that one file never blocks the syncing of others, whether it is large, half written or too big for the store.
+//! Covers both one-way and two-way folders.
 
 use std::{fs::File, io::Write as _, time::Duration};
 
@@ -18,7 +19,7 @@ use crate::{
 
 const MIB: u64 = 1 << 20;
 
-/// The desk's folder, of either kind.
+/// The desk's folder, which is either one-way or two-way.
 struct EitherFolder {
     home: Household,
     two_way: bool,
@@ -63,7 +64,7 @@ impl EitherFolder {
         self.home.on(NAS).cat(&format!("docs/{path}")).await.ok().map(|text| text.trim_end().to_owned())
     }
 
-    /// Returns the stored size of a file at the top.
+    /// Returns the stored size of a file at the top level of the folder.
     async fn stored_size(&self, name: &str) -> Option<u64> {
         let lines = self.home.on(NAS).command::<LsInsideRequest>(json!({ "reference": "docs" })).await.ok()?;
         Some(lines.into_iter().find(|line| line.name == name)?.size)
@@ -84,7 +85,7 @@ async fn small_saves_go_before_a_film_and_pass_it_also_at_the_first_sync() {
         tokio::join!(folder.command(json!({})), async {
             folder.until_stored("note", "0").await;
             until("the film is named", async || folder.waits("film", WaitingReason::Sending).await).await;
-            // A one-way folder rests for ten seconds between versions.
+            // A one-way folder waits ten seconds between versions.
             sleep(Duration::from_secs(15)).await;
             folder.home.sh(DESK, "put note 1; put e/new 1; touch -d 2020-01-01 note e/new");
             folder.until_stored("note", "1").await;
@@ -172,7 +173,7 @@ async fn set_capacity(home: &mut Household, machine: Machine, bytes: u64) {
     home.restart_with(machine, |settings| settings.capacity_bytes = Some(bytes)).await;
 }
 
-/// Only the NAS stores copies, and has 16 MiB for them.
+/// Starts a household in which only the NAS stores copies, with a capacity of 16 MiB.
 async fn cramped() -> Household {
     let mut home = Household::found(3).await;
     for machine in [DESK, PI] {
@@ -199,7 +200,7 @@ async fn a_file_that_does_not_fit_is_named_and_tried_again_when_the_space_change
         assert_eq!(folder.stored_size("clip").await, Some(5 * MIB));
         assert_eq!(folder.stored("film").await.as_deref(), Some("old"));
 
-        // It is tried once more when the failed write's chunks are freed, and then no longer.
+        // The file is retried once, when the chunks of the failed write have been freed, and not again after that.
         sleep(Duration::from_secs(1200)).await;
         let sent = async || folder.home.on(DESK).status().await.transfers.sent_bytes;
         let before = sent().await;
@@ -255,7 +256,7 @@ async fn a_file_that_does_not_fit_and_is_renamed_takes_its_saved_version_along()
         assert_eq!(folder.stored("holiday").await.as_deref(), Some("old"));
         assert!(folder.waits("holiday", WaitingReason::NoRoom).await);
 
-        // Another file may get its inode, but not its content.
+        // A new file may reuse the deleted file's inode, but must not inherit its stored content.
         folder.home.sh(DESK, "rm holiday");
         folder.write_film("other", 25);
         folder.command(json!({})).await;
@@ -308,7 +309,7 @@ async fn a_half_written_file_waits_also_if_it_is_renamed_at_once_or_over_another
 async fn a_file_that_outgrows_the_store_keeps_its_saved_version_in_a_renamed_directory() {
     for two_way in [true, false] {
         let folder = EitherFolder::begin(cramped().await, two_way, "put a 0; put d/e/film old").await;
-        // No round runs between these two, since the test does not yield.
+        // No sync round runs between the write and the rename, because the test does not yield.
         folder.write_film("d/e/film", 24);
         folder.home.sh(DESK, "mv d moved");
         until("the rename is saved", async || folder.stored("d/e/film").await.is_none()).await;
@@ -358,7 +359,7 @@ async fn a_folder_is_watched_again_after_its_parent_was_replaced() {
     for two_way in [true, false] {
         let folder = EitherFolder::begin(Household::found(2).await, two_way, "put a 0").await;
         sleep(Duration::from_secs(60)).await;
-        // Reading the folder raises no event.
+        // Replacing the parent directory only reads the watched folder, so the watcher gets no event.
         folder
             .home
             .sh(DESK, "cd ../..; mv home old; cp -a old home; put home/docs/a 11; touch -d 2020-01-01 home/docs/a");

@@ -1,4 +1,4 @@
-//! Real git in two folders.
+//! Tests real git repositories in a two-way folder on two machines.
 
 use p2p_node::{api::commands::rm::RmRequest, report::SyncState};
 use serde_json::json;
@@ -63,7 +63,7 @@ async fn a_fetch_alone_is_not_sent_and_travels_with_the_next_commit() {
     home.change(DESK, "git -C p fetch -q").await;
     assert_eq!(home.version().await, before);
 
-    // The other machine commits without having heard of the fetch.
+    // The other machine commits without having received the result of the fetch.
     home.apart("", "git -C p commit -q --allow-empty -m two").await;
     home.meet().await;
     assert_eq!(home.sync(DESK).await.conflicts, 0);
@@ -112,7 +112,7 @@ async fn pushes_to_a_bare_repository_on_two_machines_leave_two_whole_ones() {
              git -c user.name=u -c user.email=u@example.org commit -q --allow-empty -m {who}; git push -q"
         )
     };
-    // An edit through another front does not take it apart.
+    // An edit through another frontend must not stop the repository from being synced as a unit.
     let removal = json!({ "references": ["docs/bare/description"] });
     home.on(NAS).command::<RmRequest>(removal).await.expect("it is removed");
     home.meet().await;

@@ -1,4 +1,4 @@
-//! `conflicts --keep` and `--keep-both`.
+//! Tests resolving conflicts with `conflicts --keep` and `conflicts --keep-both`.
 
 use p2p_node::{
     api::commands::conflicts::{ConflictsRequest, ResolveConflictRequest},
@@ -29,7 +29,7 @@ impl Household {
         self.on(NAS).command::<ConflictsRequest>(request).await.expect("the state is readable").remove(0)
     }
 
-    /// Has `desk` and `pi` run the same script without contact, in which `$m` is the machine.
+    /// Runs the same script on `desk` and `pi` while they are disconnected. In the script, `$m` is the machine's label.
     async fn conflicting(script: &str) -> Self {
         let mut home = Self::two_way("put other 0").await;
         home.apart(&format!("m=desk; {script}"), &format!("m=pi; {script}")).await;

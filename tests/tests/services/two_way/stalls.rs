@@ -1,4 +1,4 @@
-//! Law 20: a folder of either direction that stops saving is never "Safe".
+//! Tests that a one-way or two-way folder that has stopped saving is reported, and never counts as "Safe".
 
 use std::time::Duration;
 
@@ -57,7 +57,7 @@ async fn a_folder_dates_its_oldest_unsaved_change() {
         let mut home = Household::with_safe_folder(two_way).await;
         home.machines.set_full(DESK, true);
         let mut dates = Vec::new();
-        // Dates are real, and in seconds.
+        // Timestamps come from the real clock and have a resolution of one second, so the script sleeps in real time.
         for script in ["put a 1", "sleep 1; put b 1"] {
             home.sh(DESK, script);
             home.sync_with(DESK, json!({ "two_way": two_way })).await.expect_err("the disk is full");
@@ -85,7 +85,7 @@ async fn a_worker_that_panics_is_reported_and_replaced() {
     let _second_dispatcher = tracing::Dispatch::new(tracing_subscriber::registry());
     for two_way in [true, false] {
         let home = Household::with_safe_folder(two_way).await;
-        // It holds for this thread, which runs all tasks of this test and of no other.
+        // The subscriber applies only to this thread, which runs all tasks of this test and none of any other test.
         let fault = tracing::subscriber::set_default(tracing_subscriber::registry().with(PanicInFolderWorker));
         home.sync_with(DESK, json!({ "two_way": two_way })).await.expect_err("the worker panics");
         home.until_docs_fail("internal error").await;

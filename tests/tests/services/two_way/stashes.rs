@@ -1,4 +1,5 @@
-//! `git stash` copies a file that is left out into its repository, in both kinds of folder.
+//! Tests that an excluded file is not uploaded when `git stash` copies it into the repository, in both one-way and
+//! two-way folders.
 
 use p2p_node::{api::commands::ls::LsInsideRequest, report::SyncState};
 use serde_json::json;
