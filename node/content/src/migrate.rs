@@ -44,7 +44,7 @@ pub enum MigrateError {
     Stopped(#[from] BlockingError),
 }
 
-/// Returns `NAME-from-MACHINE_ID_PATH`, truncating the name to fit the length limit.
+/// Returns `NAME-from-MACHINE`, truncating the name to fit the length limit.
 fn name_with_origin(name: &str, machine: &str) -> String {
     let suffix = label_from(&format!("-from-{machine}"), "-from-another-machine");
     format!("{}{suffix}", &name[..name.floor_char_boundary(MAX_NAME_BYTES - suffix.len())])

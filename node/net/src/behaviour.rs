@@ -147,6 +147,8 @@ fn gossip(network: &str) -> Result<gossipsub::Behaviour, NetError> {
         // This node's messages are sent to all subscribers, because the mesh may still be forming.
         .flood_publish(true)
         .heartbeat_initial_delay(Duration::from_millis(200))
+        // Messages are forwarded at once. The heartbeat only repairs the mesh and announces messages that a peer may
+        // have missed, and the default of one second would cause a third of an idle daemon's wake-ups.
         .heartbeat_interval(Duration::from_secs(4))
         // A message must stay in gossipsub's cache until it is validated, which may wait for the disk.
         .history_length(7)

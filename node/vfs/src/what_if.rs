@@ -223,6 +223,6 @@ impl Fs {
         names.truncate(RESTORE_TEST_FILES);
         names.sort_by_key(|version| version.chunks);
         let names = names.iter().map(|version| self.short_reference(version)).collect();
-        Ok(self.deps.inspect.drill(&self.deps.export, suspects, names, progress).await)
+        Ok(self.deps.inspect.test_restore(&self.deps.export, suspects, names, progress).await)
     }
 }

@@ -1,5 +1,5 @@
 //! Defines and encodes a version's *terms*: the name's retention policy, and flags that say how the version was made
-//! (`SPEC.md`, "Terms").
+//! (`SPEC.md`, "Version terms").
 //!
 //! The terms follow the lineage in the publication's extension area, where older releases skip them but still forward
 //! them.

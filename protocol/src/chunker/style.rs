@@ -1,5 +1,5 @@
 //! Chooses how to chunk a file from its first bytes, so that successive versions of the file share most chunks
-//! (`SPEC.md`, "Adaptive cuts").
+//! (`SPEC.md`, "Adaptive chunking").
 
 use super::{CutRule, STANDARD_CHUNK_BYTES};
 

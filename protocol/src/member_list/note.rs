@@ -1,5 +1,5 @@
 //! Defines membership notes: signed statements that a machine has left its network or has returned (`SPEC.md`,
-//! "Leaving").
+//! "Membership notes").
 //!
 //! Only the machine itself or the holder of the recovery code can sign a note. Otherwise, one compromised machine could
 //! declare that another has left, and cause that machine's versions to be pruned.

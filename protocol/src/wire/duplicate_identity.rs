@@ -1,4 +1,4 @@
-//! Messages that detect two running machines with the same identity (`SPEC.md`, "Copies of an identity").
+//! Messages that detect two running machines with the same identity (`SPEC.md`, "Duplicate identities").
 //!
 //! Each process sends a random run id to its connected peers. A peer that receives two run ids from one peer id
 //! forwards each to the other process, and each process signs the other's run id. Such a signature requires the same

@@ -1,5 +1,5 @@
 //! Encodes the `ASK` and `TOLD` frames, with which a node asks a peer for its versions of a name and for the storing
-//! peers that it knows (`SPEC.md`, "Fresh names"). [`crate::fresh`] explains the quorum reads that use them.
+//! peers that it knows (`SPEC.md`, "Fresh reads"). [`crate::fresh`] explains the quorum reads that use them.
 
 use bytes::Bytes;
 use libp2p_identity::PeerId;

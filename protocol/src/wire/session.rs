@@ -1,5 +1,5 @@
 //! Framing shared by the request/response protocols. Both sides start with a handshake, then the opener of the stream
-//! sends one request at a time (`SPEC.md`, "Catch-up" and "Audits").
+//! sends one request at a time (`SPEC.md`, "Catalogue sync" and "Audits").
 
 use bytes::Bytes;
 

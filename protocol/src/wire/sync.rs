@@ -1,5 +1,5 @@
 //! Frames of the catalogue sync (anti-entropy) protocol `/p2p-node/<network>/catalogue/<version>` (`SPEC.md`,
-//! "Catch-up").
+//! "Catalogue sync").
 //!
 //! Both sides start with a handshake. The opener of the stream then sends one request at a time: `RECONCILE` is
 //! answered by `DIFFERENCE`, `WANT` by `ENTRIES`, `PUSH` by `TAKEN`, and `ASK` by `TOLD`. Neither side buffers more

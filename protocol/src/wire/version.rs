@@ -1,4 +1,4 @@
-//! Protocol versions, protocol names and version negotiation (`SPEC.md`, "How this may change").
+//! Protocol versions, protocol names and version negotiation (`SPEC.md`, "Compatibility").
 
 /// Feature bit: the node can read manifests that are prefix trees.
 pub const PREFIX_TREES: u64 = 1;

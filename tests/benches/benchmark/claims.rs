@@ -29,7 +29,7 @@ pub struct ClaimsOptions {
     /// Another build of p2p-node to compare with
     #[arg(long, value_name = "PROGRAM")]
     beside: Option<PathBuf>,
-    /// Also measures the memory that verifies so many small files
+    /// Also measures the memory needed to verify this many small files
     #[arg(long)]
     files: Option<u64>,
 }

@@ -74,7 +74,7 @@ enum Benchmark {
     Large(large::LargeOptions),
     /// An unchanged `sync` and a save beside another build, and `sync --verify` beside b3sum
     Claims(claims::ClaimsOptions),
-    /// Edits, interrupted downloads and small saves on a laptop's slow line; needs root and iproute2
+    /// Edits, interrupted downloads and small saves on a laptop's slow link; needs root and iproute2
     Line(line::LineOptions),
     /// Space, traffic and time for a real tree and for versions, beside restic, rsync, Syncthing and another build
     Real(real::RealOptions),

@@ -41,7 +41,7 @@ enum TwoWayPart {
     Tree,
     /// A million small files in two folders; the third machine only stores copies
     Million,
-    /// The tree on two light machines and a full one: their disks, and the traffic of status cards
+    /// The tree on two light machines and a full one: their disks, and the traffic of status reports
     Light,
 }
 

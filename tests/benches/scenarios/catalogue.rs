@@ -63,7 +63,7 @@ pub fn million_entries() {
         let limit = (2 * count + 100_000).to_string();
         // One copy is wanted, because the pushing peer stores nothing and has left when the adds are timed.
         let options = program.daemon().arguments(["--catalogue-entries", &limit, "--replicas", "1"]);
-        options.environment("RUST_LOG", "info,p2p_node_cluster::names::catch_up=debug")
+        options.environment("RUST_LOG", "info,p2p_node_cluster::names::catalogue_sync=debug")
     };
     let work = ScratchDir::new("million");
     let mut first = options().start();

@@ -141,7 +141,7 @@ fn scenario(page: &str) -> (&'static str, &'static str) {
             ("versions photos 1 holiday/2024; versions docs 4 scans", "grep -x 3 out/count; test -s old/a.jpg")
         }
         "ignoring" => ("p2p-node sync --two-way Documents", "p2p-node cat Documents/.p2pignore | grep node_modules"),
-        "immich" => ("mkdir immich; cp -r holiday immich/library", "diff -r holiday immich-restored"),
+        "photos" => ("mkdir immich; cp -r holiday immich/library", "diff -r holiday immich-restored"),
         "many-machines" => {
             (LAB, "on lab-01; lab get --fresh build out; diff -r dist out; ! lab status | grep '^lab-0[23]  '")
         }
@@ -168,8 +168,7 @@ pub fn trials() -> Vec<Trial> {
     let is_generated = |path: &Path| ["commands.md", "exit-codes.md", "json.md"].iter().any(|of| path.ends_with(of));
     let in_docs = entries.map(|entry| entry.expect("an entry").path()).filter(|path| !is_generated(path));
     let pages = in_docs.filter(|path| path.extension().is_some_and(|of| of == "md")).chain([root.join("README.md")]);
-    let trial = |path: &Path| {
-        let page = path.file_stem()?.to_str()?.to_owned();
+    let trial = |path: &Path, page: String, fence: &str| {
         let mut text = fs::read_to_string(path).expect("read");
         if scenario(&page).0.contains("start_daemon") {
             text = text.replace("p2p-node daemon &", "start_daemon");
@@ -178,7 +177,7 @@ pub fn trials() -> Vec<Trial> {
             text = text.replace("\np2p-node ", "\nlab ").replace("# On ", "on ").replace(":\n", "\n");
             text = text.replace("lab-02 &", "lab-02 & wait_for lab-01");
         }
-        let script = script_of(&text);
+        let script = script_of(&text, fence);
         let programs: &[_] = match (script.contains("restic "), script.contains("rclone ")) {
             (true, true) => &["bash", "restic", "rclone"],
             (true, false) => &["bash", "restic"],
@@ -188,12 +187,15 @@ pub fn trials() -> Vec<Trial> {
         let name = format!("docs::{page}_works_as_written").to_lowercase().replace('-', "_");
         (!script.is_empty()).then(|| trial_with(&name, programs, move || run(&page, &script)))
     };
-    pages.filter_map(|path| trial(&path)).collect()
+    let whole_pages = pages.filter_map(|path| trial(&path, path.file_stem()?.to_str()?.to_owned(), "sh\n"));
+    // This section starts from another situation than the rest of its page, so its blocks have their own label.
+    let last_disk = trial(&root.join("docs/trouble/fire.md"), "last-disk".to_owned(), "sh last-disk\n");
+    whole_pages.chain([last_disk.expect("the page has such blocks")]).collect()
 }
 
-/// Returns the lines of a page's `sh` blocks that are run.
-fn script_of(page: &str) -> String {
-    let blocks = page.split("```").skip(1).step_by(2).filter_map(|block| block.strip_prefix("sh\n"));
+/// Returns the lines to run from those of a page's code blocks that open with `fence`.
+fn script_of(page: &str, fence: &str) -> String {
+    let blocks = page.split("```").skip(1).step_by(2).filter_map(|block| block.strip_prefix(fence));
     let lines = blocks.flat_map(str::lines).filter(|line| !NOT_RUN.iter().any(|start| line.starts_with(start)));
     let as_typed = |line: &str| match line.split_once("# prints PASSWORD") {
         Some((command, _)) => format!("PASSWORD=$({command})\n"),

@@ -34,11 +34,11 @@ use crate::{
     mounted::Mounted,
 };
 
-pub const NOT_KNOWING_OPENS_NOTHING: &str = "law 14, not knowing frees nothing, and opens nothing";
-pub const A_WAY_BACK: &str = "law 15, every loss has a way back";
-const HISTORY_BELONGS_TO_THE_NAME: &str = "law 16, history belongs to the name";
-const FULL_STORE_CAN_BE_EMPTIED: &str = "law 17, a full store can always be emptied";
-const SURVIVORS_CAN_BE_READ: &str = "law 18, what survives can be got out";
+pub const NOT_KNOWING_OPENS_NOTHING: &str = "not knowing frees nothing, and opens nothing";
+pub const A_WAY_BACK: &str = "every loss has a way back";
+const HISTORY_BELONGS_TO_THE_NAME: &str = "history belongs to the name";
+const FULL_STORE_CAN_BE_EMPTIED: &str = "a full store can always be emptied";
+const SURVIVORS_CAN_BE_READ: &str = "what survives can be got out";
 
 pub fn neighbour(step: &Step) -> Machine {
     (step.machine + 1) % LABELS.len()

@@ -27,9 +27,9 @@ use crate::{
     machines::{GRACE, LABELS, Machine},
 };
 
-const ADVICE_LEADS_TO_SAFE: &str = "law 21, the advice leads to \"Safe\"";
-const ADVICE_LOSES_NOTHING: &str = "law 21, the advice loses no file";
-const ADVICE_FREES_SPACE: &str = "law 21, expired files are freed after the advice";
+const ADVICE_LEADS_TO_SAFE: &str = "the advice leads to \"Safe\"";
+const ADVICE_LOSES_NOTHING: &str = "the advice loses no file";
+const ADVICE_FREES_SPACE: &str = "expired files are freed after the advice";
 
 /// How many times the simulated user tries the same remedy on the same machine.
 const MAX_TRIES: usize = 3;

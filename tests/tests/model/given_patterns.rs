@@ -18,7 +18,7 @@ use super::{
 };
 use crate::machines::NEAR;
 
-const EXCLUDED_STAYS_EXCLUDED: &str = "law 24, what was left out stays out";
+const EXCLUDED_STAYS_EXCLUDED: &str = "what was left out stays out";
 /// A link latency that is also used as a timeout. A first sync takes several round trips, so it is still running after
 /// this time.
 const LATENCY: Duration = Duration::from_millis(300);

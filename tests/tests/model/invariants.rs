@@ -46,18 +46,18 @@ impl fmt::Display for Violation {
 
 pub type Verdict<T = ()> = Result<T, Violation>;
 
-const ONE_WAY_IN: &str = "law 1, one way in";
-const ONE_WAY_OUT: &str = "law 2, one way out";
-pub const ACKNOWLEDGED_IS_KEPT: &str = "law 3, an acknowledgement is backed by a disk";
-const A_WRITE_IS_A_CHANGE: &str = "law 4, a write to a path is a change";
-pub const VERSIONS_ARE_WHOLE: &str = "law 5, a published version is whole";
-pub const POLICY_BELONGS_TO_THE_NAME: &str = "law 6, policy belongs to the name";
-const CAN_BE_HAD_BACK: &str = "law 7, what leaves the current version can be had back";
-const A_CLAIM_BINDS: &str = "law 8, a claim binds every way in";
-const A_PASSWORD_OPENS_ONE_FRONTEND: &str = "law 9, a password opens one front";
-const NO_COUNT_IS_SPECIAL: &str = "law 10, no count is special";
+const ONE_WAY_IN: &str = "one way in";
+const ONE_WAY_OUT: &str = "one way out";
+pub const ACKNOWLEDGED_IS_KEPT: &str = "an acknowledgement is backed by a disk";
+const A_WRITE_IS_A_CHANGE: &str = "a write to a path is a change";
+pub const VERSIONS_ARE_WHOLE: &str = "a published version is whole";
+pub const POLICY_BELONGS_TO_THE_NAME: &str = "policy belongs to the name";
+const CAN_BE_HAD_BACK: &str = "what leaves the current version can be had back";
+const A_CLAIM_BINDS: &str = "a claim binds every way in";
+const A_PASSWORD_OPENS_ONE_FRONTEND: &str = "a password opens one front";
+const NO_COUNT_IS_SPECIAL: &str = "no count is special";
 const DISK_EQUALS_STORE: &str = "a synced folder differs from the store only for a reason that it gives";
-const SAFE_IS_TRUE: &str = "law 11, \"safe\" is true";
+const SAFE_IS_TRUE: &str = "\"safe\" is true";
 
 macro_rules! require {
     ($invariant:expr, $holds:expr, $($detail:tt)*) => {

@@ -26,9 +26,9 @@ use super::{
 };
 use crate::machines::{GRACE, LABELS, Machine, TRASH_PERIOD};
 
-const SAVES_ARE_STORED: &str = "law 20, a save is stored, or a finding says why not";
-const EXPIRED_IS_FREED: &str = "law 20, an expired file is freed, or a finding says why not";
-const TIME_IS_NO_KNOWLEDGE: &str = "law 22, a time-out is no knowledge";
+const SAVES_ARE_STORED: &str = "a save is stored, or a finding says why not";
+const EXPIRED_IS_FREED: &str = "an expired file is freed, or a finding says why not";
+const TIME_IS_NO_KNOWLEDGE: &str = "a time-out is no knowledge";
 
 /// The time limit for freeing a removed file. It covers the trash period, an archive's own trash period, two waits for
 /// offline machines, and the hour before a wait is reported.

@@ -23,8 +23,8 @@ use crate::{
     machines::{LABELS, Machine, REPAIR_DELAY},
 };
 
-const SAFE_NEEDS_EVIDENCE: &str = "law 12, \"safe\" needs evidence";
-const SILENCE_IS_TROUBLE: &str = "law 13, silence is trouble";
+const SAFE_NEEDS_EVIDENCE: &str = "\"safe\" needs evidence";
+const SILENCE_IS_TROUBLE: &str = "silence is trouble";
 
 /// The number of repair delays within which an alert must be raised. It covers the eight delays that apply while many
 /// machines are offline, a health review, and the alert's own delay.

@@ -46,8 +46,8 @@ use crate::{
     mounted::Mounted,
 };
 
-const SAFE_IS_TRUE: &str = "law 11, \"safe\" is true";
-const WORK_IS_REPORTED: &str = "law 20, work ends, or is reported";
+const SAFE_IS_TRUE: &str = "\"safe\" is true";
+const WORK_IS_REPORTED: &str = "work ends, or is reported";
 pub const DATABASE_IS_WHOLE: &str = "a database is whole through every front";
 
 /// A folder on one machine, and the name that it is stored under.

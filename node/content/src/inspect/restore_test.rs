@@ -55,7 +55,7 @@ impl Inspect {
     /// Runs a restore test that reads the `suspects` and a random sample of the files in `names`. `names` must be
     /// sorted by size. Cancel-safe.
     #[boxed]
-    pub async fn drill(
+    pub async fn test_restore(
         &self,
         export: &ExportService,
         suspects: Vec<String>,
@@ -63,25 +63,25 @@ impl Inspect {
         progress: &Sender<JobProgress>,
     ) -> RestoreTestOutcome {
         let inspect = Self { fetch: self.fetch.for_purpose(FetchPurpose::RestoreTest), ..self.clone() };
-        let mut drill = RestoreTest { inspect, sample: Vec::new(), outcome: RestoreTestOutcome::default() };
+        let mut test = RestoreTest { inspect, sample: Vec::new(), outcome: RestoreTestOutcome::default() };
         let items =
             |of: Vec<String>| of.into_iter().map(|reference| RestoreTestItem { reference, place: None }).collect();
-        drill.draw(items(suspects), MAX_FAILURES, 0).await;
-        let suspected = drill.sample.len();
-        drill.draw(items(names), RESTORE_TEST_FILES, 0).await;
-        drill.sample[suspected..].shuffle(&mut rand::rng());
+        test.draw(items(suspects), MAX_FAILURES, 0).await;
+        let suspected = test.sample.len();
+        test.draw(items(names), RESTORE_TEST_FILES, 0).await;
+        test.sample[suspected..].shuffle(&mut rand::rng());
 
-        for (number, file) in std::mem::take(&mut drill.sample).into_iter().enumerate() {
-            if drill.has_given_up() || number >= suspected && drill.outcome.bytes >= MAX_BYTES {
+        for (number, file) in std::mem::take(&mut test.sample).into_iter().enumerate() {
+            if test.has_given_up() || number >= suspected && test.outcome.bytes >= MAX_BYTES {
                 break;
             }
-            match drill.read(export, &file).await {
-                Ok(()) => drill.outcome.files += 1,
-                Err(why) => drill.fail(file.reference, &why),
+            match test.read(export, &file).await {
+                Ok(()) => test.outcome.files += 1,
+                Err(why) => test.fail(file.reference, &why),
             }
-            progress.send_modify(|now| now.bytes = drill.outcome.bytes);
+            progress.send_modify(|now| now.bytes = test.outcome.bytes);
         }
-        drill.outcome
+        test.outcome
     }
 }
 
@@ -91,7 +91,7 @@ impl RestoreTest {
     }
 
     fn fail(&mut self, reference: String, why: &dyn std::error::Error) {
-        tracing::debug!(%why, "a drill cannot read a file");
+        tracing::debug!(%why, "the restore test cannot read a file");
         if !self.outcome.failed.contains(&reference) {
             self.outcome.failed.push(reference);
         }
@@ -114,7 +114,7 @@ impl RestoreTest {
                     self.fail(item.reference, &why);
                 }
                 // Other errors are not failures: the item was removed in the meantime, or only its owner has the key.
-                Err(why) => tracing::debug!(%why, "a drill leaves a path out"),
+                Err(why) => tracing::debug!(%why, "the restore test skips a path"),
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Implements both sides of one catalogue sync session (`protocol/SPEC.md`, "Catch-up").
+//! Implements both sides of one catalogue sync session (`protocol/SPEC.md`, "Catalogue sync").
 
 use std::{
     sync::{Mutex, MutexGuard, PoisonError},

@@ -1,5 +1,5 @@
 //! Propagates dismissals, so that a notice shown on every machine has to be dismissed only once (`protocol/SPEC.md`,
-//! "Status cards").
+//! "Status reports").
 //!
 //! A status report lists a *mark* (a short hash) for each event that the machine's user has dismissed. A mark
 //! identifies one specific event, so a later event with the same text is a new notice. Users must see that versions

@@ -1,5 +1,5 @@
 //! Defines the status report that each machine publishes about itself, and stores and merges the latest report of each
-//! peer (`protocol/SPEC.md`, "Status cards").
+//! peer (`protocol/SPEC.md`, "Status reports").
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 

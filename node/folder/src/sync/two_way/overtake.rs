@@ -180,7 +180,7 @@ impl FinishedReads {
 impl TwoWayRound<'_> {
     /// Waits for a `transfer`, and runs rounds for small changes in the meantime. If any ran, also returns the
     /// description of the transfer that `describe` gave before them, and the caller must then call
-    /// [`catalogue_sync`](Self::catalogue_sync).
+    /// [`catch_up`](Self::catch_up).
     pub(super) async fn let_others_pass<T>(
         &mut self,
         mut transfer: BoxFuture<'static, T>,
