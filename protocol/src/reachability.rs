@@ -106,7 +106,9 @@ pub enum ReachabilityInput<A> {
 /// An action for the driver.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ReachabilityOutput<A> {
-    /// Cancel a pending or accepted reservation. No reply is expected.
+    /// Cancel a pending or accepted reservation. No reply is expected. This is requested only after a clock jump.
+    /// Otherwise a reservation ends with its connection, because libp2p panics if a reservation is dropped while it is
+    /// being requested.
     CancelReservation {
         /// The relay.
         relay: PeerId,

@@ -1,4 +1,7 @@
 //! A simulated node: its disk, and the state machines that run while it is up.
+//!
+//! A simulated node scans the edited rows of its reference table again, whereas a daemon counts them at once
+//! (`RepairInput::Edited`).
 
 use std::{
     collections::{BTreeMap, BTreeSet},

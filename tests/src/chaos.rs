@@ -4,6 +4,10 @@
 //! [`run`] starts the [`cluster`] and the [`workload`], injects [`faults`], and runs the [`checks`]. The [`model`]
 //! limits the damage to k − 1 copies between repairs. Events and violations are recorded in the [`log`]. The seed fixes
 //! all random choices but not process scheduling, so a run repeats only while the daemons respond alike.
+//!
+//! After the faults, a run can wait for minutes, and `--aloud` shows why. A surplus copy counts as a replica until its
+//! holder's next audit, a minute later, and garbage collection waits seven grace periods (140 s) for a machine that has
+//! lost its identity.
 
 pub mod checks;
 pub mod cluster;

@@ -3,6 +3,9 @@
 //! A pin is persisted first ([`p2p_node_cluster::copies::repair::pins`]). The repair loop then fetches it like any
 //! assigned content, at the same rate and across restarts. This module waits for the download and reports obstacles to
 //! the user.
+//!
+//! A pin trusts the manifest to list every chunk, which `verify NAME` checks. The reported progress of a pin advances
+//! in jumps.
 
 use std::time::Duration;
 

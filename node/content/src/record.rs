@@ -8,6 +8,9 @@
 //! The file consists of a header and a log with one block per directory. Only changed directories are appended, and the
 //! log is compacted once half of it is obsolete. Memory holds 50 bytes per directory, plus the blocks of the open
 //! directories.
+//!
+//! Even with a record, an add examines the attributes of every file, and sorts all chunks of the tree if any file has
+//! changed. A moved file is read again, and a second concurrent add of the same path reads every file.
 
 mod directory;
 mod earlier;

@@ -473,7 +473,8 @@ impl SwarmLoop {
     }
 
     /// Returns whether closest-peer lookups can be answered from the peer table: either the network is small enough to
-    /// fit in it, or every storing member has been dialled.
+    /// fit in it, or every storing member has been dialled. This is called after each event, and may walk all of
+    /// Kademlia's buckets.
     fn is_complete(&mut self) -> bool {
         if self.discovery.machine().has_tried_all_members() && !self.peers.has_surplus() {
             return true;

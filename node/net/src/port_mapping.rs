@@ -4,6 +4,8 @@
 //! private IPv4 address. Mapped addresses are advertised, and confirmed like any other
 //! ([`p2p_protocol::reachability`]). Mappings are not removed at shutdown: they expire within [`LEASE`], unless the
 //! router only has permanent leases, and a restarted node reuses them.
+//!
+//! PCP (RFC 6887) is not supported, because its mappings need a nonce that a restarted node no longer has.
 
 use std::{
     future::pending,
@@ -45,7 +47,8 @@ pub(super) struct PortMappings {
 
 /// Requests and renews port mappings.
 pub(super) struct PortMapper {
-    /// External port to try if another machine behind the router has already mapped the preferred port.
+    /// External port to try if another machine behind the router has already mapped the preferred port. It is derived
+    /// from the peer id, so that the external port is the same after a restart and join codes stay valid.
     fallback_port: NonZeroU16,
     /// Whether the gateway search may use multicast.
     multicast: bool,

@@ -2,7 +2,9 @@
 //!
 //! libp2p's transport offers no choice of cipher, and starts every inbound handshake immediately on the main runtime.
 //! Here a handshake starts only when it is polled: a connection refused earlier costs one packet, and the rest are
-//! subject to [`handshake_limit`](super::handshake_limit).
+//! subject to [`handshake_limit`](super::handshake_limit). With libp2p's transport, a flood of handshakes slowed
+//! members' transfers by a fifth. Here, during a flood, only the first reply of a handshake is made on the main
+//! runtime, because it needs the socket's lock.
 //!
 //! - [`listener`]: inbound connections and listen addresses.
 //! - [`connection`]: libp2p's interface to connections and streams.

@@ -1,7 +1,7 @@
 //! NAT traversal: relay reservations and the relay server (libp2p circuit relay v2).
 //!
 //! [`p2p_protocol::reachability`] makes the decisions. libp2p's DCUtR upgrades relayed connections to direct ones, and
-//! needs this node's observed addresses.
+//! needs this node's observed addresses. For TCP hole punching, libp2p assumes that the router preserves the port.
 
 use std::{
     collections::HashMap,

@@ -3,6 +3,8 @@
 //! libp2p-stream drops an inbound stream if its acceptor lags, because its queue holds only one stream, and the opener
 //! notices only on reading. The acceptor therefore sends one byte, [`STREAM_ACCEPTED`], once it has a slot for the
 //! stream. The opener waits for that byte and otherwise retries. No other module sees the byte.
+//!
+//! libp2p-stream also leaks about 200 bytes for every connection ever made.
 
 use std::time::{Duration, Instant};
 

@@ -43,7 +43,8 @@ use super::{
 const QUIC_LAN_DELAY: Duration = Duration::from_millis(250);
 /// Delay of relayed dials, so that a direct connection wins if possible.
 const RELAY_DELAY: Duration = Duration::from_millis(500);
-/// Delay of TCP hole punching. QUIC succeeds more often, and both sides must choose the same connection.
+/// Delay of TCP hole punching. QUIC succeeds more often, and both sides must choose the same connection. The first TCP
+/// dial of a new relay is delayed by the same time.
 const TCP_PUNCH_DELAY: Duration = Duration::from_millis(1500);
 
 /// Read buffer held by each connection. Without it, TLS makes a system call per record.

@@ -31,7 +31,8 @@ pub(crate) const MAX_OUTPUT_BYTES: u64 = 32 << 20;
 /// How much of the converter's error output is kept. Its first lines contain the cause.
 const MAX_COMPLAINT_BYTES: u64 = 4096;
 /// The preferred location for temporary files. Linux keeps it in memory, so no plaintext of an encrypted file reaches a
-/// disk.
+/// disk. If the daemon is killed, the converter's input stays here until the machine reboots. An input in the fallback
+/// directory, which is `tmp` in the data directory, stays until the daemon restarts.
 const MEMORY_DIRECTORY: &str = "/dev/shm";
 /// The directories in which Homebrew and MacPorts install programs. They are not in the `PATH` of a service.
 const MACOS_DIRECTORIES: [&str; 3] = ["/opt/homebrew/bin", "/usr/local/bin", "/opt/local/bin"];

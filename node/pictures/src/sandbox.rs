@@ -4,6 +4,10 @@
 //! None of this needs privileges or namespaces, so it works in containers and in the systemd units. All restrictions
 //! are applied in the child process, so a unit that forbids one of these system calls kills the child and not the
 //! daemon.
+//!
+//! Landlock needs Linux 5.13, and the seccomp filter needs a 64-bit processor. There is no sandbox on Windows and
+//! macOS. A converter there has only a time limit, and ffmpeg is restricted to a fixed input format and no network
+//! protocols.
 
 use std::{env, io, path::Path, sync::LazyLock};
 

@@ -1,5 +1,7 @@
 //! Compaction: copies the live records of a sparse segment to the active segment, then deletes the old one once the
 //! copies are synced and indexed. A dedicated thread reads; the writer appends between other batches.
+//!
+//! No test checks that compaction stops dropping deletion records while a chunk is marked as damaged (`reclaim.rs`).
 
 use std::{
     sync::{Arc, Condvar, Mutex, PoisonError, mpsc::Receiver},

@@ -11,6 +11,9 @@
 //!
 //! The guarantee covers only chunk payloads in segment files. It excludes values (publications), quarantined copies,
 //! old blocks on copy-on-write file systems or flash, and the freed blocks of deleted segments.
+//!
+//! No command reports how many freed bytes are still waiting to be overwritten. Because erasure trusts the index, the
+//! scrub erases the local copy of a chunk if the index loses its entry while the daemon runs.
 
 use std::{
     io::{self, IoSlice},

@@ -2,6 +2,9 @@
 //!
 //! The scan recounts the contents and recomputes the checksum to detect lost writes. Each thread claims the next
 //! unscanned key range, so slow threads do less of the work.
+//!
+//! Checksums per key prefix could not narrow the scan to recent changes, because sled also moves old entries when it
+//! cleans its file.
 
 use std::{
     collections::BTreeMap,

@@ -3,6 +3,8 @@
 //! A new index is built in its own directory and replaces the old one once it is complete and synced. Records that only
 //! the old index can locate, because a segment or its headers are lost, are appended again if their bytes are intact.
 //! Otherwise their chunks are marked as damaged.
+//!
+//! A rebuild also rewrites the last segment, which holds up to 256 MiB, to make sure that its records are durable.
 
 use std::{
     collections::BTreeMap,

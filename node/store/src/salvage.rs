@@ -16,7 +16,7 @@ use super::disk::DiskFile;
 /// The unit in which the system reports a bad sector.
 const PAGE_BYTES: u64 = 4096;
 /// Maximum bad pages skipped per segment. More suggest a loose cable or a lost mount, where the data still exists and
-/// must not be written off.
+/// must not be written off. Startup therefore fails if a segment that it must read exceeds this limit.
 const MAX_BAD_PAGES: usize = 64;
 
 /// A file whose bad pages read as zeros.

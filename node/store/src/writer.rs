@@ -1,6 +1,8 @@
 //! The store's single writer. It commits operations in batches, in an order that makes acknowledgements durable:
 //!
 //! append → fdatasync the segment → apply to the index → flush it → fdatasync its file → acknowledge.
+//!
+//! These steps are not pipelined: the writer does not append a batch while the previous batch is being synced.
 
 use std::{
     collections::BTreeMap,

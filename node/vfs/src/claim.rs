@@ -2,6 +2,10 @@
 //!
 //! A version records its sole writer: a synced folder, restic or a drive on the publishing machine. Machines that know
 //! of the claim refuse changes from anyone else. If two machines write anyway, their versions become conflicting heads.
+//!
+//! Two drives that write without knowing of each other merge their changes later, whereas two synced folders leave two
+//! heads. Releases before format 3 ignore claims, and the release that introduced format 3 ignores them for `add
+//! --name`.
 
 use std::path::PathBuf;
 

@@ -3,6 +3,8 @@
 //! Each write has its chunks and a [`record`] on this machine's disk, and views overlay it on the newest version. The
 //! [`publish`] task turns the journal into a version, which claims the name for this machine. Until then, [`needs`]
 //! protects the write's chunks from garbage collection. [`devices`] attributes each write to the device that made it.
+//!
+//! A machine that is restored from a backup applies the backup's journal again, which can bring back a deleted file.
 
 mod devices;
 mod needs;

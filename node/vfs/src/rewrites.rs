@@ -3,7 +3,8 @@
 //!
 //! Only a person can tell ransomware from a batch of edited photos, so the changes are saved regardless. The rewritten
 //! [`files`] of each version are accumulated in a record that survives a restart. A version in which [`text`] files
-//! remain text is not counted.
+//! remain text is not counted. Each version is judged separately, because a sample of the whole 15-minute window would
+//! mix edited photos with a later `git pull` and report both.
 
 mod files;
 pub(crate) mod text;

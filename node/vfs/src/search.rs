@@ -2,7 +2,8 @@
 //!
 //! A search walks each tree through the [`index`], and reads only the directories that are not indexed yet. The index
 //! is keyed by CID, so a new version costs only its changed directories. The index is kept only in memory, so it can
-//! safely hold the file names of encrypted folders.
+//! safely hold the file names of encrypted folders. It also means that the first search of a tree after startup reads
+//! all its directories.
 
 pub(crate) mod index;
 pub(crate) mod walk;

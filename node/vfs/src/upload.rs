@@ -2,6 +2,9 @@
 //!
 //! An [`UploadStage`] chunks files as a synced folder does. Afterwards, [`place`] compares the result with the existing
 //! content and publishes it. Chunks that are never placed are freed after the grace period.
+//!
+//! The comparison uses CIDs, so it does not recognise a file that was added with a different `--chunker`. Simultaneous
+//! uploads of one file name to two machines stay separate. An encrypted file does not keep its original file name.
 
 mod place;
 

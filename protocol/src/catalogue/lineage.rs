@@ -25,7 +25,8 @@ const WRITER_SHIFT: u8 = 2;
 const SNAPSHOT: u8 = 16;
 
 /// Maximum size of an encoded lineage: the extension area minus the space for a wrapped key. This is enough for 42
-/// publishers with version numbers below 16,384.
+/// publishers with version numbers below 16,384. One `--replace` or `rm` can therefore supersede the heads of only
+/// about 40 other publishers.
 pub(super) const MAX_LINEAGE_BYTES: usize = MAX_EXTENSION_BYTES - 2 - WRAPPED_BYTES;
 
 /// The first 8 bytes of a publisher's public key.

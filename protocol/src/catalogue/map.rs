@@ -1,5 +1,8 @@
 //! The in-memory map of all retained publications. Its size is bounded, and its contents do not depend on the order in
 //! which publications arrive.
+//!
+//! Full catalogues may never converge, because nodes can evict different entries. If one node evicts an entry that its
+//! neighbour keeps, the neighbour holds that entry's chunks and counts them as under-replicated.
 
 use std::{cmp::Ordering, collections::BTreeMap};
 

@@ -22,6 +22,8 @@ pub struct SubjectCursor {
 /// The in-memory summary of one publication (48 bytes).
 #[derive(Clone, Copy, Debug)]
 pub(super) struct VersionRow {
+    /// The first 16 bytes of the entry's key, which identify the entry. Entries of different publishers are kept apart,
+    /// so a publisher that finds a collision harms only itself.
     key_prefix: [u8; 16],
     version: u64,
     floor: u64,

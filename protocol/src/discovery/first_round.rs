@@ -6,7 +6,8 @@ use super::Discovery;
 
 /// Once a peer is connected, the first round ends when no further peer has connected for this long, or for twice the
 /// time from startup to the latest connection if that is longer. This avoids waiting for dials of offline peers to time
-/// out. The value is a guess, far above the round-trip time of a slow link.
+/// out. The value is a guess, far above the round-trip time of a slow link. An add right after startup waits this long
+/// for an offline machine, and can miss a slow machine, in which case repair supplies the missing copies.
 pub(super) const QUIET_PERIOD: Duration = Duration::from_secs(3);
 
 impl<A: Clone + Eq> Discovery<A> {

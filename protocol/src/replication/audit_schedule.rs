@@ -1,4 +1,6 @@
 //! Schedules audits, in which this node checks that its neighbours in the keyspace hold the chunks assigned to them.
+//!
+//! The first audit after startup scans the node's whole key range.
 
 use std::{
     collections::BTreeMap,

@@ -1,4 +1,6 @@
 //! Evicts local copies of chunks once enough peers nearer to the chunk's key have proved that they hold it.
+//!
+//! Surplus copies are evicted in whole batches, so more space may be freed than is needed.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

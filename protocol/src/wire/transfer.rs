@@ -71,7 +71,8 @@ pub struct PeerHandshake {
     /// Whether the peer is full: set above 95 % of its capacity, cleared below 85 %.
     pub full: bool,
     /// Whether the peer's disk hangs or returns errors. While the peer cannot write, it also sets `full`, so that it is
-    /// sent no more chunks.
+    /// sent no more chunks. The handshake reports this because it can be built without reading the disk. Without the
+    /// flag, peers would see only refused chunks and would advise the user to delete files.
     pub failing: bool,
     /// Whether the peer is draining, that is, handing over its replicas before it leaves. Its chunks can be fetched but
     /// do not count as replicas.

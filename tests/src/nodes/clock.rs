@@ -2,6 +2,9 @@
 //!
 //! An idle node polls its state every few seconds, and those polls are most of the cost of a simulated hour. When the
 //! clock jumps, each overdue timer fires only once, as in a process that was not scheduled for a while.
+//!
+//! Never wait for a thread with a real sleep while the clock is paused. A backup job instead stops the clock from
+//! advancing while its threads work.
 
 use std::time::Duration;
 

@@ -2,6 +2,9 @@
 //!
 //! Honest daemons must keep serving correct bytes with bounded memory. A `get` that cannot succeed must report an error
 //! and leave nothing at its output path.
+//!
+//! No test asserts the 15 s timeout for opening a catalogue sync stream. Nor does any test assert that the shares are
+//! exactly one half, both for the connections from one address and for the bytes in flight from unknown peers.
 
 use std::{
     fs,

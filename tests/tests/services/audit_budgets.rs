@@ -1,6 +1,9 @@
 //! Tests the resource limits of the audit protocol: the CPU time, disk reads and sessions that peers can consume, and
 //! the auditor's own limits and timeouts. A scripted peer talks to the real service on the simulated network with a
 //! paused clock. Each limit is checked separately, from above and below.
+//!
+//! No test asserts that an auditor asks up to three other holders to confirm a proof, or that the audited node's own
+//! maintenance work is not charged to the auditor's budget.
 
 use std::{
     collections::BTreeMap,

@@ -1,4 +1,6 @@
 //! Tests that background work is throttled while a user is reading. Runs on the simulated network with a paused clock.
+//!
+//! The throttling of indexing and scans is not tested, because they take no time on a simulated clock.
 
 use std::{io::Cursor, time::Duration};
 

@@ -2,6 +2,10 @@
 //!
 //! Candidate chunk boundaries and metadata layouts (*forms*) are tried until the result matches the node's content
 //! stamp, which is a hash of the original content id.
+//!
+//! A lost node cannot be rebuilt if its file was patched in place at unusual boundaries, or if the file has a new mtime
+//! wrapped around a root with an older one. Snapshots made by release 0.3 record no forms, so a directory in them can
+//! be rebuilt only if all its files have the same form.
 
 use bytes::Bytes;
 use p2p_node_vfs::{LostLeaf, two_way::STATE_SHARD_BYTES};

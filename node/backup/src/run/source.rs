@@ -3,6 +3,10 @@
 //! `rustic_core` reads a file unless a parent snapshot has it with the same size and times. The walk makes the same
 //! comparison, so that it can prefetch the small changed files without touching any others. It skips a directory that
 //! is unchanged since the last intact snapshot.
+//!
+//! To detect such a directory, the walk compares its ctime and its `inode` field, which holds a hash of the directory's
+//! part of the attribute tree. A snapshot counts as intact only if it is complete, and its blobs are known to have been
+//! present since another program last changed the repository's packs or index files.
 
 use std::{
     collections::{HashMap, HashSet, VecDeque},

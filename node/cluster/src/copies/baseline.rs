@@ -5,6 +5,10 @@
 //! them to peers. Being in the catalogue is not enough, because `add --local` publishes chunks that no other machine
 //! has. Disks can still lose chunks, so this node compares chunk sets with its closest peers, as in an audit, and does
 //! not skip the chunks that they lack.
+//!
+//! The comparison can miss lost copies in a network of more than k + 4 machines, where k is the number of copies. A
+//! machine that stores nothing learns only of the losses that the holders have noticed. Repair finds the remaining
+//! losses.
 
 use std::{
     collections::{BTreeSet, HashMap},

@@ -182,7 +182,8 @@ impl ReferenceTable {
     }
 
     /// Rebuilds the table from the stored chunks, as if each had just arrived. Returns `false` if the index was lost in
-    /// the meantime, which leaves no table. Blocks.
+    /// the meantime, which leaves no table. Blocks. The new rows record no uploader, so their chunks are not charged to
+    /// any peer's quota.
     ///
     /// # Errors
     /// Fails if the index cannot be read or written.

@@ -3,6 +3,8 @@
 //! If a peer is full, unreachable or silent, the next closest peer takes its place. This module only places the initial
 //! copies: it neither republishes chunks nor remembers missing copies. Once a publication references a chunk, each of
 //! the k closest peers fetches it if it is missing (`copies/repair`).
+//!
+//! In a network of more than k + 12 machines, a small chunk that another machine has already added may be sent again.
 
 mod batch;
 mod chain;

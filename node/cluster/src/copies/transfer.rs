@@ -79,7 +79,8 @@ const DIRECT_PUT_BYTES: usize = 16 * 1024;
 /// Delay before retrying a session that failed to open, unless the peer reconnects.
 const REOPEN_AFTER: Duration = Duration::from_millis(500);
 /// Round-trip time at or above which a peer is considered to be outside the local network. A LAN stays below it, even
-/// if new connections briefly delay their first packets.
+/// if new connections briefly delay their first packets. Two machines at a remote site prefer to fetch from each other
+/// only if the link to the other machines has at least this round-trip time.
 pub(crate) const FAR_RTT: Duration = Duration::from_millis(10);
 
 /// Failure of a request to a peer.

@@ -3,6 +3,9 @@
 //! It also records which peers store chunks: a storing peer seen within the last hour still counts as one after a
 //! restart. The data is in the index tree `peers`; if it is lost, the node only needs a bootstrap address again. Only
 //! identified members are saved, and only while they are on the member list.
+//!
+//! After the daemon is killed, it does not know exactly when it last saw the peers that were still connected. It then
+//! underestimates how long a storing peer has been offline by up to `REST_INTERVAL` (six hours).
 
 use std::{
     collections::{BTreeMap, BTreeSet},

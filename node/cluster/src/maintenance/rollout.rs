@@ -5,6 +5,9 @@
 //! as soon as this node retains a publication with a prefix tree, whichever node made it. From then on a peer without
 //! the feature is *outdated*: `locate` treats it as draining, and `catalogue_sync` withholds publications that could
 //! make it delete chunks.
+//!
+//! In an open network, any publisher can therefore trigger the switch. Until one does, a machine waits up to 30 days
+//! for an absent storing peer, even if that peer is its own former identity.
 
 use std::{
     collections::BTreeSet,

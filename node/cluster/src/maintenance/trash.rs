@@ -4,6 +4,9 @@
 //! The period begins when this node first sees the trash marker, and the marker's own timestamp is ignored. Otherwise a
 //! wrong clock on the removing machine, or a long time offline, could make this node delete content before it learns
 //! that the content was restored.
+//!
+//! While a version's publisher is offline and has not left the network, the version keeps using space. `status` reports
+//! this for a removed name, but not for individual deleted files.
 
 use std::{collections::HashMap, time::Duration};
 

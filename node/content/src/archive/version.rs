@@ -1,5 +1,8 @@
 //! Downloads the missing chunks of one version to an archive machine. If another version of the same catalogue entry is
 //! already complete, only the difference between the two is checked.
+//!
+//! A version counts as complete once that difference is stored, which relies on its manifest being correct. If the disk
+//! loses a chunk later, only the scrub or the repair loop's scan notices it.
 
 use std::time::Duration;
 

@@ -13,7 +13,8 @@ use p2p_protocol::MAX_CHUNK_BYTES;
 use tokio::sync::{Mutex, Notify};
 
 /// Read-ahead memory shared by all readers. It is an eighth of the memory limit in the Kubernetes manifest, and larger
-/// than the largest window.
+/// than the largest window. Each open download uses about 2.5 MiB in addition. A stalled reader keeps its share, so
+/// many stalled readers can use up the budget and slow down the others.
 const BUDGET_BYTES: u64 = 64 << 20;
 /// Minimum size of a reader's window. It is large enough for small chunks to be requested in batches.
 const FLOOR_BYTES: u64 = 256 * 1024;

@@ -1,5 +1,8 @@
 //! Reuses data that is already in the destination of a `get`: whole entries, or the chunks of a file that is being
 //! replaced.
+//!
+//! A file that was written within 2 s of the end of the previous `get` is read again, because its times are too recent
+//! to prove that it is unchanged.
 
 use std::{
     collections::HashMap,

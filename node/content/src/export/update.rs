@@ -2,6 +2,9 @@
 //! deletes the entries that are not in the new version.
 //!
 //! A download can take hours, so each entry is compared with the record again just before it is replaced or deleted.
+//!
+//! A changed file is copied whole on the local disk, so that a rename can replace it. If a sharded directory has
+//! changed, all its shards are fetched.
 
 use std::{ffi::OsStr, io, path::Path, time::Duration};
 

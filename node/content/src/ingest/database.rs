@@ -5,6 +5,9 @@
 //! power cut could have left. Writers that never pause for that long are blocked with SQLite's own locks, as its backup
 //! command does (sqlite.org/lockingv3.html and walformat.html). The database file itself, which is the large one, is
 //! read in place if it has not been modified recently.
+//!
+//! An encrypted database is recognised only if it has a log file. A database that is added without its folder is read
+//! like any other file, with a warning if it has a log.
 
 use std::{
     fs::File,

@@ -1,7 +1,8 @@
 //! Runs a restore test, which reads a random sample of files from the other machines only, as if this machine were
 //! lost.
 //!
-//! The sample is drawn from the root downwards, so its cost does not grow with the number of files.
+//! The sample is drawn from the root downwards, so its cost does not grow with the number of files. Files in a
+//! directory with more than 200,000 entries are never sampled, because such a directory cannot be listed.
 
 use std::sync::Arc;
 

@@ -7,7 +7,7 @@ use bytes::{Buf as _, BufMut as _, Bytes};
 use super::RecordedEntry;
 
 /// Maximum size of a directory's entries: over a million files, or 6 TiB in chunks of 1 MiB. A larger directory is not
-/// recorded.
+/// recorded. Reading a directory can hold twice this amount in memory.
 pub(super) const MAX_DIRECTORY_BYTES: usize = 256 << 20;
 
 /// The hash of a path in a recorded folder.

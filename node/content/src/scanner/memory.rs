@@ -5,6 +5,9 @@
 //! disappears, or the directory is found under another path, the old patterns are *held*: they keep applying as an
 //! additional version of the directory's pattern file. A hold ends when the user confirms, or when a full scan shows
 //! that it excludes nothing.
+//!
+//! A pattern is remembered only after a scan has seen it. A directory that is copied and then deleted is not recognised
+//! as renamed.
 
 mod stashes;
 

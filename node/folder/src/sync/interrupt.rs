@@ -15,7 +15,8 @@ use tokio::{
 use super::{changes::ChangeInbox, worker::RoundRequest};
 
 /// How often a round rereads its pattern files. Watches report no events on a network share, or for the target of a
-/// symbolic link.
+/// symbolic link. Polling does not notice a new pattern file in a subdirectory, so without a watch such a file does not
+/// interrupt the round.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause between polls is at least this multiple of the time that one poll takes. This matters for a folder with
 /// thousands of pattern files.

@@ -57,7 +57,8 @@ pub(super) struct OneWayRounds {
     withheld: Option<WithheldEntries>,
     must_walk_again: bool,
     /// The renames that are not in any version yet. They let the saved version of an unreadable entry follow it to its
-    /// new path.
+    /// new path. Only renames that a watch has reported are known. After any other rename of its directory, an
+    /// unreadable file's saved version goes to the trash.
     renames: ReportedRenames,
     /// The Unix time at which the round that made the last version began, or else this worker's first round. It is
     /// compared with file times, so it comes from the system clock and not from the version's timestamp, which can be

@@ -11,7 +11,8 @@ use std::{
 use p2p_node_vfs::{is_side_effect, tree::TreePath};
 use tokio::time::Instant;
 
-/// The time window over which deletions are counted.
+/// The time window over which deletions are counted. The count is kept only in memory, so a restart begins a new
+/// window. Deletions that already await confirmation keep waiting.
 const WINDOW: Duration = Duration::from_secs(3600);
 /// Deletions count as unusual if they affect at least this many files and at least a fifth of the folder.
 pub(super) const MIN_UNUSUAL: u64 = 20;

@@ -2,6 +2,10 @@
 //!
 //! Otherwise the rename would look like a deletion and a new file: a half-written file would be saved at once, and a
 //! file that does not fit into the store would disappear from the current version.
+//!
+//! A rename is recognised only if the disk records birth times, and either Linux reported the rename or a round since
+//! startup saw the file waiting under its old name. If the file is moved over a saved file, that path keeps its own
+//! saved version until the change is saved.
 
 use std::{
     collections::HashMap,

@@ -3,6 +3,9 @@
 //! A file's size does not show whether it fits, because chunks are deduplicated and compressed. A failed write does not
 //! identify the file either, because chunks of many files are in flight together. The files of a failed round are
 //! therefore retried in halves. A file that fails on its own is refused until the file or the free space changes.
+//!
+//! Each attempt to save a file that does not fit sends its chunks until the stores are full. The file is sent once more
+//! after those chunks have been freed.
 
 use std::{
     collections::{HashMap, HashSet},

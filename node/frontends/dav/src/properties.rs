@@ -41,7 +41,7 @@ const SUPPORTED_LOCKS: &str = "\
     <D:lockentry><D:lockscope><D:exclusive/></D:lockscope><D:locktype><D:write/></D:locktype></D:lockentry>\
     <D:lockentry><D:lockscope><D:shared/></D:lockscope><D:locktype><D:write/></D:locktype></D:lockentry>";
 /// A listing is streamed in pieces, each sent once it reaches this size. The last entry can exceed the size by less
-/// than 160 KiB.
+/// than 160 KiB. All entries of the folder stay in memory until the client has read the whole listing.
 const PIECE_BYTES: usize = 64 << 10;
 
 /// A namespace and a local name.

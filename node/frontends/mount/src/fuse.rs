@@ -143,7 +143,8 @@ impl FuseContext {
                 DriveKind::Symlink => FileType::Symlink,
             },
             perm: (stored.mode & PERMISSION_BITS) as u16,
-            // For a directory, 1 tells `find` that its subdirectories are not counted.
+            // For a directory, 1 tells `find` that its subdirectories are not counted. Btrfs does the same. Counting
+            // them would read the root of every entry for each `stat`.
             nlink: u32::from(!status.is_deleted),
             uid: self.owner.0,
             gid: self.owner.1,

@@ -6,6 +6,11 @@
 //! sled's background thread is off. Once the file has been twice as large as its contents, that thread moves pages to
 //! shrink it, and each move causes the next: it rewrites an idle index of a million chunks at 200 KB/s.
 //! Without the thread, sled moves one page for each page that a write replaces.
+//!
+//! On a completely full disk, the index fails and is rebuilt. sled does not report the cause, so the store attributes
+//! any index error to a full disk if no space is free.
+//!
+//! Only measurements, and no test, show that sled does not write an idle index.
 
 mod cached_pages;
 

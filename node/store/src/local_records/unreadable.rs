@@ -1,4 +1,8 @@
 //! Tracks the records and state files that a node could not read.
+//!
+//! Damage in the log cannot be attributed to a key if the index is lost too. Some records are not read at startup, and
+//! are found to be unreadable only when they are used: the dates of entries, the baselines of adds and the base
+//! versions of folders.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,6 +1,7 @@
 //! Saves the files of writes that can no longer be applied to their name.
 //!
-//! They go into a new name, `NAME unsaved`, at the paths where the user last saw them.
+//! They go into a new name, `NAME unsaved`, at the paths where the user last saw them. This happens, for example, if
+//! the original name has a new encryption key, or if a folder has taken the file's place.
 
 use std::collections::{BTreeMap, HashSet};
 

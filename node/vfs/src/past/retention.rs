@@ -2,6 +2,12 @@
 //!
 //! Edits, drives and synced folders keep every version for a day, then daily and monthly snapshots. An add of a whole
 //! tree keeps a fixed number of versions. This module carries out the decisions of [`periods`](super::rules::periods).
+//!
+//! Older releases ignore the stored policy. A machine makes snapshots only of its own versions. The snapshots of a
+//! removed name are kept if the name is reused before it expires from the trash.
+//!
+//! A snapshot does not record which of two unrelated timelines with the same name it belongs to. If one machine has
+//! written both timelines, its snapshots appear in the history, the trash and the `du` output of both.
 
 use futures::TryStreamExt as _;
 use p2p_node_store::{RecordKind, RecordTable, StoreError, StoredFormats};

@@ -33,7 +33,8 @@ const CACHED_TREES: usize = 64;
 const MIN_CACHED_CHUNKS: u64 = 64;
 /// Trees with fewer chunks are not persisted: one walk after each start costs less than a write at each save.
 const MIN_SAVED_CHUNKS: u64 = 1024;
-/// A counts file is rewritten once it has more than this many records per chunk.
+/// A counts file is rewritten once it has more than this many records per chunk. Saved counts therefore take 78 to 156
+/// bytes per chunk on disk.
 const MAX_RECORDS_PER_CHUNK: u64 = 2;
 
 /// How often a tree uses each chunk.

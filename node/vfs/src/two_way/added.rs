@@ -1,7 +1,8 @@
 //! Records the dots (write ids) of the files that a folder had when it was added to a two-way name.
 //!
 //! The version made by that add also contains other writers' changes, which the folder's next add must not revert.
-//! Without this record, the next add has no base, as if the folder were added for the first time.
+//! Without this record, the next add has no base, as if the folder were added for the first time. The same happens to
+//! the next `add --name` after a key rotation, if the folder's old content has been freed.
 
 use std::{fs, io, path::PathBuf, sync::Arc};
 

@@ -2,6 +2,8 @@
 //!
 //! The file is anonymous, and disappears when the process exits. It contains the names of encrypted files, so it is
 //! encrypted with a key that exists only in memory. If it cannot be written, the entries stay in memory.
+//!
+//! A full scan of the folder uses every entry, so the whole state is in memory during the scan.
 
 use std::{
     collections::HashSet,

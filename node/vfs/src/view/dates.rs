@@ -2,7 +2,8 @@
 //!
 //! Sync clients treat a new date as a change, and an unchanged date as no change. An entry's date is that of the oldest
 //! version that has it unchanged. Because versions are pruned, this machine records the date when it first shows it.
-//! The record is deleted once the entry no longer exists.
+//! The record is deleted once the entry no longer exists. The records are not shared, so the dates can differ between
+//! machines.
 
 use std::{collections::HashMap, time::Duration};
 

@@ -1,6 +1,10 @@
 //! Expires the withdrawn versions that an archive retains.
 //!
 //! A periodic pass timestamps newly withdrawn versions and deletes the records of versions that are no longer retained.
+//!
+//! A version that a user drops deliberately is announced as such. If the announcement arrives more than one pass (an
+//! hour by default) after the drop, the archive treats the drop as routine pruning, and keeps only the first versions
+//! and the last version of each day.
 
 use std::time::Duration;
 

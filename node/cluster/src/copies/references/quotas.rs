@@ -30,6 +30,8 @@ use super::{MAX_EDITS, ReferenceTable, edit};
 /// reach it only when the disks are nearly full.
 const ESTABLISHED_QUARTERS: u64 = 3;
 /// Quota shared by all new peers, in quarters of the available space. In a new network, all running adds share it.
+/// There is no separate quota per address range. In an open network, an add by a new peer therefore exits with code 5
+/// if it needs over half of the other peers' free space, and those peers fetch the rest afterwards.
 const STRANGER_QUARTERS: u64 = 2;
 /// Maximum number of tracked uploaders (about 100 KiB). Beyond it, only established peers are added.
 const MAX_UPLOADERS: usize = 4096;

@@ -4,6 +4,9 @@
 //! exist. Deciding how to treat a chunk therefore requires only its row. Each further reference is *spilled* to a
 //! separate note. The notes sort by chunk and then by wanted copies, so a change reads only a few of them, however many
 //! there are. A reference count would be smaller, but its updates could not be repeated safely after a crash.
+//!
+//! Changing a spilled reference costs a few extra index reads. All versions of a name share one reference if they have
+//! prefix-tree manifests, whereas each unnamed add has its own reference and is indexed in full.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -3,6 +3,9 @@
 //! A draining node announces its state. Peers then exclude it from every replica set and fetch their newly assigned
 //! chunks at their own pace; nothing is pushed. This node only polls their progress. The drain persists until it is
 //! cancelled.
+//!
+//! A drain sends about 100 MB of queries per million chunks. After it ends, peers can report missing copies until their
+//! next audit.
 
 use std::{
     cmp::Reverse,

@@ -2,6 +2,9 @@
 //!
 //! Rows are read page by page, with the same rule and final check as in the repair loop. Only the deletions block other
 //! work.
+//!
+//! After startup, garbage collection is paused while publications are still being indexed, because a chunk that appears
+//! unreferenced may belong to one of them.
 
 use std::time::Duration;
 

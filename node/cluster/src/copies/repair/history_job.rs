@@ -1,5 +1,9 @@
 //! Updates the reference table to match the live versions of one catalogue entry (a
 //! [history](p2p_protocol::replication::history)).
+//!
+//! An update is normally incremental. The history is rebuilt from all its manifests if a manifest that the update needs
+//! is gone, after a crash during an update, when the node's key ranges grow, when a version other than the lowest is
+//! dropped, and whenever a check of the table indexes it again.
 
 use std::{sync::Arc, time::Duration};
 

@@ -3,6 +3,12 @@
 //! A pin's record is written first. The indexer then treats the pin as a publication that covers the whole keyspace, so
 //! its chunks are fetched and never deleted. After a crash between the two steps, the next start reads the records
 //! again.
+//!
+//! If the daemon is killed just after a pin ends, the next start indexes at most 4,096 manifests again. With a larger
+//! catalogue, the surplus copies that the pin fetched can then be deleted although they are still published.
+//!
+//! In a network of more than k + 12 machines, where k is the number of copies, each version of a pinned name is indexed
+//! in full.
 
 use std::collections::BTreeMap;
 
@@ -277,7 +283,9 @@ impl PinTracker {
         Ok(changes)
     }
 
-    /// Updates the pins that follow the name of `publication`, which has just become live or been dropped.
+    /// Updates the pins that follow the name of `publication`, which has just become live or been dropped. If a full
+    /// catalogue evicts a pinned name, the pin stays at the name's last version, and returns to the originally pinned
+    /// version after a restart.
     pub(super) fn on_publication(&mut self, publication: &Publication, catalogue: &Catalogue) -> Vec<PinChange> {
         let mut changes = Vec::new();
         self.pins.retain(|_, pin| !pin.target.follows(publication) || pin.refresh(catalogue, &mut changes));

@@ -1,4 +1,6 @@
 //! Tests of adds over slow simulated links: how often a chunk is uploaded, and the cost of a broken chain.
+//!
+//! These are the only tests which check that an add crosses a slow uplink only once. No test checks this on real links.
 
 use std::time::Duration;
 

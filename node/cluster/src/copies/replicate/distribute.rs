@@ -1,5 +1,9 @@
 //! Sends one chunk to its k closest peers in parallel, and substitutes the next closest peer for each that refuses,
 //! stays silent or is slow.
+//!
+//! Each silent peer delays an add by 2 to 3 s, as does a frozen machine that has not been detected yet. Substitutes are
+//! tried among the k + 12 closest peers, and beyond them only if one of those is full. If too few peers accept the
+//! chunk, the add exits with code 5.
 
 use std::{collections::BTreeSet, sync::atomic::Ordering, time::Duration};
 

@@ -5,6 +5,9 @@
 //! copies exist. If the job is dropped unfinished, nothing is published and the holders are told to release its chunks
 //! (`give_up.rs`). A long add renews its chunks (`renew.rs`), so that the earliest chunks do not expire before the add
 //! ends.
+//!
+//! Futures that exist once per chunk must be small, because a cancellable task reserves space for its future three
+//! times. The compiler option `-Zprint-type-sizes` shows their sizes.
 
 use std::{
     collections::{BTreeSet, HashSet, VecDeque},

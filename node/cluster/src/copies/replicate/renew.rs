@@ -12,6 +12,8 @@
 //!
 //! A peer that does not reply within another quarter of the grace period is ignored until it does, and its chunks are
 //! resent to the next closest peer in the background. Half of the grace period remains as a margin.
+//!
+//! An add that must renew unchanged chunks waits up to 20 s for a frozen machine, until the transfer times out.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,4 +1,6 @@
 //! Verifies the store on demand: re-reads every chunk and waits for damaged or missing chunks to be repaired.
+//!
+//! Verification uses a single thread.
 
 use std::{collections::HashSet, time::Duration};
 

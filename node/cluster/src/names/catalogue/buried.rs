@@ -4,7 +4,14 @@
 //! An entry has a single floor, so dropping a version drops all lower numbers too. Suppose that `docs` is removed,
 //! added anew and removed again, and that the first `docs` is then restored. Emptying the second from the trash would
 //! also drop the lower-numbered versions of the first, which are called *buried*. They are turned into snapshots, so
-//! that `docs@1` reads as before, and a buried head is published again with the next number.
+//! that `docs@1` reads as before, and a buried head is published again with the next number. These are monthly
+//! snapshots, which `--keep` does not count. If another machine is the sole writer of the buried versions, emptying the
+//! trash waits until they are dropped.
+//!
+//! The single floor also means that `--keep` drops nothing above a version of this machine that is in the trash, or
+//! above a head that the add does not continue. Such a version is finally dropped after 1,024 further versions, which
+//! undoes its removal if that is still waiting for another machine. While any machine runs a release without format 3,
+//! a name that was removed and added again keeps its trash.
 
 use std::collections::HashSet;
 

@@ -9,6 +9,15 @@
 //! this node republishes it ([`republish`]).
 //!
 //! A displaced publication is saved to disk before the catalogue changes, and stays there until it is republished.
+//!
+//! Recovery has the following limits. A snapshot keeps its version number even if that number was reused.
+//! `NAME@VERSION` is then refused with an error that lists both CIDs, and reading an encrypted version by its CID also
+//! needs its `#KEY`. A backup taken within about 2 s of `add --local` can bring that version back once, below the
+//! current version.
+//!
+//! An add on a restored machine is mistaken for an old version and dropped if all of these conditions hold: the machine
+//! first meets only outdated peers; it restarts before it meets another peer; the name was removed or has gained more
+//! than `--keep` versions since the backup; and either the clock was set back or the add changed nothing.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},

@@ -50,7 +50,9 @@ pub struct Confirmation {
 impl CatalogueSyncService {
     /// Pushes `publication`, which is already on the local disk, to the first `copies` of `candidates` (nearest first).
     /// Each candidate that fails is replaced by the next. A named publication is pushed to further members until a
-    /// write quorum has it. Takes at most 17 s. Cancel-safe: peers keep a publication that they accepted.
+    /// write quorum has it. Normally takes at most 17 s. Cancel-safe: peers keep a publication that they accepted. With
+    /// very many concurrent adds, confirmation can take longer, and some publications are pushed to more peers than
+    /// necessary.
     #[boxed]
     pub async fn confirm(&self, publication: &Publication, candidates: Vec<PeerId>, copies: u8) -> Confirmation {
         let deadline = Instant::now() + TOTAL_TIMEOUT;

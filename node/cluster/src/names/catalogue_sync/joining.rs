@@ -3,6 +3,9 @@
 //! Such a machine cannot tell a new name from an existing name that other machines encrypt, or sync with exclude
 //! patterns. The flag is saved on disk, so that after a restart the machine does not look like an established member
 //! whose peers are merely offline.
+//!
+//! Reads on a joining machine wait for its first catalogue sync. If that sync is interrupted, listing all names fails
+//! until another sync completes or the daemon restarts, but a single name is read from the versions received so far.
 
 use std::sync::Arc;
 

@@ -37,6 +37,8 @@ impl TreeReader {
         let names_owner = is_linked || status.kind == FileKind::File && status.mode & SET_ID_BITS != 0;
         Ok(EntryAttributes {
             owner: (HAS_MODES && (has_own_owner || names_owner)).then_some(status.owner),
+            // Hard links are identified by inode number, so adding a copy of a folder that has any creates a new
+            // version.
             hard_link: is_linked.then_some(status.id.inode),
             extended: handle.map(FileHandle::extended_attributes).transpose()?.unwrap_or_default(),
         })

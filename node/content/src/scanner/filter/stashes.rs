@@ -62,7 +62,8 @@ fn open_repository(above: &Dir, name: &str) -> io::Result<Option<Dir>> {
 type RepositoryVisitor<'a> = dyn FnMut(&Dir, &GitObjects, &[String]) -> io::Result<()> + 'a;
 
 /// Visits a repository and those of its submodules, each with the path of its work tree. A submodule's name is taken to
-/// be its path in the parent's work tree.
+/// be its path in the parent's work tree. The work tree of a repository that was created with `--separate-git-dir` is
+/// assumed to be the repository's parent directory.
 fn visit_repositories(directory: &Dir, work_tree: &[String], visit: &mut RepositoryVisitor<'_>) -> io::Result<()> {
     let Some(objects) = GitObjects::of(directory)? else { return visit_modules(directory, work_tree, visit) };
     visit(directory, &objects, work_tree)?;

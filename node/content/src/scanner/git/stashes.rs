@@ -2,6 +2,9 @@
 //!
 //! git first commits the index, then the untracked files, and then the work tree. That last commit has `HEAD` and the
 //! other two as its parents (git-stash(1)). The commits are recognised by their messages, which git does not translate.
+//!
+//! A stash is missed if it is packed and then dropped before any scan. After startup, a folder with exclude patterns
+//! reads the beginning of each loose or unreachable object once.
 
 use std::{
     collections::{BTreeMap, HashSet},

@@ -1,4 +1,6 @@
 //! Produces the findings about archives that have fallen behind or are full.
+//!
+//! Machines in an open network exchange no status reports, so an archive there appears only in its own `status`.
 
 use super::{Act, Facts, Finding, FindingKind, Patience, Remedy, obstacles::make_space};
 use crate::{

@@ -1,5 +1,8 @@
 //! Opens a two-way folder for a sync round, and detects whether it was copied, restored or replaced since the last
 //! round.
+//!
+//! After startup, a machine reads the two-way state and scans the folder before it sends anything. The first version
+//! that it then publishes is indexed in full.
 
 use std::{
     io::ErrorKind,

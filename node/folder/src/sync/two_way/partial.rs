@@ -3,6 +3,8 @@
 //! A file is downloaded into a *partial* file in the private directory. The partial is named after the file's location
 //! and not its content, so the next attempt finds it even if it downloads a newer version. Data in a partial is reused
 //! only after its hash has been checked.
+//!
+//! A file that another machine has both renamed and edited is downloaded in full.
 
 use std::{collections::HashSet, fs::File, io};
 

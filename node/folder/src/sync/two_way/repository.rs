@@ -1,7 +1,15 @@
 //! Computes the digest of a git repository, which decides what counts as a change to it (gitrepository-layout(5),
 //! gitformat-index(5)).
 //!
-//! The digest consists of a marker followed by the hashes of four parts of the repository.
+//! The digest consists of a marker followed by the hashes of four parts of the repository. It covers more than the
+//! repository's content id, namely the staged changes and the sizes of objects. Content ids must be equal in every
+//! release, whereas the digest never leaves this machine and can be extended.
+//!
+//! The git settings of a received repository are adapted to the local file system before it is hashed, so that the
+//! adapted settings are not sent back as a change.
+//!
+//! Computing the digest does not read git's objects. They are hashed only when a new version of the repository arrives,
+//! so a damaged object is detected only then.
 
 use std::{
     collections::BTreeMap,

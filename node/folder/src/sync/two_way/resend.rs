@@ -1,5 +1,9 @@
 //! Resends files from a two-way folder that the store has lost, so that data can be recovered from any machine that
 //! still has it.
+//!
+//! Resending has to recreate exactly the same chunks. This fails for a file's lost root chunk if the time or mode on
+//! disk differs from the stored value, and the name must then be removed and added again. If the two-way state is lost
+//! and is no longer in memory, the user must run `sync --confirm`.
 
 use std::collections::HashSet;
 

@@ -1,4 +1,6 @@
 //! `diff`: lists the files in which two versions differ.
+//!
+//! The whole result is held in memory. Versions that are encrypted with different keys differ in every file.
 
 use futures::FutureExt as _;
 use p2p_node_daemon::{

@@ -1,5 +1,8 @@
 //! `add` and `get` for a client that runs as another user. The client accesses its files itself and exchanges chunks
 //! with the node, so the node never opens a path on its behalf.
+//!
+//! The node trusts the client to send the complete DAG. Convergent encryption is unavailable, because the node does not
+//! share its secret with another user, and a `get` of encrypted content cannot resume.
 
 use std::io;
 

@@ -30,6 +30,8 @@ const SCRATCH: &str = "tmp";
 
 // These semaphores are always acquired in the order of their declaration, and are never closed.
 static FILE_BYTES: Semaphore = Semaphore::const_new(MAX_FILE_BYTES as usize);
+/// Limits the thumbnails that are generated concurrently for waiting users, and therefore the libheif and ffmpeg
+/// processes, to at most four. One more can run in the background.
 static DECODERS: LazyLock<Semaphore> =
     LazyLock::new(|| Semaphore::new(thread::available_parallelism().map_or(1, NonZero::get).min(4)));
 static DECODED_BYTES: Semaphore = Semaphore::const_new(MAX_DECODED_BYTES as usize);

@@ -1,5 +1,9 @@
 //! `/api/v1/uploads`: resumable uploads. Each file is sent in parts, and can be resumed at any byte offset. A batch of
 //! finished uploads is then committed as one version.
+//!
+//! The page recognises the file of an interrupted upload by its path, size and date, and by a 48 KiB sample of its
+//! content. Finished uploads are compared with stored files by CID, so a file that was stored with another chunker
+//! counts as different content.
 
 use std::{
     collections::HashMap,
