@@ -56,15 +56,15 @@ struct BackupCheck<'a> {
 }
 
 /// Runs a restore test: checks the repository's structure, and restores a random sample of files.
-pub(crate) fn drill(job: &BackupJob) -> Result<CheckOutcome> {
-    check(job, |check| check.drill())
+pub(crate) fn test_restore(job: &BackupJob) -> Result<CheckOutcome> {
+    check(job, |check| check.test_restore())
 }
 
 /// Reads every file of the repository, then runs a restore test. Only this full check can clear recorded damage.
 pub(crate) fn verify(job: &BackupJob) -> Result<CheckOutcome> {
     check(job, |check| {
         check.read_packs()?;
-        check.drill()?;
+        check.test_restore()?;
         job.note(|ledger| {
             ledger.damage = None;
             ledger.suspects.clear();
@@ -154,7 +154,7 @@ impl<'a> BackupCheck<'a> {
         })
     }
 
-    fn drill(&mut self) -> Result<()> {
+    fn test_restore(&mut self) -> Result<()> {
         for id in self.session.list(FileType::Key)?.into_keys() {
             self.session.connection.fetch_whole(RepositoryPart::Keys.file(id))?;
         }

@@ -39,7 +39,7 @@ pub(super) async fn run(
     output: &mut Printer,
 ) -> Result<(), CliFailure> {
     if args.drill {
-        return drill(client, global, output).await;
+        return test_restore(client, global, output).await;
     }
     let meter = ProgressMeter::new("verify", args.reference.as_deref().unwrap_or("this machine"), global);
     let answer = match args.reference.clone() {
@@ -65,7 +65,7 @@ pub(super) async fn run(
     Err(CliFailure::Reported(failure.kind))
 }
 
-async fn drill(client: &ApiClient, global: &GlobalOptions, output: &mut Printer) -> Result<(), CliFailure> {
+async fn test_restore(client: &ApiClient, global: &GlobalOptions, output: &mut Printer) -> Result<(), CliFailure> {
     let answer = client.call(&RestoreTestRequest {}).await?;
     let meter = ProgressMeter::new("test", "the other machines", global);
     let report = single_result(answer, |now| meter.show(now)).await;

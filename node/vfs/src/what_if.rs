@@ -211,7 +211,7 @@ impl Fs {
     /// # Errors
     /// Fails if the store fails.
     #[boxed]
-    pub async fn drill(
+    pub async fn test_restore(
         &self,
         suspects: Vec<String>,
         min_replicas: u8,

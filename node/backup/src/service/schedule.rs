@@ -145,7 +145,7 @@ impl OwnBackup {
         }
         // A damaged backup needs a full check, which alone finds everything that a repair must replace and confirms
         // that the repair succeeded.
-        if let Err(why) = self.job(if damage.is_some() { check::verify } else { check::drill }).await {
+        if let Err(why) = self.job(if damage.is_some() { check::verify } else { check::test_restore }).await {
             tracing::warn!("the check of the backup {} failed: {why}", self.name);
         }
     }

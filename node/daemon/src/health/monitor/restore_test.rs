@@ -45,7 +45,7 @@ impl LocalNode {
         progress: &Sender<JobProgress>,
     ) -> Result<RestoreTestReport> {
         let began = Instant::now();
-        let found = self.fs().drill(suspects, min_replicas, progress).await?;
+        let found = self.fs().test_restore(suspects, min_replicas, progress).await?;
         let seconds = began.elapsed().as_secs_f64();
         let mut away = self.status().facts(None).status.machines;
         away.retain(|machine| machine.state == MachineState::Away && !found.failed.is_empty());

@@ -61,7 +61,7 @@ pub(super) fn findings(facts: &Facts, voice: Voice) -> Vec<Finding> {
     list.writes();
     list.notices();
     list.overruled_versions();
-    list.drill();
+    list.test_restore();
     list.found
 }
 
@@ -464,7 +464,7 @@ impl FaultList<'_> {
         }
     }
 
-    fn drill(&mut self) {
+    fn test_restore(&mut self) {
         let Some(example) = self.status.drill.as_ref().and_then(|drill| drill.failed.first()) else { return };
         let summary = format!("The restore test failed: some files cannot be rebuilt without {}", self.machine);
         let mut acts = self.facts.obstacles();
