@@ -1,11 +1,13 @@
-//! The global allocator: mimalloc, wrapped so that large zeroed tables use memory only for the pages that are written.
+//! The global allocator: mimalloc, with two exceptions that lower the memory of an idle daemon.
 //!
-//! mimalloc zeroes such a table by writing all of it, which makes it resident. For example, sled's page table is 6 MiB,
-//! of which only a few pages are used.
+//! - Large zeroed tables use memory only for the pages that are written. mimalloc zeroes such a table by writing all of
+//!   it, which makes it resident. For example, sled's page table is 6 MiB, of which only a few pages are used.
+//! - With glibc, medium-sized blocks come from `malloc`. mimalloc keeps them in pages of 128 KiB, each of which stays
+//!   resident for a single live block, whereas `malloc_trim` releases every free 4 KiB.
 
 #![allow(unsafe_code)]
 
-use std::alloc::{GlobalAlloc, Layout};
+use std::alloc::{GlobalAlloc, Layout, System};
 
 use mimalloc::MiMalloc;
 
@@ -17,15 +19,25 @@ unsafe extern "C" {}
 
 const MIN_TABLE_BYTES: usize = 2 << 20;
 
-pub struct SparseTableAllocator;
+/// Returns whether a block of this size belongs to the system's allocator. These are the sizes of mimalloc's medium
+/// pages as `build.rs` configures them, and include the index's blocks.
+fn is_system_block(bytes: usize) -> bool {
+    cfg!(all(small_allocator_pages, target_env = "gnu")) && (2049..=16 << 10).contains(&bytes)
+}
 
-// SAFETY: every block comes from mimalloc, and a released page still reads as zeros.
-unsafe impl GlobalAlloc for SparseTableAllocator {
+pub struct DaemonAllocator;
+
+// SAFETY: a block's size decides which allocator it belongs to, and callers pass the same size to every call on that
+// block. A released page still reads as zeros.
+unsafe impl GlobalAlloc for DaemonAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        unsafe { MiMalloc.alloc(layout) }
+        unsafe { if is_system_block(layout.size()) { System.alloc(layout) } else { MiMalloc.alloc(layout) } }
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        if is_system_block(layout.size()) {
+            return unsafe { System.alloc_zeroed(layout) };
+        }
         let block = unsafe { MiMalloc.alloc_zeroed(layout) };
         // Skip byte buffers (alignment 1), which are about to be filled anyway.
         if layout.size() >= MIN_TABLE_BYTES && layout.align() > 1 && !block.is_null() {
@@ -35,11 +47,26 @@ unsafe impl GlobalAlloc for SparseTableAllocator {
     }
 
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        unsafe { MiMalloc.realloc(block, layout, size) }
+        match (is_system_block(layout.size()), is_system_block(size)) {
+            (true, true) => unsafe { System.realloc(block, layout, size) },
+            (false, false) => unsafe { MiMalloc.realloc(block, layout, size) },
+            _ => unsafe {
+                let moved = self.alloc(Layout::from_size_align_unchecked(size, layout.align()));
+                if !moved.is_null() {
+                    moved.copy_from_nonoverlapping(block, size.min(layout.size()));
+                    self.dealloc(block, layout);
+                }
+                moved
+            },
+        }
     }
 
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
-        unsafe { MiMalloc.dealloc(block, layout) }
+        if is_system_block(layout.size()) {
+            unsafe { System.dealloc(block, layout) }
+        } else {
+            unsafe { MiMalloc.dealloc(block, layout) }
+        }
     }
 }
 
@@ -58,6 +85,19 @@ fn release_zeros(_: &mut [u8]) {}
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_block_keeps_its_bytes_when_it_moves_between_the_allocators() {
+        let bytes = |length: usize| (0..length).map(|index| (index % 251) as u8);
+        let mut block = Vec::new();
+        for length in [100, 2048, 2049, 9000, 16_384, 16_385, 100_000, 16_384, 3000, 2048] {
+            block.truncate(length);
+            block.shrink_to(length);
+            block.reserve_exact(length - block.len());
+            block.extend(bytes(length).skip(block.len()));
+            assert!(block.iter().copied().eq(bytes(length)), "{length} bytes");
+        }
+    }
 
     #[test]
     fn released_zeros_stay_zeros_and_their_neighbours_stay_whole() {

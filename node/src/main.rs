@@ -7,7 +7,7 @@ use std::{ffi::c_long, process::ExitCode};
 // With large short-lived buffers, the allocator matters as much as the cipher. The `no_thp` feature is on, because huge
 // pages cost an idle daemon 50 MiB and gained no speed.
 #[global_allocator]
-static ALLOCATOR: allocator::SparseTableAllocator = allocator::SparseTableAllocator;
+static ALLOCATOR: allocator::DaemonAllocator = allocator::DaemonAllocator;
 
 /// Index of `mi_option_purge_delay`: how long freed pages are kept, in milliseconds.
 const PURGE_DELAY: i32 = 15;

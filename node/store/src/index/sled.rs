@@ -44,6 +44,8 @@ const MAX_UNFLUSHED: usize = 128;
 
 /// Number of keys read in one step of a trim, which then takes a few milliseconds.
 const TRIM_STEP_KEYS: usize = 64;
+/// Garbage collections per poll. Each frees up to eight batches of objects.
+const EPOCH_FLUSHES: usize = 16;
 
 /// How long to wait for a just-closed instance to release its file lock.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -228,6 +230,11 @@ impl Index for SledIndex {
     }
 
     fn poll_trim(&self) -> bool {
+        // sled frees evicted pages and used write buffers through crossbeam's epochs, which advance only while some
+        // thread is working. An idle index would keep several MiB of this garbage.
+        for _ in 0..EPOCH_FLUSHES {
+            crossbeam_epoch::pin().flush();
+        }
         self.cached().poll()
     }
 
