@@ -331,7 +331,8 @@ mod tests {
         for (sequence, dates) in [(1, Some(dates.clone())), (2, None)] {
             let peer_report =
                 Arc::new(PeerReport { sequence, dates, folders: folders.clone(), ..PeerReport::default() });
-            assert!(board.merge("nas", &PeerReportDigest::new(), [(laptop.clone(), peer_report)].into(), DAY));
+            board.merge("nas", &PeerReportDigest::new(), [(laptop.clone(), peer_report)].into(), DAY);
+            assert_eq!(board.peer_report(&laptop).expect("it is accepted").sequence, sequence);
         }
         let mut member_list = MemberList::new(true);
         board.follow(&mut member_list, 1000 * DAY);
