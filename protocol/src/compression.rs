@@ -49,7 +49,8 @@ pub fn may_compress(bytes: &[u8]) -> bool {
         // Sample the middle of each part, because a photo starts with text and padding that compress well.
         sample.extend_from_slice(&part[part.len() / 2..][..SAMPLE_PIECE_BYTES]);
     }
-    compress(&sample).is_some()
+    // ASCII uses seven bits of each byte, so entropy coding alone saves enough.
+    sample.is_ascii() || compress(&sample).is_some()
 }
 
 /// Compresses a chunk into a zstd frame, or returns `None` if that saves too little. For inputs above [`QUICK_BYTES`],
@@ -116,6 +117,15 @@ mod tests {
             assert_eq!(compress(&bytes), None);
             assert_eq!(may_compress(&bytes), length <= QUICK_BYTES);
         }
+    }
+
+    #[test]
+    fn even_random_ascii_is_worth_compressing() {
+        let mut bytes = vec![0; 4 * QUICK_BYTES];
+        blake3::Hasher::new().finalize_xof().fill(&mut bytes);
+        bytes.iter_mut().for_each(|byte| *byte &= 0x7f);
+        assert!(compress(&bytes[..SAMPLE_PIECES * SAMPLE_PIECE_BYTES]).is_some());
+        assert!(compress(&bytes).is_some());
     }
 
     #[test]
