@@ -7,6 +7,11 @@ use std::{
 
 /// Minimum time between two releases on one thread, so that a busy daemon does not keep paying for page faults.
 const INTERVAL: Duration = Duration::from_secs(2);
+/// Replaces [`INTERVAL`] for a thread that is only woken by timers. It has little to release, and each release repeats
+/// a system call for every gap in the system's heap.
+const IDLE_INTERVAL: Duration = Duration::from_secs(30);
+/// A thread counts as busy if it has run out of work this many times since its last release.
+const BUSY_PAUSES: u32 = 200;
 
 /// Limits glibc's allocator to one arena. Call this before other threads start.
 ///
@@ -25,8 +30,12 @@ pub(super) fn use_one_system_heap() {
 /// mimalloc only collects a thread's pages while that thread allocates.
 pub(super) fn release_free_pages() {
     thread_local!(static LAST: Cell<Instant> = Cell::new(Instant::now()));
-    if LAST.get().elapsed() >= INTERVAL {
+    thread_local!(static PAUSES: Cell<u32> = const { Cell::new(0) });
+    PAUSES.set(PAUSES.get().saturating_add(1));
+    let interval = if PAUSES.get() >= BUSY_PAUSES { INTERVAL } else { IDLE_INTERVAL };
+    if LAST.get().elapsed() >= interval {
         LAST.set(Instant::now());
+        PAUSES.set(0);
         release_free_pages_now();
     }
 }
