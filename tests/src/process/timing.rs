@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{Cluster, Daemon, Program, ScratchDir, TIMEOUT, link::WanLink, text, tree, wait::check, wait_until};
+use super::{Cluster, Daemon, Program, ScratchDir, TIMEOUT, link::WanLink, text, tree, utf8, wait::check, wait_until};
 
 /// Returns the median of `times`.
 ///
@@ -84,7 +84,7 @@ pub fn time_over_link(program: Program, listen: &str, bytes: u64, address: impl 
     let work = ScratchDir::new("far");
     let files = ["read", "added", "small"].map(|name| work.join(name));
     (1..).zip(&files).for_each(|(seed, file)| tree::write_random(file, seed, if seed == 3 { 1000 } else { bytes }));
-    let root = text(&holder.add(&files[0])["cid"]);
+    let root = text(&holder.json(["add", "--local", utf8(&files[0])])["cid"]);
     let timed = |work: &dyn Fn()| {
         let started = Instant::now();
         work();
