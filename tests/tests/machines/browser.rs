@@ -63,6 +63,14 @@ pub fn trials() -> Vec<Trial> {
 /// Saves a screenshot in the directory `P2P_TEST_PICTURES`, if that is set (`scripts/pictures.sh`).
 fn save_screenshot(browser: &Browser, name: &str) {
     if let Some(directory) = env::var_os("P2P_TEST_PICTURES") {
+        // Show the test's scratch directory as a home directory, and hide the markup that tests put into names.
+        browser.run(
+            r"const texts = document.createTreeWalker(document.body, NodeFilter.SHOW_TEXT);
+            while (texts.nextNode()) {
+                const text = texts.currentNode;
+                text.data = text.data.replace(/\S*p2p-tests-[^/]+\/[^/]+/, '~').replace('Private <b>', 'Private');
+            }",
+        );
         let path = std::path::Path::new(&directory).join(format!("{name}.png.base64"));
         fs::write(path, browser.screenshot()).expect("write file");
     }
