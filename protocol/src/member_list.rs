@@ -225,8 +225,8 @@ impl MemberList {
         notes.filter(|note| note.departure.ends_storing()).map(|note| note.machine).collect()
     }
 
-    /// Returns whether the holder of the recovery code has locked a machine out, or has declared it forgotten and it is
-    /// not connected.
+    /// Returns whether `peer` is locked out, or is both declared forgotten and currently disconnected. Only the holder
+    /// of the recovery code can lock a machine out or declare it forgotten.
     pub fn is_given_up(&self, peer: &PeerId) -> bool {
         self.excluded.contains(peer) || self.departure(peer) == Some(Departure::Forgotten) && !self.is_connected(peer)
     }

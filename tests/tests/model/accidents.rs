@@ -109,8 +109,8 @@ pub async fn forget_and_restore(world: &mut World, step: &Step) -> Verdict {
     Ok(())
 }
 
-/// Writes a backup outside the network. Another machine then uses the backup to repair the name, and to restore it
-/// after its removal.
+/// Writes a backup outside the network. Another machine then restores from the backup twice: first to repair the stored
+/// folder after its root chunk is deleted, and then to recreate the folder after it is removed.
 pub async fn restore_from_outside(world: &mut World, step: &Step) -> Verdict {
     let Some(files) = undisturbed(world, step).await else { return Ok(()) };
     let disk = world.machines.home(step.machine, &format!("usb-{}", world.record.next_number()));

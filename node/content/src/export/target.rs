@@ -70,7 +70,8 @@ impl TargetSpec {
     }
 }
 
-/// A target whose partial is open and locked. Exactly one of `file` and `tree` is set, or neither for a link.
+/// The destination of a `get`, with its partial download (the temporary file or directory being written) open and
+/// locked. `file` is set for a file and `tree` for a directory. Neither is set for a symbolic link.
 #[derive(Debug)]
 pub(super) struct ExportTarget {
     /// The directory that holds the partial and any replaced files.

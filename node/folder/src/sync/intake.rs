@@ -11,8 +11,8 @@ use std::{
 
 use super::{renames::RenameTracker, space::SpaceSearch};
 
-/// Files of at least this size count as large, and a round for small files transfers less than this in total. It
-/// amounts to a few seconds on a slow link.
+/// Files of at least this size count as large, and a round for small files transfers less than this in total.
+/// Transferring this many bytes takes a few seconds on a slow link.
 pub(super) const SMALL_BYTES: u64 = 4 << 20;
 pub(super) const SMALL_FILES: usize = 256;
 

@@ -129,7 +129,9 @@ fn foreign_syntax(sign: &str, pattern: &str) -> Option<String> {
     None
 }
 
-/// Returns whether a pattern starts with a file system path that is not recognised as the pattern file's own directory.
+/// Returns whether a pattern starts with a file system path that will not match as its author intended. Such a path is
+/// `../` or an absolute path other than `place`, the directory that contains the pattern file. If the pattern has a
+/// `sign` (it is negated), a leading `./` or the path of `place` counts too.
 fn is_outside(sign: &str, pattern: &str, place: &Path) -> bool {
     let pattern = pattern.replace('\\', "/");
     if below_place(&pattern, place).is_some() {

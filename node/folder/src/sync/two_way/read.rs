@@ -66,8 +66,9 @@ pub(super) struct EntryToRead {
     pub(super) name: String,
     /// For a repository, the git objects that are already stored.
     pub(super) objects: StoredObjects,
-    /// Whether to look for database logs next to the file. Skipping that is safe: a log that the scan missed raises its
-    /// own event, and the logs of a real database are always looked for.
+    /// Whether to look for database logs next to the file. Skipping the lookup is safe for two reasons. A log that the
+    /// scan missed raises its own file system event. And if the file turns out to be a database, `capture_database`
+    /// looks for its logs regardless of this flag.
     may_have_companions: bool,
 }
 
