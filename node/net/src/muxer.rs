@@ -4,6 +4,11 @@
 //! connection task reads: frame bodies are read into pooled buffers ([`buffers`](p2p_node_util::buffers)) and handed to
 //! streams without copying.
 //!
+//! libp2p's own implementation clears and copies each frame. With it, `cargo benchmark transfer -s 256` on two cores
+//! took 1.63 times as long for a `get` over loopback, and 1.13 times as long for an `add` (medians of 5 runs). On the
+//! 100 Mbit/s and 1 Gbit/s links of the `wan` scenario, the two are within 4 % of each other. Upstream's security fixes
+//! do not reach this code, so it has its own fuzz target.
+//!
 //! - [`frame`]: the 12-byte frame header.
 //! - [`shared`]: the socket and write queue that all streams share.
 //! - [`stream`]: streams and flow control.
