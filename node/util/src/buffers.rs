@@ -2,7 +2,7 @@
 //!
 //! A chunk read from disk or from a peer needs a buffer for a few milliseconds. Allocating it costs more than using it:
 //! the kernel zeroes new pages, and they are zeroed again before the read. Returned buffers are therefore pooled and
-//! reused without clearing. [`trim`] frees buffers unused for a second, so an idle node holds none.
+//! reused without clearing. [`trim`] frees unused buffers within seconds, so an idle node holds none.
 
 use std::{
     ops::{Deref, DerefMut},
@@ -70,7 +70,7 @@ fn pool() -> MutexGuard<'static, BufferPool> {
     POOL.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Frees the buffers unused since the last call. Call about once a second.
+/// Frees the buffers unused since the last call. Call this every one to four seconds.
 pub fn trim() {
     // The buffers are freed after the lock is released.
     let evicted = pool().trim();
