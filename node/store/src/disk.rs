@@ -76,6 +76,11 @@ pub(super) trait DiskFile: fmt::Debug + Send + Sync {
     }
     /// Writes all `slices` at `offset`. No slice may be empty or longer than [`WRITE_BYTES`].
     fn write_at(&self, slices: &mut [IoSlice<'_>], offset: u64) -> io::Result<()>;
+    /// Returns whether the file system rejects writes to this file, without accessing the disk. After an error, ext4
+    /// does so although it is still mounted read-write (since Linux 6.15).
+    fn rejects_writes(&self) -> bool {
+        false
+    }
     /// Truncates the file or extends it with zeros.
     fn set_length(&self, length: u64) -> io::Result<()>;
     /// Makes the data and length durable. After a failure the state of the unsynced writes is unknown, even if a later
@@ -219,6 +224,12 @@ impl DiskFile for File {
             }
         }
         Ok(())
+    }
+
+    /// An empty write can report an error but has no other effect (write(2)). Windows may update the file's times.
+    #[cfg(target_os = "linux")]
+    fn rejects_writes(&self) -> bool {
+        std::os::unix::fs::FileExt::write_at(self, &[], 0).is_err()
     }
 
     fn set_length(&self, length: u64) -> io::Result<()> {

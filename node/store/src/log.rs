@@ -154,6 +154,11 @@ impl SegmentLog {
         None
     }
 
+    /// Returns whether the file system rejects writes to the active segment. Does not access the disk.
+    pub(super) fn rejects_writes(&self) -> bool {
+        self.active.file.rejects_writes()
+    }
+
     /// Returns whether a segment older than `number` exists.
     pub(super) fn has_older(&self, number: u32) -> bool {
         self.sealed.keys().next().is_some_and(|first| *first < number)

@@ -214,6 +214,7 @@ impl StoreWriter {
             // Skip the probe write, which would succeed and so clear the fault.
             return self.log_health();
         }
+        let suspect = suspect || self.log.segments().is_some_and(|log| log.rejects_writes());
         let fault = backend.storage.check_health(&self.shared.health, suspect);
         backend.had_fault |= fault.is_some();
         let due = backend.retry_at.is_none_or(|again| Instant::now() >= again);

@@ -36,6 +36,8 @@ pub(super) enum Survives {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum DiskBreakage {
     ReadOnly,
+    /// Read-only after an error, while the mount's flags still allow writes.
+    Aborted,
     Media,
     Full,
 }
@@ -43,7 +45,7 @@ pub(super) enum DiskBreakage {
 impl DiskBreakage {
     pub(super) fn error(self) -> io::Error {
         match self {
-            Self::ReadOnly => io::ErrorKind::ReadOnlyFilesystem.into(),
+            Self::ReadOnly | Self::Aborted => io::ErrorKind::ReadOnlyFilesystem.into(),
             Self::Media => media_error(),
             Self::Full => io::ErrorKind::StorageFull.into(),
         }
@@ -501,6 +503,10 @@ impl DiskFile for InodeHandle {
         let found = state.file(self.node).cached.get(start..start + bytes.len());
         bytes.copy_from_slice(found.ok_or(io::ErrorKind::UnexpectedEof)?);
         Ok(())
+    }
+
+    fn rejects_writes(&self) -> bool {
+        self.disk.state().broken == Some(DiskBreakage::Aborted)
     }
 
     fn write_at(&self, slices: &mut [IoSlice<'_>], offset: u64) -> io::Result<()> {

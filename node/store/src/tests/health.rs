@@ -86,6 +86,18 @@ fn unwritable_disk_serves_reads_and_accepts_writes_after_recovery() {
 }
 
 #[test]
+fn idle_disk_that_turns_read_only_is_found_without_a_request() {
+    for breakage in [DiskBreakage::ReadOnly, DiskBreakage::Aborted] {
+        run(async {
+            let (directory, disk) = (directory(), TestDisk::new());
+            let store = open_on(&disk, directory.path(), None);
+            disk.state().broken = Some(breakage);
+            until("the disk is reported", || store.disk().state == DiskState::ReadOnly).await;
+        });
+    }
+}
+
+#[test]
 fn idle_disk_that_fails_is_found_by_a_requested_probe() {
     run(async {
         let (directory, disk) = (directory(), TestDisk::new());
