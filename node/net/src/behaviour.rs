@@ -150,7 +150,7 @@ fn gossip(network: &str) -> Result<gossipsub::Behaviour, NetError> {
         .heartbeat_initial_delay(Duration::from_millis(200))
         // Messages are forwarded at once. The heartbeat only repairs the mesh and announces messages that a peer may
         // have missed, and the default of one second would cause a third of an idle daemon's wake-ups.
-        .heartbeat_interval(Duration::from_secs(4))
+        .heartbeat_interval(Duration::from_secs(10))
         // A message must stay in gossipsub's cache until it is validated, which may wait for the disk.
         .history_length(7)
         .history_gossip(6)

@@ -23,7 +23,7 @@ use super::{GossipMessage, GossipVerdict, NetError, behaviour::MAX_GOSSIP_BYTES}
 
 /// Maximum messages awaiting validation. Each is typically 4 KiB, and at most 64 KiB.
 const MAX_VALIDATING: usize = 512;
-/// Timeout for validating a message. It is shorter than the 24 s for which gossipsub caches the message.
+/// Timeout for validating a message. It is shorter than the minute for which gossipsub caches the message.
 const VALIDATION_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum outgoing messages awaiting subscribers: at most 4 MiB in total.
 const MAX_QUEUED: usize = 64;

@@ -54,7 +54,7 @@ const QUIET_PERIOD: Duration = Duration::from_millis(500);
 /// known so far are ranked.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between checks of whether the local store has become full or has space again.
-const FULL_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+const FULL_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum number of concurrent dials to the peers that one DHT lookup returned.
 const CONCURRENT_DIALS: usize = 8;
 /// Maximum number of buffered handshakes from peers that are not yet known to belong to this network. Equals the limit
