@@ -60,6 +60,11 @@ fn each_promised_snapshot_of_three_years_is_restored_and_no_alert_is_false() {
         let mut written = BTreeMap::<_, Vec<_>>::new();
         for step in 0..STEPS {
             let disk = DISKS[(step / TURN % 2) as usize];
+            // Change the date and let running jobs end before editing. Otherwise a late scheduled run could save the
+            // edit under the previous date, and that day's expected snapshot would be pruned.
+            tokio::time::advance(STEP).await;
+            date.set(first_noon + STEP * (step as u32 + 1));
+            wait_until_idle(&home).await;
             home.put(NAS, &format!("{name}/text"), &step.to_string()).await;
             match step % 20 {
                 4 => drop(home.save(NAS, "passing", &step.to_string()).await),
@@ -70,8 +75,6 @@ fn each_promised_snapshot_of_three_years_is_restored_and_no_alert_is_false() {
                 14 => home.rm(NAS, "passing").await,
                 _ => {}
             }
-            tokio::time::advance(STEP).await;
-            date.set(first_noon + STEP * (step as u32 + 1));
             if step % TURN == 0 {
                 wait_until_idle(&home).await;
                 move_disk(&home, disk, "usb");
