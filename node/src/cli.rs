@@ -75,13 +75,12 @@ use std::{ffi::OsString, panic::AssertUnwindSafe, process::ExitCode};
 
 use clap::CommandFactory as _;
 use futures::future::LocalBoxFuture;
-use p2p_node_api::client::ApiClient;
 use p2p_node_daemon::error::{Error, Kind, Result};
 use p2p_node_platform::service::LaunchdJob;
 
 use self::{
     args::{Cli, CliCommand},
-    global::{GlobalOptions, daemon_dir},
+    global::{GlobalOptions, daemon_client},
     output::{CliFailure, Printer},
 };
 
@@ -164,7 +163,7 @@ fn run_client_command(command: CliCommand, global: &GlobalOptions) -> Result<(),
         .enable_all()
         .build()
         .map_err(|error| Error::failed(format!("Cannot start threads: {error}")))?;
-    let outcome = runtime.block_on(dispatch(command, global, Printer::new(global.json)));
+    let outcome = runtime.block_on(dispatch(command, global, Printer::for_command(global)));
     // A blocked read of standard input must not delay the exit.
     runtime.shutdown_background();
     outcome
@@ -178,7 +177,7 @@ fn run_client_command(command: CliCommand, global: &GlobalOptions) -> Result<(),
 #[cfg(feature = "simulated")]
 pub async fn run_in_process(args: Vec<OsString>, stdout: std::fs::File) -> Result<()> {
     let cli = help::parse(normalise_args(&args)).map_err(|why| Error::usage(format!("Usage: {why}")))?;
-    match dispatch(cli.command, &cli.global, Printer::to_file(cli.global.json, stdout)).await {
+    match dispatch(cli.command, &cli.global, Printer::to_file(&cli.global, stdout)).await {
         Ok(()) | Err(CliFailure::StdoutClosed) => Ok(()),
         Err(CliFailure::Reported(kind)) => Err(Error::new(kind, format!("exit code {}", kind.exit_code()))),
         Err(CliFailure::Error(error)) => Err(error),
@@ -191,53 +190,53 @@ fn dispatch(
     mut output: Printer,
 ) -> LocalBoxFuture<'_, Result<(), CliFailure>> {
     Box::pin(async move {
-        let client = || daemon_dir(global).map(|dir| ApiClient::new(&dir));
+        let client = || daemon_client(global);
         if uses_daemon(&command)
             && let Ok(client) = client()
         {
             starting::wait(&client, global).await?;
         }
-        typed::rewrite(&mut command, client).await?;
+        typed::rewrite(&mut command, global).await?;
         let shows_network = matches!(command, CliCommand::Get(_) | CliCommand::Ls(_) | CliCommand::Peers(_));
         let reads_name = matches!(command, CliCommand::Cat(_) | CliCommand::Stat(_) | CliCommand::Export(_));
         let outcome = match command {
-            CliCommand::Add(arguments) => add::run(arguments, client, global, &mut output).await,
-            CliCommand::Sync(arguments) => sync::run(arguments, &client()?, global, &mut output).await,
-            CliCommand::Conflicts(arguments) => conflicts::run(arguments, &client()?, global, &mut output).await,
-            CliCommand::Copies(arguments) => copies::run(arguments, &client()?, global, &mut output).await,
-            CliCommand::Release(arguments) => edit::release(arguments, &client()?, global, &mut output).await,
-            CliCommand::Get(arguments) => get::run(arguments, &client()?, global, &mut output).await,
+            CliCommand::Add(arguments) => add::run(arguments, global, &mut output).await,
+            CliCommand::Sync(arguments) => sync::run(arguments, &client()?, &mut output).await,
+            CliCommand::Conflicts(arguments) => conflicts::run(arguments, &client()?, &mut output).await,
+            CliCommand::Copies(arguments) => copies::run(arguments, &client()?, &mut output).await,
+            CliCommand::Release(arguments) => edit::release(arguments, &client()?, &mut output).await,
+            CliCommand::Get(arguments) => get::run(arguments, &client()?, &mut output).await,
             CliCommand::Cat(arguments) => cat::run(arguments, &client()?).await,
             CliCommand::Export(arguments) => export::run(arguments, &client()?).await,
-            CliCommand::Import(arguments) => export::import(arguments, &client()?, global, &mut output).await,
-            CliCommand::Ls(arguments) => ls::run(arguments, &client()?, global, &mut output).await,
+            CliCommand::Import(arguments) => export::import(arguments, &client()?, &mut output).await,
+            CliCommand::Ls(arguments) => ls::run(arguments, &client()?, &mut output).await,
             CliCommand::Stat(arguments) => stat::run(arguments, &client()?, &mut output).await,
-            CliCommand::Rm(arguments) => rm::run(arguments, &client()?, global, &mut output).await,
-            CliCommand::Mv(arguments) => edit::mv(arguments, &client()?, global, &mut output).await,
-            CliCommand::Mkdir(arguments) => edit::mkdir(arguments, &client()?, global, &mut output).await,
-            CliCommand::Find(arguments) => find::run(arguments, &client()?, global, &mut output).await,
-            CliCommand::Restore(arguments) => rm::restore(arguments, &client()?, global, &mut output).await,
+            CliCommand::Rm(arguments) => rm::run(arguments, &client()?, &mut output).await,
+            CliCommand::Mv(arguments) => edit::mv(arguments, &client()?, &mut output).await,
+            CliCommand::Mkdir(arguments) => edit::mkdir(arguments, &client()?, &mut output).await,
+            CliCommand::Find(arguments) => find::run(arguments, &client()?, &mut output).await,
+            CliCommand::Restore(arguments) => rm::restore(arguments, &client()?, &mut output).await,
             CliCommand::History(arguments) => history::run(arguments, &client()?, &mut output).await,
-            CliCommand::Diff(arguments) => diff::run(arguments, &client()?, global, &mut output).await,
-            CliCommand::Du(arguments) => space::du(arguments, &client()?, global, &mut output).await,
+            CliCommand::Diff(arguments) => diff::run(arguments, &client()?, &mut output).await,
+            CliCommand::Du(arguments) => space::du(arguments, &client()?, &mut output).await,
             CliCommand::Forget(arguments) => space::forget(arguments, &client()?, &mut output).await,
-            CliCommand::Pin(arguments) => pin::run(arguments, &client()?, global, &mut output).await,
+            CliCommand::Pin(arguments) => pin::run(arguments, &client()?, &mut output).await,
             CliCommand::Unpin(arguments) => pin::unpin(arguments, &client()?, &mut output).await,
-            CliCommand::Gc(arguments) => gc::run(arguments, &client()?, global, &mut output).await,
-            CliCommand::Drain(arguments) => drain::run(arguments, &client()?, global, &mut output).await,
+            CliCommand::Gc(arguments) => gc::run(arguments, &client()?, &mut output).await,
+            CliCommand::Drain(arguments) => drain::run(arguments, &client()?, &mut output).await,
             CliCommand::Watch(arguments) => watch::run(&arguments, &client()?, &mut output).await,
             CliCommand::Peers(arguments) => peers::run(arguments, &client()?, &mut output).await,
             CliCommand::Connect(arguments) => connect::run(&arguments, &client()?, &mut output).await,
-            CliCommand::Verify(arguments) => verify::run(arguments, &client()?, global, &mut output).await,
-            CliCommand::Network(arguments) => network::run(arguments, client, global, &mut output).await,
+            CliCommand::Verify(arguments) => verify::run(arguments, &client()?, &mut output).await,
+            CliCommand::Network(arguments) => network::run(arguments, global, &mut output).await,
             CliCommand::Status(arguments) => status::run(arguments, &client()?, &mut output).await,
-            CliCommand::Backup(arguments) => backup::run(arguments, &client()?, global, &mut output).await,
-            CliCommand::WhatIf(arguments) => what_if::run(arguments, &client()?, global, &mut output).await,
+            CliCommand::Backup(arguments) => backup::run(arguments, &client()?, &mut output).await,
+            CliCommand::WhatIf(arguments) => what_if::run(arguments, &client()?, &mut output).await,
             CliCommand::Service(arguments) => service::run(arguments, global, &mut output).await,
             CliCommand::Stop => Ok(stop::run(&client()?).await?),
-            CliCommand::Share(arguments) => share::run(arguments, &client()?, global, &mut output).await,
+            CliCommand::Share(arguments) => share::run(arguments, &client()?, &mut output).await,
             CliCommand::Mount(arguments) => mount::run(arguments, &client()?, &mut output).await,
-            CliCommand::Open(arguments) => open::run(arguments, &client()?, global, &mut output).await,
+            CliCommand::Open(arguments) => open::run(arguments, global, &mut output).await,
             CliCommand::Web(arguments) => web::run(&arguments, &client()?, &mut output).await,
             CliCommand::Daemon(_) | CliCommand::Completions(_) | CliCommand::Man(_) => Ok(()),
         };

@@ -1,9 +1,9 @@
 //! The library API: commands as methods of an embedded node, without a socket.
 
-use std::{ops::Deref, path::Path};
+use std::path::Path;
 
 use bytes::Bytes;
-use futures::{StreamExt as _, TryFutureExt as _, TryStreamExt as _, stream::BoxStream};
+use futures::{StreamExt as _, TryStreamExt as _, stream::BoxStream};
 use p2p_node_api::{
     commands::{
         ApiCommand, CommandContext, CommandHandler as _, RequestContent, ResponseStream,
@@ -24,16 +24,8 @@ use p2p_node_daemon::{
 use tokio::{io::AsyncRead, sync::watch};
 
 /// Handle to a running node. Cheap to clone.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, derive_more::Deref)]
 pub struct Node(LocalNode);
-
-impl Deref for Node {
-    type Target = LocalNode;
-
-    fn deref(&self) -> &LocalNode {
-        &self.0
-    }
-}
 
 #[cfg(feature = "simulated")]
 impl From<LocalNode> for Node {
@@ -149,9 +141,8 @@ impl Node {
 
     async fn run_single<V: ApiCommand>(&self, command: V, content: Option<RequestContent>) -> Result<V::Answer> {
         let nothing = || Error::failed("The node did not respond");
-        self.run_command(command, content)
-            .and_then(|mut items| async move { items.next().await.ok_or_else(nothing)? })
-            .await
+        let mut items = self.run_command(command, content).await?;
+        items.next().await.ok_or_else(nothing)?
     }
 }
 

@@ -225,7 +225,7 @@ fn manifests() -> Vec<Vec<u8>> {
     out.push(input([0x80, 0], &swapped_leaves));
     // Roots of manifests with one and two inner levels.
     for count in [129, 140_000] {
-        let (mut writer, mut chunks) = (ManifestWriter::new(), Vec::new());
+        let (mut writer, mut chunks) = (ManifestWriter::with_form(ManifestForm::Flat), Vec::new());
         sorted_entries(count).into_iter().for_each(|entry| writer.push(entry, &mut chunks).expect("they ascend"));
         writer.finish(&mut chunks);
         let root = chunks.last().expect("the root comes last");
@@ -424,7 +424,7 @@ fn reconcile_sessions() -> Vec<Vec<u8>> {
     let limits = ReconcileLimits { message_bytes: MIN_MESSAGE_BYTES, ..ReconcileLimits::default() };
     let own = fuzz_ids();
     let mut lacking = own.clone();
-    (7..80).for_each(|number| assert!(lacking.remove(&fuzz_id(number))));
+    (7..80).for_each(|number| assert!(lacking.take(&fuzz_id(number)).is_some()));
     (600..640).for_each(|number| assert!(lacking.insert(fuzz_id(number))));
     let few = (590..610).map(fuzz_id).collect();
     let mut out = Vec::new();

@@ -8,8 +8,6 @@ mod handshake;
 mod recovery;
 mod rotation;
 
-use std::fmt;
-
 use zeroize::Zeroizing;
 
 pub use self::{
@@ -35,7 +33,8 @@ const PRIVATE_CONTEXT: &str = "p2p-node 2026 admission to a private network";
 const OPEN_CONTEXT: &str = "p2p-node 2026 admission to an open network";
 
 /// The shared secret of a private network. Zeroed on drop and hidden from `Debug`.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("Secret")]
 pub struct Secret(Zeroizing<[u8; SECRET_BYTES]>);
 
 impl Secret {
@@ -58,14 +57,9 @@ impl PartialEq for Secret {
 
 impl Eq for Secret {}
 
-impl fmt::Debug for Secret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Secret")
-    }
-}
-
 /// The key for admission proofs. Zeroed on drop and hidden from `Debug`.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("AdmissionKey")]
 pub struct AdmissionKey(Zeroizing<[u8; blake3::KEY_LEN]>);
 
 impl AdmissionKey {
@@ -75,12 +69,6 @@ impl AdmissionKey {
 
     fn private(secret: &Secret) -> Self {
         Self::derive(PRIVATE_CONTEXT, secret.bytes())
-    }
-}
-
-impl fmt::Debug for AdmissionKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("AdmissionKey")
     }
 }
 

@@ -52,9 +52,7 @@ impl AuditChallenge {
         let mut hasher = blake3::Hasher::new_derive_key(PROOF_CONTEXT);
         hasher.update(&self.nonce).update(&self.auditor.to_bytes());
         let hash = blake3::keyed_hash(hasher.finalize().as_bytes(), bytes);
-        let mut proof = [0; PROOF_BYTES];
-        proof.copy_from_slice(&hash.as_bytes()[..PROOF_BYTES]);
-        proof
+        hash.as_bytes().as_chunks().0[0]
     }
 }
 
@@ -93,9 +91,7 @@ impl CommonRange {
             // The length fits: there are a few ranges per key bit, of at most 66 bytes each.
             hasher.update(&(bytes.len() as u32).to_be_bytes()).update(&bytes);
         }
-        let mut out = [0; 16];
-        out.copy_from_slice(&hasher.finalize().as_bytes()[..16]);
-        Fingerprint(out)
+        Fingerprint(hasher.finalize().as_bytes().as_chunks().0[0])
     }
 
     /// Returns whether the range includes a chunk that has `key` and needs `copies` copies.

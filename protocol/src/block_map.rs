@@ -1,6 +1,6 @@
 //! A memory-efficient sorted map for millions of entries.
 
-use std::{collections::BTreeMap, fmt};
+use std::collections::BTreeMap;
 
 /// Maximum size of a block in bytes. Blocks are small because an insertion moves half a block on average, and because
 /// allocators put allocations over 8 KiB in pages that stay half empty (measured: a sixth of the memory for a million
@@ -12,7 +12,7 @@ const GROWTH: usize = 8;
 /// A sorted map stored in blocks of at most 7.5 KiB, with about 5 % overhead per entry.
 ///
 /// `get`, `insert` and `remove` cost O(log n) plus moving half a block.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub struct BlockMap<K, V> {
     /// Sorted blocks. A block's key is at most its first entry's key and above all keys of the previous block. A new
     /// minimum is inserted into the first block.
@@ -108,12 +108,6 @@ impl<K: Copy + Ord, V> BlockMap<K, V> {
 impl<K, V> Default for BlockMap<K, V> {
     fn default() -> Self {
         Self { blocks: BTreeMap::new(), len: 0 }
-    }
-}
-
-impl<K: Copy + Ord + fmt::Debug, V: fmt::Debug> fmt::Debug for BlockMap<K, V> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_map().entries(self.iter()).finish()
     }
 }
 

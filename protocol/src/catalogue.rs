@@ -223,9 +223,7 @@ impl EntryKey {
 
     /// Returns the first 16 bytes.
     pub fn prefix(&self) -> [u8; 16] {
-        let mut prefix = [0; 16];
-        prefix.copy_from_slice(&self.0[..16]);
-        prefix
+        self.0.as_chunks().0[0]
     }
 
     /// Returns the key in the form of a chunk address, so that it has a replica set. Every node stores the entry, but

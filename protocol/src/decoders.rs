@@ -323,7 +323,6 @@ impl FuzzBlocks {
                     return;
                 }
                 Some(FileStep::Inner(cid)) => {
-                    assert_eq!(walker.upcoming_inner(1), [cid]);
                     assert!(walker.expand(root).is_err(), "no chunk can link to itself");
                     let Some(chunk) = self.get(cid) else { return };
                     if walker.expand(&chunk).is_err() {

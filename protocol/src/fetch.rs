@@ -199,16 +199,6 @@ impl FetchScheduler {
         Self { preferred_rank: id.last().map_or(0, |byte| usize::from(*byte)) % self.replicas, ..self }
     }
 
-    /// Returns the number of open wants.
-    pub fn open_wants(&self) -> usize {
-        self.wants.len()
-    }
-
-    /// Returns the number of requests that `peer` may have in flight.
-    pub fn window(&self, peer: &PeerId) -> usize {
-        self.peers.get(peer).map_or(peer::INITIAL_WINDOW, FetchPeer::window)
-    }
-
     /// Removes the in-flight request for `want` to `peer`. Returns `None` if it has already ended.
     fn take_request(&mut self, want: WantId, peer: &PeerId) -> Option<FetchAttempt> {
         let attempt = self.wants.get_mut(&want)?.take_attempt(peer)?;
@@ -225,13 +215,12 @@ impl FetchScheduler {
     }
 
     /// Ends a want and abandons its requests.
-    fn end_want(&mut self, want: WantId) -> Option<WantState> {
-        let mut ended = self.wants.remove(&want)?;
-        for (peer, attempt) in ended.take_attempts() {
+    fn end_want(&mut self, want: WantId) {
+        let Some(ended) = self.wants.remove(&want) else { return };
+        for (peer, attempt) in ended.attempts {
             self.on_request_ended(&peer, &attempt);
             self.outputs.push_back(FetchOutput::Abandon { want, peer });
         }
-        Some(ended)
     }
 
     /// Sends a request for each want that needs one, oldest first, as far as the peers' windows allow.
@@ -273,9 +262,9 @@ impl FetchScheduler {
         let Some(want) = self.wants.get_mut(&id) else { return };
         let state = self.peers.entry(peer).or_default();
         let (due_at, late_at) =
-            (now + state.expected_latency(now, want.bytes()), now + state.hedge_delay(now, want.bytes()));
-        let attempt = FetchAttempt { sent_at: now, due_at, late_at, late: false, hedge, bytes: want.bytes() };
-        state.on_request_sent(now, want.bytes());
+            (now + state.expected_latency(now, want.bytes), now + state.hedge_delay(now, want.bytes));
+        let attempt = FetchAttempt { sent_at: now, due_at, late_at, late: false, hedge, bytes: want.bytes };
+        state.on_request_sent(now, want.bytes);
         want.add_attempt(peer, attempt);
         self.in_flight += 1;
         self.hedges += usize::from(hedge);
@@ -287,8 +276,8 @@ impl FetchScheduler {
     fn check_requests(&mut self, now: Instant) {
         let mut late = Vec::new();
         let mut timed_out = Vec::new();
-        for (id, want) in &mut self.wants {
-            for (peer, attempt) in want.attempts_mut() {
+        for (id, want) in &self.wants {
+            for (peer, attempt) in &want.attempts {
                 if now >= attempt.sent_at + REQUEST_TIMEOUT {
                     timed_out.push((*id, *peer));
                 } else if now >= attempt.next_check(self.peers.get(peer)) {
@@ -311,12 +300,12 @@ impl FetchScheduler {
             if !attempt.late {
                 attempt.late = true;
                 if let Some(state) = self.peers.get_mut(&peer) {
-                    state.on_late();
+                    state.shrink_window();
                 }
             }
             let is_stalled = |peer| self.peers.get(peer).is_some_and(|state: &FetchPeer| state.is_stalled(now));
-            let stalled = want.in_flight() == 1 && is_stalled(&peer);
-            if want.in_flight() < MAX_REQUESTS_PER_WANT
+            let stalled = want.attempts.len() == 1 && is_stalled(&peer);
+            if want.attempts.len() < MAX_REQUESTS_PER_WANT
                 && !is_load_general
                 && (stalled || self.hedges < max_hedges(self.in_flight))
                 && let Some((backup, _)) = want.hedge_peer(now, &self.peers, stalled)
@@ -330,17 +319,17 @@ impl FetchScheduler {
     /// Once every want has a request in flight, duplicates slow requests on faster peers, because the last chunk
     /// determines when a file is complete.
     fn hedge_stragglers(&mut self, now: Instant) {
-        if self.wants.values().any(|want| want.in_flight() == 0) {
+        if self.wants.values().any(|want| want.attempts.is_empty()) {
             return;
         }
         let unhedged: Vec<WantId> =
-            self.wants.iter().filter(|(_, want)| want.in_flight() == 1).map(|(id, _)| *id).collect();
+            self.wants.iter().filter(|(_, want)| want.attempts.len() == 1).map(|(id, _)| *id).collect();
         for id in unhedged {
             if self.hedges >= max_hedges(self.in_flight) {
                 return;
             }
             let Some(want) = self.wants.get_mut(&id) else { continue };
-            let Some((peer, due_at)) = want.first_due() else { continue };
+            let Some(&(peer, FetchAttempt { due_at, .. })) = want.attempts.first() else { continue };
             let silence = self.peers.get(&peer).map_or(Duration::ZERO, |peer| peer.silence(now));
             let remaining = due_at.saturating_duration_since(now).max(silence);
             if remaining > peer::MIN_HEDGE_DELAY
@@ -358,10 +347,11 @@ impl FetchScheduler {
     /// machines often fail together.
     fn is_load_general(&self, now: Instant, id: WantId) -> bool {
         let Some(want) = self.wants.get(&id) else { return false };
-        let Some(since) = want.attempts().map(|(_, attempt)| attempt.sent_at).min() else { return false };
+        let Some(since) = want.attempts.iter().map(|(_, attempt)| attempt.sent_at).min() else { return false };
         let paces = |asked: bool| {
-            let peers = self.peers.iter().filter(move |(id, _)| want.attempts().any(|(peer, _)| peer == *id) == asked);
-            peers.filter_map(|(_, peer)| peer.pace(now, since, want.bytes()))
+            let peers =
+                self.peers.iter().filter(move |(id, _)| want.attempts.iter().any(|(peer, _)| peer == *id) == asked);
+            peers.filter_map(|(_, peer)| peer.pace(now, since, want.bytes))
         };
         let mut others: Vec<Duration> = paces(false).collect();
         if others.len() < 2 {
@@ -403,7 +393,7 @@ impl StateMachine for FetchScheduler {
                 self.outputs.push_back(FetchOutput::Locate { want, limit: open.candidate_limit() });
                 self.wants.insert(want, open);
             }
-            FetchInput::Cancel { want } => drop(self.end_want(want)),
+            FetchInput::Cancel { want } => self.end_want(want),
             FetchInput::Candidates { want, mut peers } => {
                 if let Some(holders) = peers.get_mut(..self.replicas) {
                     holders.rotate_left(self.preferred_rank);
@@ -436,7 +426,7 @@ impl StateMachine for FetchScheduler {
             FetchInput::Failed { want, peer } => self.fail(now, want, peer),
             FetchInput::Misbehaved { want, peer } => {
                 // The peer is banned even if its request has already ended.
-                self.peers.entry(peer).or_default().ban();
+                self.peers.entry(peer).or_default().is_banned = true;
                 self.take_request(want, &peer);
             }
         }
@@ -453,7 +443,7 @@ impl StateMachine for FetchScheduler {
 
     fn poll_timeout(&self) -> Option<(Instant, &'static str)> {
         let waits = self.wants.values().filter_map(|want| want.deadline().map(|at| (at, "candidates")));
-        let in_flight = self.wants.values().flat_map(WantState::attempts).map(|(peer, attempt)| {
+        let in_flight = self.wants.values().flat_map(|want| &want.attempts).map(|(peer, attempt)| {
             let late_at = attempt.next_check(self.peers.get(peer));
             (late_at.min(attempt.sent_at + REQUEST_TIMEOUT), "late ask")
         });

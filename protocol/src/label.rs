@@ -15,10 +15,7 @@ impl Label {
     pub fn new(text: &str) -> Self {
         let kept: String = classify_chars(text).filter_map(|(c, visible)| visible.then_some(c)).collect();
         let kept = kept.trim();
-        let mut end = kept.len().min(MAX_LABEL_BYTES);
-        while !kept.is_char_boundary(end) {
-            end -= 1;
-        }
+        let end = kept.floor_char_boundary(MAX_LABEL_BYTES);
         Self(kept[..end].trim_end_matches(is_joiner).trim_end().to_owned())
     }
 

@@ -166,13 +166,7 @@ impl LocateTable {
         for (peer, ago) in storing.into_iter().filter(|(_, ago)| *ago < SEEN_WINDOW).take(MAX_KNOWN_PEERS) {
             // After a reboot, the monotonic clock may be unable to represent a time that is `ago` in the past.
             let last_seen = now.checked_sub(ago).unwrap_or(now);
-            let status = PeerFlags {
-                storing: !self.excluded.contains(&peer),
-                full: false,
-                failing: false,
-                draining: false,
-                indexes_all: false,
-            };
+            let status = PeerFlags { storing: !self.excluded.contains(&peer), ..PeerFlags::default() };
             let (key, label) = (Key::from(&peer), Label::default());
             let known = GreetedPeer { key, status, label, epoch: None, connected: false, last_seen };
             self.known.entry(peer).or_insert(known);

@@ -89,13 +89,6 @@ impl ChunkListing {
             Self::Inline(_) | Self::Manifest(_) => None,
         }
     }
-
-    /// Creates an inline listing. Returns `None` if `entries` exceed [`MAX_INLINE_ENTRIES`] or are not in strictly
-    /// ascending key order.
-    pub fn inline(entries: Vec<ChunkRef>) -> Option<Self> {
-        let ascending = entries.is_sorted_by(|a, b| a.key() < b.key());
-        (entries.len() <= MAX_INLINE_ENTRIES && ascending).then_some(Self::Inline(entries))
-    }
 }
 
 /// A reference to a manifest.

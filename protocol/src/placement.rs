@@ -109,19 +109,12 @@ impl From<PeerId> for KeyedPeer {
 /// Returns the `count` candidates closest to `key` by XOR distance, closest first, or all candidates if there are
 /// fewer.
 ///
-/// Candidates must be distinct. Cost: O(n + count log count). Tests and the benchmark use this as the reference
+/// Candidates must be distinct. Cost: O(n log n). Tests and the benchmark use this as the reference
 /// implementation of [`Ranking::nearest`](crate::ranking::Ranking::nearest).
 pub fn closest(key: &Key, candidates: &[KeyedPeer], count: usize) -> Vec<PeerId> {
     let mut ranked: Vec<_> = candidates.iter().map(|c| (c.key.distance(key), c.peer)).collect();
-    if count == 0 || ranked.is_empty() {
-        return Vec::new();
-    }
-    if count < ranked.len() {
-        ranked.select_nth_unstable_by_key(count - 1, |(distance, _)| *distance);
-        ranked.truncate(count);
-    }
     ranked.sort_unstable_by_key(|(distance, _)| *distance);
-    ranked.into_iter().map(|(_, peer)| peer).collect()
+    ranked.into_iter().take(count).map(|(_, peer)| peer).collect()
 }
 
 /// A subtree of the Kademlia keyspace: all keys that share their first `bits` bits with `start`.
@@ -215,16 +208,6 @@ impl RegionCache {
         }
     }
 
-    /// Returns the number of cached regions.
-    pub fn len(&self) -> usize {
-        self.known.len()
-    }
-
-    /// Returns whether the cache is empty.
-    pub fn is_empty(&self) -> bool {
-        self.known.is_empty()
-    }
-
     /// Returns the cached region that contains `key`, and the time of its lookup. Regions are disjoint, so the only
     /// candidate is the last region that starts at or before `key`.
     fn find(&self, key: &Key) -> Option<(Region, Instant)> {
@@ -315,7 +298,7 @@ mod tests {
         assert!(regions.covers(&key, now));
         assert!(!regions.covers(&key, now + REGION_TTL));
         regions.invalidate(&Key([0x50; 32]));
-        assert!(!regions.covers(&key, now) && regions.is_empty());
+        assert!(!regions.covers(&key, now) && regions.known.is_empty());
     }
 
     proptest! {

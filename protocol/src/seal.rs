@@ -4,7 +4,7 @@
 //! and read any range, and the network transfers, stores and audits the chunks as usual. Encryption is deterministic
 //! per key, so a reader can also verify plaintext that it already has.
 
-use std::{fmt, str::FromStr};
+use std::str::FromStr;
 
 use bytes::{Buf as _, BytesMut};
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
@@ -26,7 +26,8 @@ const SALT_CONTEXT: &str = "p2p-node 2026 salt of an encrypted chunk";
 const CHUNK_CONTEXT: &str = "p2p-node 2026 key of an encrypted chunk";
 
 /// Encryption key of one DAG. Zeroed on drop and hidden from `Debug` output.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("ContentKey")]
 pub struct ContentKey {
     key: Zeroizing<[u8; KEY_BYTES]>,
     salt_key: Zeroizing<[u8; KEY_BYTES]>,
@@ -109,12 +110,6 @@ impl PartialEq for ContentKey {
 
 impl Eq for ContentKey {}
 
-impl fmt::Debug for ContentKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("ContentKey")
-    }
-}
-
 /// What a reader needs to decrypt a DAG: its key and the codec of its root. In a reference to encrypted content, this
 /// is the part after `#`.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -136,11 +131,8 @@ impl RootKey {
     }
 
     pub(crate) fn from_bytes(bytes: &[u8]) -> Result<Self, WrongKey> {
-        let (codec, key) = match bytes.split_first().ok_or(WrongKey)? {
-            (0x55, key) => (Codec::Raw, key),
-            (0x70, key) => (Codec::DagPb, key),
-            _ => return Err(WrongKey),
-        };
+        let (code, key) = bytes.split_first().ok_or(WrongKey)?;
+        let codec = Codec::from_code(u64::from(*code)).ok_or(WrongKey)?;
         Ok(Self { codec, key: ContentKey::new(key.try_into().map_err(|_| WrongKey)?) })
     }
 }

@@ -1,35 +1,28 @@
 //! Defines the context of one job (a run, check or prune) on a backup of this machine. Each job has its own thread.
 
-use std::{
-    path::PathBuf,
-    sync::{Arc, Mutex},
-};
+use std::{path::PathBuf, sync::Arc};
 
-use p2p_node_util::{lock, progress::JobProgress};
+use p2p_node_util::lock;
 use p2p_node_vfs::Fs;
-use tokio::sync::watch::Sender;
 
 use crate::{
-    BackupDeps, BackupError, Result,
+    BackupError, Result,
     bridge::RuntimeBridge,
     faults::FileFaults,
     record::{BackupLedger, BackupSettings, CACHE_DIRECTORY, STATE_FILE},
-    selection::BackupSelection,
+    service::OwnBackup,
     session::{RepositorySession, TargetConnection},
-    snapshot::SnapshotList,
 };
 
+#[derive(derive_more::Deref)]
 pub(crate) struct BackupJob {
-    pub(crate) deps: Arc<BackupDeps>,
-    pub(crate) name: String,
-    pub(crate) settings: Arc<BackupSettings>,
-    pub(crate) ledger: Arc<Mutex<BackupLedger>>,
-    pub(crate) progress: Sender<JobProgress>,
+    #[deref]
+    pub(crate) backup: Arc<OwnBackup>,
     pub(crate) bridge: RuntimeBridge,
     pub(crate) faults: FileFaults,
     /// The job's start time, in Unix seconds.
     pub(crate) began: u64,
-    /// The result of [`BackupDeps::unsaved`] at the start of the job.
+    /// The result of [`BackupDeps::unsaved`](crate::BackupDeps::unsaved) at the start of the job.
     pub(crate) unsaved: Vec<(String, u64)>,
 }
 
@@ -63,10 +56,6 @@ impl BackupJob {
     /// Empties the cache, which would hide damage and repairs.
     pub(crate) fn clear_cache(&self) {
         let _never_made = std::fs::remove_dir_all(self.path(CACHE_DIRECTORY));
-    }
-
-    pub(crate) fn selection(&self, snapshots: &SnapshotList) -> Result<BackupSelection> {
-        BackupSelection::read(self, snapshots)
     }
 
     pub(crate) fn ledger(&self) -> BackupLedger {

@@ -19,7 +19,7 @@ use crate::{
     BackupError, Result,
     cipher::RepositoryCipher,
     job::BackupJob,
-    session::RepositorySession,
+    session::{RepositorySession, TargetConnection},
     storage::{RepositoryFile, RepositoryPart, RepositoryStorage},
 };
 
@@ -81,14 +81,11 @@ pub(crate) struct HeldRepositoryLock {
 }
 
 impl HeldRepositoryLock {
-    /// Takes the lock. A `writer` must hold at most one at a time.
-    pub(crate) fn take(
-        storage: Arc<dyn RepositoryStorage>,
-        cipher: RepositoryCipher,
-        writer: &str,
-        mode: LockMode,
-    ) -> Result<Self> {
-        let holder = Arc::new(LockHolder { storage, cipher, writer: writer.to_owned(), mode, file: Mutex::default() });
+    /// Takes the lock. A [writer](TargetConnection::writer) must hold at most one at a time.
+    pub(crate) fn take(session: &RepositorySession, mode: LockMode) -> Result<Self> {
+        let TargetConnection { storage, writer, .. } = session.connection.clone();
+        let cipher = session.cipher.clone();
+        let holder = Arc::new(LockHolder { storage, cipher, writer, mode, file: Mutex::default() });
         // Check for conflicts before writing, so that an attempt that is bound to fail does not disturb the lock's
         // current holder.
         holder.check_others(None)?;

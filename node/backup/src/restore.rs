@@ -9,7 +9,7 @@ mod rebuild;
 mod repair;
 mod tree;
 
-use std::{collections::BTreeSet, fmt};
+use std::collections::BTreeSet;
 
 use p2p_node_util::{plain_text::composed, progress::JobProgress};
 use p2p_node_vfs::{Fs, FsError};
@@ -41,12 +41,6 @@ pub struct BackupRestoreOptions {
     pub at: Option<i64>,
     /// The names to restore. An empty list means all names.
     pub only: Vec<String>,
-}
-
-impl fmt::Debug for BackupRestoreOptions {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("BackupRestoreOptions").field("only", &self.only).finish_non_exhaustive()
-    }
 }
 
 /// The result of restoring one name, or one item of unnamed content.

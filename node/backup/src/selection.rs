@@ -93,21 +93,21 @@ impl SelectedVersion {
     }
 }
 
-impl BackupSelection {
+impl BackupJob {
     /// Selects the current versions of the folders that `--only` has named, or else of everything.
-    pub(crate) fn read(job: &BackupJob, snapshots: &SnapshotList) -> Result<Self> {
-        let network = job.deps.network();
+    pub(crate) fn selection(&self, snapshots: &SnapshotList) -> Result<BackupSelection> {
+        let network = self.deps.network();
         let newest = Vec::from_iter(snapshots.folders_of(network.clone()).filter_map(|all| all.last().cloned()));
-        let fs = job.fs().clone();
-        let (stored, removed) = job.bridge.run(async move {
+        let fs = self.fs().clone();
+        let (stored, removed) = self.bridge.run(async move {
             let mut stored = stored_versions(&fs).await?;
             let removed = assign_folders(&fs, &mut stored, newest).await;
             Ok::<_, FsError>((stored, removed))
         })??;
-        let only = BTreeSet::from_iter(job.settings.only.iter().map(|name| composed(name).into_owned()));
+        let only = BTreeSet::from_iter(self.settings.only.iter().map(|name| composed(name).into_owned()));
         let mut unknown = only.clone();
-        let mut selection = Self { removed, ..Self::default() };
-        let mut chosen = job.ledger().chosen;
+        let mut selection = BackupSelection { removed, ..BackupSelection::default() };
+        let mut chosen = self.ledger().chosen;
         let stored_paths = BTreeSet::from_iter(stored.iter().map(|selected| selected.path.clone()));
         for mut selected in stored {
             let earlier = snapshots.of_folder(&selected.folder);
@@ -136,7 +136,7 @@ impl BackupSelection {
                 _ => selection.versions.push(selected),
             }
         }
-        let since = job.began.saturating_sub(FORK_NOTICE_SECONDS).cast_signed();
+        let since = self.began.saturating_sub(FORK_NOTICE_SECONDS).cast_signed();
         let missed = selection.versions.iter().filter_map(|selected| selected.missed.as_ref());
         selection.forked = missed.filter(|it| it.time > since).map(|it| (it.path.clone(), it.time)).collect();
         // Keep a removed folder's snapshots if a folder of the same name may have been restored from them, or if it may
@@ -150,9 +150,9 @@ impl BackupSelection {
             chosen_names.extend(selection.versions.iter().filter_map(|selected| selected.version.name.clone()));
             chosen_names.extend(unknown.iter().chain(&selection.unrestored).chain(&selection.outdated).cloned());
         }
-        let ledger = job.ledger();
+        let ledger = self.ledger();
         if chosen != ledger.chosen || chosen_names != ledger.chosen_names {
-            job.note(|ledger| {
+            self.note(|ledger| {
                 ledger.chosen = chosen;
                 ledger.chosen_names = chosen_names;
             });

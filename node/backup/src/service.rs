@@ -6,7 +6,7 @@ mod standing;
 
 use std::{
     collections::BTreeMap,
-    fmt, fs, io,
+    fs, io,
     sync::{Arc, Mutex},
 };
 
@@ -32,7 +32,8 @@ use crate::{
 };
 
 /// Handle to the backups of this machine. Cheap to clone.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("BackupService {{ .. }}")]
 pub struct BackupService {
     deps: Arc<BackupDeps>,
     /// The backups by name. A backup with unreadable settings is kept as an error, so that it does not stop silently.
@@ -42,20 +43,14 @@ pub struct BackupService {
     restoring: Arc<tokio::sync::Mutex<()>>,
 }
 
-impl fmt::Debug for BackupService {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("BackupService").finish_non_exhaustive()
-    }
-}
-
-struct OwnBackup {
-    deps: Arc<BackupDeps>,
-    name: String,
-    settings: Arc<BackupSettings>,
-    ledger: Arc<Mutex<BackupLedger>>,
+pub(crate) struct OwnBackup {
+    pub(crate) deps: Arc<BackupDeps>,
+    pub(crate) name: String,
+    pub(crate) settings: Arc<BackupSettings>,
+    pub(crate) ledger: Mutex<BackupLedger>,
     /// Serialises jobs. A job's thread holds it until the thread ends, even after a cancellation.
     turn: Arc<tokio::sync::Mutex<()>>,
-    progress: Sender<JobProgress>,
+    pub(crate) progress: Sender<JobProgress>,
     /// The error that ended the last run, if it failed.
     failure: Mutex<Option<BackupError>>,
     /// Cancelled when the backup is removed or reconfigured.
@@ -128,7 +123,7 @@ impl BackupService {
             deps: self.deps.clone(),
             name: name.clone(),
             settings: Arc::new(settings),
-            ledger: Arc::new(Mutex::new(ledger)),
+            ledger: Mutex::new(ledger),
             turn: Arc::default(),
             progress: Sender::default(),
             failure: Mutex::default(),
@@ -209,28 +204,19 @@ impl BackupService {
 
 impl OwnBackup {
     /// Runs `work` as a job once all earlier jobs have ended. Dropping the future cancels the job.
-    async fn job<T: Send + 'static>(&self, work: impl FnOnce(&BackupJob) -> Result<T> + Send + 'static) -> Result<T> {
+    async fn job<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&BackupJob) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
         let run = async {
             let turn = self.turn.clone().lock_owned().await;
             self.progress.send_replace(JobProgress::default());
-            let Self { deps, name, settings, ledger, progress, .. } = self;
-            let parts = (deps.clone(), name.clone(), settings.clone(), ledger.clone(), progress.clone());
+            let backup = self.clone();
             let began = now();
-            let unsaved = (deps.unsaved)();
+            let unsaved = (self.deps.unsaved)();
             let work = move |bridge| {
                 let _turn = turn;
-                let (deps, name, settings, ledger, progress) = parts;
-                work(&BackupJob {
-                    deps,
-                    name,
-                    settings,
-                    ledger,
-                    progress,
-                    bridge,
-                    faults: FileFaults::default(),
-                    began,
-                    unsaved,
-                })
+                work(&BackupJob { backup, bridge, faults: FileFaults::default(), began, unsaved })
             };
             run_job(&self.deps.tasks, work).await
         };

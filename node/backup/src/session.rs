@@ -56,10 +56,6 @@ impl TargetConnection {
         self.storage.read(RepositoryFile::config(), None)
     }
 
-    fn backend(&self) -> Arc<GuardedBackend> {
-        GuardedBackend::new(self.clone())
-    }
-
     /// Creates a repository at a target that has none, and returns its master key.
     pub(crate) fn create(&self, password: &str) -> Result<MasterKey> {
         self.storage.create()?;
@@ -73,7 +69,7 @@ impl TargetConnection {
         for (id, _) in self.storage.list(RepositoryPart::Keys)? {
             self.storage.remove(RepositoryPart::Keys.file(id))?;
         }
-        let backend = self.backend();
+        let backend = GuardedBackend::new(self.clone());
         let library = library(&backend, None)?;
         let made = library.init(&Credentials::password(password), &KeyOptions::default(), &ConfigOptions::default());
         let repository = backend.outcome(made)?;
@@ -93,7 +89,7 @@ impl TargetConnection {
         };
         // Only remote targets need a cache: without it, each directory of a snapshot costs one request.
         let cache = if self.is_disk() { None } else { cache };
-        let backend = self.backend();
+        let backend = GuardedBackend::new(self.clone());
         let repository = open_with(&backend, cache.as_deref(), key.clone(), config)?;
         Ok(RepositorySession { connection: self.clone(), backend, repository, cipher, cache })
     }
@@ -125,13 +121,11 @@ impl RepositorySession {
     }
 
     pub(crate) fn lock(&self, mode: LockMode) -> Result<HeldRepositoryLock> {
-        let TargetConnection { storage, writer, .. } = &self.connection;
-        storage.tidy();
-        let take = || HeldRepositoryLock::take(storage.clone(), self.cipher.clone(), writer, mode);
-        match take() {
+        self.storage().tidy();
+        match HeldRepositoryLock::take(self, mode) {
             Err(BackupError::Full { .. }) if mode.is_exclusive() => {
-                storage.release_reserve()?;
-                take()
+                self.storage().release_reserve()?;
+                HeldRepositoryLock::take(self, mode)
             }
             taken => taken,
         }
@@ -152,14 +146,12 @@ impl RepositorySession {
         }
     }
 
-    /// Opens another repository handle, because `rustic_core` consumes a handle when it loads the index.
-    fn reopened(&self) -> Result<Repository<OpenStatus>> {
-        open_with(&self.backend, self.cache.as_deref(), self.repository.key(), self.repository.config().clone())
-    }
-
     /// Reads the index as it is now.
     pub(crate) fn indexed(&self) -> Result<IndexedRepository> {
-        self.backend.outcome(self.reopened()?.to_indexed())
+        // Open another repository handle, because `rustic_core` consumes a handle when it loads the index.
+        let config = self.repository.config().clone();
+        let reopened = open_with(&self.backend, self.cache.as_deref(), self.repository.key(), config)?;
+        self.backend.outcome(reopened.to_indexed())
     }
 
     /// Returns the files of one kind with their sizes, except those that are set aside or pending deletion.

@@ -23,6 +23,7 @@ use p2p_protocol::{
 };
 
 pub use self::saved::{SavedChunks, SetLabel};
+use crate::inspect::ReadError;
 
 /// Record layout: key, codec, hash function, digest, length, uses. Byte order equals manifest order: by key, then by
 /// codec. The key is stored because deriving it would cost a hash for each comparison.
@@ -131,6 +132,13 @@ impl DistinctChunks {
     /// Adds a chunk and its length. Duplicates are allowed.
     pub fn push(&mut self, cid: &Cid, bytes: u32) -> io::Result<()> {
         self.add_uses(cid, bytes, 1)
+    }
+
+    /// Adds a chunk that a DAG walk has visited, whose link can state any length. This writes to disk only once per
+    /// 65,536 chunks, so a walk may call it on an async task.
+    pub(crate) fn push_visited(&mut self, cid: Cid, bytes: u64) -> Result<(), ReadError> {
+        let pushed = self.push(&cid, u32::try_from(bytes).unwrap_or(u32::MAX));
+        pushed.map_err(|why| ReadError::scratch(&self.directory, &why))
     }
 
     /// Adds `uses` to the use count of a chunk. A negative value decreases the count.

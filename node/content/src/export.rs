@@ -49,6 +49,7 @@ use p2p_node_util::{
     blocking::{BlockingError, BlockingPool},
     boxed,
     io_reason::{SkipCause, SkippedEntry, SkippedList, reason},
+    lock,
     progress::JobProgress,
 };
 use p2p_protocol::{
@@ -203,28 +204,12 @@ impl ExportService {
         write(resolved, options, &self.scratch, tree::MAX_WRITTEN_ENTRIES, progress, &self.blocking, &self.budget).await
     }
 
-    /// Streams `length` bytes of a file (or the rest) from `offset`, clamped to its end. The outer result has errors
-    /// found before the first byte; the stream ends after an error. Dropping the stream cancels the work.
+    /// Streams `length` bytes of a resolved file (or the rest) from `offset`, clamped to its end. `reference` names it
+    /// in errors. The stream ends after an error. Dropping the stream cancels the work.
     ///
     /// # Errors
     ///
-    /// As [`get`](Self::get). Also fails for a directory or a symbolic link.
-    #[boxed]
-    pub async fn cat(
-        &self,
-        reference: &str,
-        offset: u64,
-        length: Option<u64>,
-    ) -> Result<BoxStream<'static, Result<Bytes>>> {
-        let resolved = self.inspect.resolve(reference).await?;
-        self.read(resolved, reference, offset, length)
-    }
-
-    /// Streams a file that is already resolved. `reference` names it in errors.
-    ///
-    /// # Errors
-    ///
-    /// As [`cat`](Self::cat).
+    /// Fails for a directory or a symbolic link.
     pub fn read(
         &self,
         resolved: ResolvedNode,
@@ -239,7 +224,7 @@ impl ExportService {
     ///
     /// # Errors
     ///
-    /// As [`cat`](Self::cat).
+    /// As [`read`](Self::read).
     pub fn download(
         &self,
         resolved: ResolvedNode,
@@ -371,15 +356,14 @@ async fn write<S: ChunkSource>(
     // the partial can be edited only after the rename.
     let verified_at = if target.base().is_some() { began } else { UNIX_EPOCH.elapsed().unwrap_or_default() };
     let (size, unrestored) = (entry.link.size, job.unrestored.clone());
-    let mut extras =
-        job.extras.as_ref().map(|extras| std::mem::take(&mut *p2p_node_util::lock(extras))).unwrap_or_default();
+    let mut extras = job.extras.as_ref().map(|extras| std::mem::take(&mut *lock(extras))).unwrap_or_default();
     let finish = move || {
         target.record.save_top(&entry);
         if differs {
-            spare_excluded(&mut extras, &target.path(), &synced);
+            spare_excluded(&mut extras, &target.path, &synced);
             return target.commit(FinishedPartial { link, wanted, has_attributes, extras, unrestored, verified_at });
         }
-        let path = target.path();
+        let path = target.path.clone();
         target.record.commit(&path, verified_at);
         target.abort();
         Ok((path, None))
@@ -403,10 +387,10 @@ async fn survey_target<S: ChunkSource>(job: &ExportJob<S>, target: &ExportTarget
     // compared entry by entry.
     let is_surveyed = job.record.has_earlier_get() && job.existing != OverwritePolicy::Replace;
     let Some((directory, name)) = target.base().filter(|_| is_surveyed) else { return Ok(None) };
-    let (record, path) = (job.record.clone(), target.path());
+    let (record, path) = (job.record.clone(), target.path.clone());
     match job.run(move || survey::run(&record, &directory, name.as_ref(), path)).await? {
         (_, Some(change)) if target.updates => {
-            Err(ExportError::Changed { target: target.path().display().to_string(), change })
+            Err(ExportError::Changed { target: target.path.display().to_string(), change })
         }
         (found, _) => Ok(found),
     }
@@ -472,7 +456,7 @@ async fn write_partial<S: ChunkSource>(
     // A surveyed target skips the free-space check, because the size of the difference is not known yet. Its large
     // files are checked individually instead.
     if !surveyed {
-        let held = [job.partial.clone()].into_iter().chain(target.merge_into.as_ref().map(|_| target.path().join(".")));
+        let held = [job.partial.clone()].into_iter().chain(target.merge_into.as_ref().map(|_| target.path.join(".")));
         space::check(job, root, total_bytes, move || held.map(space::allocated).sum()).await?;
     }
     if let Some(top) = target.tree.clone() {
@@ -489,7 +473,7 @@ async fn write_partial<S: ChunkSource>(
     let pieces = file::write(job, root, file.clone(), replaced).await?;
     let (metadata, mode, unrestored) = (wanted.metadata, job.modes.default_file_mode(), job.unrestored.clone());
     let status = job.run(move || wanted.apply(&*file, mode, &unrestored)).await?;
-    let status = status.map_err(|why| job.io_error(&target.path().display().to_string(), &why))?;
+    let status = status.map_err(|why| job.io_error(&target.path.display().to_string(), &why))?;
     Ok((with_key(RecordedEntry::file(cid, &status, metadata, pieces)), true))
 }
 
@@ -600,7 +584,7 @@ impl<S: ChunkSource> ExportJob<S> {
     }
 
     fn count(&self, cid: &Cid, bytes: usize, from: PeerId) -> Result<()> {
-        let mut stats = self.stats.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut stats = lock(&self.stats);
         *stats.from.entry(from).or_default() += bytes as u64;
         // This blocks only when the set spills a run of about 4 MiB, which is rare.
         stats.distinct.push(cid, bytes as u32).map_err(|why| job_scratch_error(&why))
@@ -608,14 +592,13 @@ impl<S: ChunkSource> ExportJob<S> {
 
     /// Counts a chunk that is already present in the partial or the target.
     fn count_reused(&self, cid: &Cid, bytes: u64) -> Result<()> {
-        let mut stats = self.stats.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut stats = lock(&self.stats);
         stats.distinct.push(cid, u32::try_from(bytes).unwrap_or(u32::MAX)).map_err(|why| job_scratch_error(&why))
     }
 
     /// Records an entry that could not be written unchanged.
     fn record_skipped(&self, path: String, reason: impl Into<String>) {
-        let mut stats = self.stats.lock().unwrap_or_else(PoisonError::into_inner);
-        stats.skipped.push(path, reason.into(), SkipCause::Other);
+        lock(&self.stats).skipped.push(path, reason.into(), SkipCause::Other);
     }
 
     /// Records an entry that is written under a substitute name.

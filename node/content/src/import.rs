@@ -28,7 +28,7 @@ use tokio::{
 };
 
 use super::{
-    ingest::{BlockSource, CompleteDag},
+    ingest::CompleteDag,
     inspect::{ReadError, measure_dag},
 };
 
@@ -163,8 +163,7 @@ impl VerifiedCar {
             }
             Ok(())
         };
-        let source = SpoolSource { blocks: self.blocks.clone(), import: self.import.clone() };
-        let measured = measure_dag(&source, root, &self.shown, leaf).await;
+        let measured = measure_dag(self, root, &self.shown, leaf).await;
         let lacks = |cid| ImportError::Missing { shown: self.shown.clone(), root, cid };
         let (kind, size) = match (measured, missing) {
             (Err(ReadError::Missing { cid, .. }), _) | (Ok(_), Some(cid)) => return Err(lacks(cid)),
@@ -247,10 +246,9 @@ impl SpooledBlocks {
         let at = self.offsets.binary_search_by_key(&prefix, |(prefix, _)| *prefix).ok()?;
         Some(self.offsets[at].1)
     }
-}
 
-impl BlockSource for SpooledBlocks {
-    fn read(&self, cid: &Cid) -> io::Result<Chunk> {
+    /// Reads and verifies a chunk. Blocks.
+    pub(crate) fn read(&self, cid: &Cid) -> io::Result<Chunk> {
         let at = self.offset(cid).ok_or(io::ErrorKind::NotFound)?;
         let mut length = [0; 4];
         self.file.read_exact_at(&mut length, at)?;
@@ -261,14 +259,7 @@ impl BlockSource for SpooledBlocks {
     }
 }
 
-/// Exposes spooled blocks as a `ChunkSource` for DAG inspection.
-#[derive(Clone)]
-struct SpoolSource {
-    blocks: Arc<SpooledBlocks>,
-    import: ImportService,
-}
-
-impl ChunkSource for SpoolSource {
+impl ChunkSource for VerifiedCar {
     async fn chunk(&self, cid: Cid, _: u64) -> Result<(Chunk, PeerId), FetchError> {
         let blocks = self.blocks.clone();
         match self.import.blocking.run(move || blocks.read(&cid)).await.map_err(|_| FetchError::Stopped)? {

@@ -39,11 +39,7 @@ use std::{
     time::Duration,
 };
 
-use futures::{
-    StreamExt as _,
-    future::{BoxFuture, OptionFuture},
-    stream::FuturesUnordered,
-};
+use futures::{StreamExt as _, future::OptionFuture, stream::FuturesUnordered};
 use p2p_node_cluster::copies::{
     baseline::BaselineQuery,
     replicate::{ReplicateService, ReplicationJob, ReplicationOptions, ReplicationReport},
@@ -58,7 +54,7 @@ use p2p_node_util::{
 use p2p_protocol::{
     Chunk, Cid,
     catalogue::ContentKind,
-    chunker::ChunkerKind,
+    chunker::{Chunker, ChunkerKind},
     dag::{DagLink, DagProfile},
     manifest::{ChunkListing, ManifestForm},
     seal::ContentKey,
@@ -75,7 +71,7 @@ use self::{
     tree::TreeReader,
 };
 pub use self::{
-    dag::{BlockSource, CompleteDag},
+    dag::CompleteDag,
     database::{DatabaseFile, MAGIC as DATABASE_MAGIC, capture_database, is_database, is_open_database},
     error::AddError,
     feed::{FedFile, FileFeed},
@@ -83,9 +79,9 @@ pub use self::{
     previous_version::{NoPreviousVersion, PreviousEntry, PreviousVersion},
     scan::{ScanOptions, TreeScan},
     stage::{FileAdvice, FoundFile, FoundRepository, SentCopies, StagedFolder, WalkFinding, WalkGuide},
-    stream::AnnotationMaker,
+    stream::{AnnotationMaker, hash_only_stream},
 };
-use super::{distinct_chunks::DistinctChunks, record::SCANS};
+use super::{distinct_chunks::DistinctChunks, import::SpooledBlocks, record::SCANS};
 
 /// Chunk bytes in flight from the reader to the store: enough to keep a disk busy while the next batch is read.
 const IN_FLIGHT_BYTES: usize = 24 << 20;
@@ -301,7 +297,7 @@ impl IngestService {
     /// Adds an existing DAG from local blocks, unchanged. Otherwise as [`add_path`](Self::add_path).
     pub async fn add_dag(
         &self,
-        blocks: Arc<impl BlockSource>,
+        blocks: Arc<SpooledBlocks>,
         whole: CompleteDag,
         plan: AddPlan,
         progress: &watch::Sender<JobProgress>,
@@ -439,14 +435,10 @@ pub fn dry_run_add(
     options.dry_run = true;
     let mut reader = TreeReader::open(path, shown, options, own_data)?;
     while !reader.done() {
-        let mut batch = IngestBatch::default();
-        reader.read(&mut batch);
-        while reader.next_unreadable().is_some() {
-            reader.supply(None, &mut batch);
-        }
-        reader.take_names().into_iter().for_each(&mut on_file);
+        reader.read_without_previous();
+        reader.names.drain(..).for_each(&mut on_file);
     }
-    let stats = reader.stats();
+    let stats = &reader.stats;
     let (files, directories, bytes) = (stats.files, stats.directories, stats.bytes);
     // A dry run of a single file has no outcome: the file was not read, so it has no root CID.
     let outcome = if files == 1 && directories == 0 { None } else { Some(reader.outcome()?) };
@@ -463,30 +455,28 @@ pub(crate) fn chunks_of(path: &Path, mut options: ReadOptions, on_chunk: impl Fn
 
 fn read_all(mut reader: TreeReader, mut on_chunk: impl FnMut(Chunk)) -> Result<Cid> {
     while !reader.done() {
-        let mut batch = IngestBatch::default();
-        reader.read(&mut batch);
-        while reader.next_unreadable().is_some() {
-            reader.supply(None, &mut batch);
-        }
-        batch.chunks.into_iter().for_each(&mut on_chunk);
+        reader.read_without_previous().chunks.into_iter().for_each(&mut on_chunk);
     }
     let ReaderOutcome { link, scan, .. } = reader.outcome()?;
     scan.into_iter().for_each(TreeScan::commit);
     Ok(link.cid)
 }
 
-/// Computes the root CID of a file whose content is everything that `reader` yields. Blocks.
-pub fn hash_only_stream(reader: &mut dyn io::Read, options: ReadOptions) -> Result<Cid> {
-    stream::hash_only(reader, options)
+fn new_chunker(kind: ChunkerKind, shown: &str) -> Result<Chunker> {
+    Chunker::new(kind).map_err(|why| AddError::BadChunker { shown: shown.to_owned(), why: why.to_string() })
 }
 
 /// Produces the batches of an add.
 trait BatchReader: Send + Sized + 'static {
     /// Reads the next batch without blocking the runtime.
-    fn next(self, blocking: BlockingPool) -> BoxFuture<'static, Result<(Self, IngestBatch)>>;
+    fn next(self, blocking: BlockingPool) -> impl Future<Output = Result<(Self, IngestBatch)>> + Send;
     fn done(&self) -> bool;
-    fn current(&self) -> Option<String>;
-    fn total_bytes(&self) -> Option<u64>;
+    fn current(&self) -> Option<String> {
+        None
+    }
+    fn total_bytes(&self) -> Option<u64> {
+        None
+    }
     fn outcome(self) -> Result<ReaderOutcome>;
 }
 

@@ -36,18 +36,17 @@ use p2p_node_cluster::{
 };
 use p2p_node_net::{Keyring, Network};
 use p2p_node_store::Store;
-use p2p_node_util::{blocking::BlockingPool, boxed, progress::JobProgress, worker::TaskGroup};
+use p2p_node_util::{blocking::BlockingPool, boxed, worker::TaskGroup};
 use p2p_protocol::{
-    Cid, Codec,
+    ChunkRef, Cid, Codec,
     catalogue::ContentKind,
     dag::{DagNode, DirectoryEntry, DirectoryWalker, decode},
     seal::RootKey,
 };
-use tokio::sync::watch::Sender;
 use tokio_util::task::AbortOnDropHandle;
 
 #[cfg(test)]
-pub(crate) use self::resolve::resolve_root;
+pub(crate) use self::resolve::tests::resolve_root;
 pub use self::{
     check::{DagCheck, ListingDiff},
     confine::NameFilter,
@@ -59,12 +58,14 @@ pub use self::{
     moment::{DATE_FORMS, Moment, MomentError},
     pin::{ContentPathForm, Pinnable, WalkedDag},
     placement::{ChunkCopies, DagStat},
-    resolve::ResolvedNode,
-    resolve::file_name,
+    resolve::{ResolvedNode, file_name},
     restore_test::{RESTORE_TEST_FILES, RestoreTestOutcome},
     select::{NumberedPath, RestoreChoice},
 };
+use crate::distinct_chunks::{DistinctChunks, SortedChunks};
 
+/// Chunks per query: the capacity of one request.
+const BATCH: usize = 1024;
 /// Concurrent chunk fetches during inspection. Inner nodes are small (at most 256 KiB in this program's layout), and
 /// sixteen hide the latency of any link.
 const FETCH_CONCURRENCY: usize = 16;
@@ -88,62 +89,27 @@ pub struct DirectoryItem {
 
 /// Handle to the inspection service. Cheap to clone.
 #[derive(Clone, Debug)]
+#[allow(missing_docs)] // The types document the services.
 pub struct Inspect {
-    network: Network,
-    store: Store,
-    transfer: TransferService,
-    locate: LocateService,
-    fetch: FetchService,
-    catalogue: Catalogue,
-    catalogue_sync: CatalogueSyncService,
+    pub network: Network,
+    pub store: Store,
+    pub transfer: TransferService,
+    pub locate: LocateService,
+    pub fetch: FetchService,
+    pub catalogue: Catalogue,
+    pub catalogue_sync: CatalogueSyncService,
     /// Number of copies to assume if no publication specifies it.
-    replicas: u8,
+    pub replicas: u8,
     /// Keys that decrypt content encrypted for the network's members.
-    keyring: Option<Keyring>,
-    archive: Option<ArchiveRecords>,
-    scratch: PathBuf,
-    blocking: BlockingPool,
+    pub keyring: Option<Keyring>,
+    /// Lets `NAME@VERSION` also resolve to the versions that this machine keeps as an archive.
+    pub archive: Option<ArchiveRecords>,
+    /// A directory for data that does not fit in memory.
+    pub scratch: PathBuf,
+    pub blocking: BlockingPool,
 }
 
 impl Inspect {
-    /// Creates the service. `replicas` is the node's default, and `scratch` a directory for data that does not fit in
-    /// memory.
-    #[allow(clippy::too_many_arguments)] // The arguments all have distinct types.
-    pub fn new(
-        network: Network,
-        store: Store,
-        transfer: TransferService,
-        locate: LocateService,
-        fetch: FetchService,
-        catalogue: Catalogue,
-        catalogue_sync: CatalogueSyncService,
-        replicas: u8,
-        keyring: Option<Keyring>,
-        scratch: PathBuf,
-        blocking: BlockingPool,
-    ) -> Self {
-        Self {
-            network,
-            store,
-            transfer,
-            locate,
-            fetch,
-            catalogue,
-            catalogue_sync,
-            replicas,
-            keyring,
-            archive: None,
-            scratch,
-            blocking,
-        }
-    }
-
-    /// Lets `NAME@VERSION` also resolve to the versions in `archive`.
-    #[must_use]
-    pub fn with_archive(self, archive: Option<ArchiveRecords>) -> Self {
-        Self { archive, ..self }
-    }
-
     /// Resolves a reference: `CID`, `NAME`, `PEER/NAME` or `NAME@VERSION`, with an optional path, and for encrypted
     /// content `#KEY` before or after the path. Text that parses as a CID or peer id is never a name. A peer can be
     /// given by its label, and so can unnamed content. Cancel-safe.
@@ -269,33 +235,14 @@ impl Inspect {
         Ok(entries)
     }
 
-    /// Resolves one entry of a resolved directory. `reference` names the entry in errors. Cancel-safe.
-    #[boxed]
-    pub async fn resolve_child(
-        &self,
-        found: &ResolvedNode,
-        entry: DirectoryEntry,
-        reference: &str,
-    ) -> Result<ResolvedNode> {
-        resolve::resolve_child(found, entry, reference).await
+    async fn sort(&self, distinct: DistinctChunks) -> Result<SortedChunks> {
+        self.blocking.run(move || distinct.sorted()).await?.map_err(|why| ReadError::scratch(&self.scratch, &why))
     }
 
-    /// Returns a DAG's size, chunk count and copies, querying every reachable storing peer. Stores nothing.
-    /// Cancel-safe.
-    #[boxed]
-    pub async fn stat(&self, reference: &str, placement: bool) -> Result<DagStat> {
-        let found = self.resolve(reference).await?;
-        self.locate.discovered().await;
-        placement::stat(self, &found, reference, placement).await
-    }
-
-    /// Checks that a DAG is complete: follows its links, compares them with its publications' listings, queries the
-    /// expected holders and verifies the local copies. Cancel-safe.
-    #[boxed]
-    pub async fn check(&self, reference: &str, progress: &Sender<JobProgress>) -> Result<DagCheck> {
-        let found = self.resolve(reference).await?;
-        self.locate.discovered().await;
-        check::check(self, &found, reference, progress).await
+    /// Takes up to [`BATCH`] chunks from `sorted`. Returns the rest and the batch.
+    async fn next_batch(&self, mut sorted: SortedChunks) -> Result<(SortedChunks, Vec<ChunkRef>)> {
+        let (batch, rest) = self.blocking.run(move || (sorted.take(BATCH), sorted)).await?;
+        Ok((rest, batch.map_err(|why| ReadError::scratch(&self.scratch, &why))?))
     }
 }
 
@@ -376,21 +323,11 @@ async fn walk_entries<S: ChunkSource>(
     Ok(entries)
 }
 
+/// Finds an entry's kind and content size, without fetching raw leaves.
 async fn describe_entry<S: ChunkSource>(source: &S, entry: DirectoryEntry, reference: &str) -> Result<DirectoryItem> {
     let DirectoryEntry { name, cid, tsize } = entry;
-    let (kind, size) = measure_entry(source, cid, tsize, reference).await?;
-    Ok(DirectoryItem { name, cid, kind, size })
-}
-
-/// Returns an entry's kind and content size, without fetching raw leaves.
-async fn measure_entry<S: ChunkSource>(
-    source: &S,
-    cid: Cid,
-    tsize: u64,
-    reference: &str,
-) -> Result<(ContentKind, u64)> {
     if cid.codec == Codec::Raw {
-        return Ok((ContentKind::File, tsize));
+        return Ok(DirectoryItem { name, cid, kind: ContentKind::File, size: tsize });
     }
     let (chunk, _) = source.chunk(cid, level_walk::NODE_BYTES).await.map_err(|why| fetch_error(reference, &why))?;
     let node = decode(&chunk).map_err(|why| dag_error(reference, why))?;
@@ -399,5 +336,5 @@ async fn measure_entry<S: ChunkSource>(
         None if node.is_directory() => level_walk::content_bytes(source, cid, reference).await?,
         None => 0,
     };
-    Ok((kind(&node), size))
+    Ok(DirectoryItem { name, cid, kind: kind(&node), size })
 }

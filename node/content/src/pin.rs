@@ -325,7 +325,7 @@ impl PinService {
                 break;
             }
             let lacking = self.repair.pin_backlog(&batch).await?.missing;
-            missing += lacking.iter().map(|entry| u64::from(entry.length)).sum::<u64>();
+            missing += length_of(&lacking);
             // The listing is in hash order, so the batch with the most missing bytes is an unbiased sample.
             if length_of(&lacking) > length_of(&sample) {
                 sample = lacking;

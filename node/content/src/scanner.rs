@@ -160,13 +160,6 @@ impl<'a> EntryScanner<'a> {
         Self { directory, path, filter, own_data, has_placeholder: Dir::has_placeholder }
     }
 
-    /// Loads the directory's pattern file, and the `stored` versions of that file, into the filter. `top` is the
-    /// folder's path on disk. Fails if the file cannot be read, because scanning the directory could then expose files
-    /// that must not leave this machine.
-    pub fn read_patterns(&self, listing: &DirectoryListing, top: &Path, stored: Vec<PatternList>) -> io::Result<()> {
-        self.filter.read_directory(self.directory, self.path, listing, top, stored)
-    }
-
     /// Classifies `entry`. Fails with `NotFound` if it no longer exists, and with `InvalidFilename` if its name cannot
     /// be stored.
     pub fn look_at(&self, entry: &ListedName) -> io::Result<EntryVerdict> {

@@ -1,6 +1,6 @@
 //! Implements the `backup` commands, which manage restic repositories outside the network, and builds their reports.
 
-use std::{fmt, path::PathBuf, sync::Arc, time::Duration};
+use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use p2p_node_backup::{
     BackupError, BackupRestoreOptions, BackupService, BackupTarget, CheckOutcome, NewBackup, PruneMode, PruneOutcome,
@@ -21,7 +21,8 @@ use crate::{
 };
 
 /// The location and credentials of a backup repository, as entered by the user.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, derive_more::Debug, Serialize, Deserialize)]
+#[debug("BackupLocation {{ .. }}")]
 pub struct BackupLocation {
     /// A directory, `rest:URL` or `rclone:REMOTE`.
     pub target: String,
@@ -34,12 +35,6 @@ pub struct BackupLocation {
     /// Trusted certificates in PEM format. The server's certificate must be one of them, or be signed by one of them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificates: Option<String>,
-}
-
-impl fmt::Debug for BackupLocation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("BackupLocation").finish_non_exhaustive()
-    }
 }
 
 impl BackupLocation {

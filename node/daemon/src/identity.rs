@@ -93,11 +93,7 @@ const SECRET_FILES: [&str; 7] =
 /// A damaged or world-readable file is an error: a new identity would silently orphan the old identity's publications.
 pub fn load_or_create(directory: &Path) -> Result<Keypair> {
     restrict_permissions(directory);
-    let path = directory.join(FILE);
-    match load(&path)? {
-        Some(keypair) => Ok(keypair),
-        None => create_key(directory, FILE),
-    }
+    load_or_create_key(directory, FILE)
 }
 
 /// Removes group and world permissions from the secret files in `directory`, with a warning.
@@ -145,10 +141,7 @@ pub fn load_next(directory: &Path) -> Result<Option<Keypair>> {
 /// # Errors
 /// Same as [`load_or_create`].
 pub fn create_next(directory: &Path) -> Result<Keypair> {
-    match load_next(directory)? {
-        Some(keypair) => Ok(keypair),
-        None => create_key(directory, NEXT_FILE),
-    }
+    load_or_create_key(directory, NEXT_FILE)
 }
 
 /// Replaces the identity with the pending key.
@@ -184,7 +177,10 @@ pub(crate) fn read_secret(path: &Path) -> Result<Option<Zeroizing<Vec<u8>>>> {
     Ok(Some(bytes))
 }
 
-fn create_key(directory: &Path, file: &str) -> Result<Keypair> {
+fn load_or_create_key(directory: &Path, file: &str) -> Result<Keypair> {
+    if let Some(keypair) = load(&directory.join(file))? {
+        return Ok(keypair);
+    }
     let keypair = Keypair::generate_ed25519();
     let bytes = keypair.to_protobuf_encoding().map_err(|why| IdentityError::Encoding(why.to_string()))?;
     write_secret(directory, file, &Zeroizing::new(bytes))?;

@@ -81,7 +81,7 @@ use crate::{
     identity,
     identity::{IdentityError, logins::DeviceLogins, network::SavedNetwork, web::ReplacedAccess},
     report::LoginLine,
-    settings::{DEFAULT_PORT, DecidingFiles, MachineRole, NodeOptions, SettingChange, Settings},
+    settings::{DEFAULT_PORT, MachineRole, NodeOptions, SettingChange, Settings},
     shares,
     shares::Shares,
 };
@@ -203,7 +203,7 @@ impl WeakNode {
     }
 }
 
-#[derive(Debug)]
+#[derive(derive_more::Debug)]
 struct NodeInner {
     monitor: Arc<Monitor>,
     shares: Shares,
@@ -211,7 +211,9 @@ struct NodeInner {
     logins: Arc<DeviceLogins>,
     https: Option<Arc<HttpsCertificate>>,
     options: NodeOptions,
-    settings_files: DecidingFiles,
+    /// The settings with which the node was started. They may contain secrets, such as an alert's URL.
+    #[debug(skip)]
+    settings: Settings,
     requested_change: watch::Sender<Option<Vec<SettingChange>>>,
     /// Cancelled to ask the daemon to exit.
     exit: CancellationToken,
@@ -223,16 +225,12 @@ struct NodeInner {
     wrong_clock: watch::Receiver<Option<WrongClock>>,
     /// Cancelled to request a restart with a new identity or in another network.
     restart: CancellationToken,
-    data_dir: PathBuf,
     network_id: String,
     founded: bool,
-    /// Whether the settings specify the network, so that a restart would return to it.
-    is_network_set: bool,
     /// The network that this machine is to join next.
     requested: watch::Sender<Option<SavedNetwork>>,
     replaced_access: ReplacedAccess,
     lock_outs: lock_out::LockOutState,
-    keep_going: bool,
     started: Instant,
     stopping: CancellationToken,
     /// The network's driver, until the node stops.
@@ -330,25 +328,18 @@ impl LocalNode {
                     Admission::Open(_) => settings.bootstrap.is_empty() && known.is_empty(),
                     Admission::Invited(_) => network_state.saved.founded,
                 };
-                catalogue_sync::record_log_origin(&store, &keypair.public().to_peer_id(), alone)
-                    .await
-                    .map_err(NodeError::from)?;
-                catalogue_sync::record_joining(&store, !alone && !is_founderless_test())
-                    .await
-                    .map_err(NodeError::from)?;
+                catalogue_sync::record_log_origin(&store, &keypair.public().to_peer_id(), alone).await?;
+                catalogue_sync::record_joining(&store, !alone && !is_founderless_test()).await?;
             }
             let opened = OpenedDataDir { store: store.clone(), keypair, network_state, known, port };
             Self::join(&settings, options, opened, seed, bandwidth, connect).await
         };
-        let started = match joining.await {
-            Ok(node) => node,
-            Err(error) => {
-                // The data directory's lock must be released after any failure.
-                let _ = store.close().await;
-                return Err(error);
-            }
-        };
-        Ok(started)
+        let started: Result<Self> = joining.await;
+        if started.is_err() {
+            // The data directory's lock must be released after any failure.
+            let _ = store.close().await;
+        }
+        started
     }
 
     async fn join<F: Future<Output = Result<(Network, NetDriver), NetError>>>(
@@ -504,7 +495,7 @@ impl LocalNode {
                 shares: Shares::open(settings, &options, membership.id(), services.store.unreadable()),
                 backups,
                 logins: Arc::new(DeviceLogins::open(&settings.data_dir, services.store.unreadable())),
-                settings_files: DecidingFiles::of(settings, &options),
+                settings: settings.clone(),
                 https,
                 options,
                 requested_change: watch::Sender::default(),
@@ -516,14 +507,11 @@ impl LocalNode {
                 expected_peers: has_others.then_some(expected),
                 wrong_clock,
                 restart: CancellationToken::new(),
-                data_dir: settings.data_dir.clone(),
                 network_id: membership.id().to_owned(),
                 founded: founded_now,
-                is_network_set: settings.network.is_some(),
                 requested: watch::Sender::default(),
                 replaced_access: ReplacedAccess::default(),
                 lock_outs,
-                keep_going: settings.keep_going,
                 started: Instant::now(),
                 stopping: CancellationToken::new(),
                 driver: Mutex::new(Some(driver)),
@@ -569,9 +557,10 @@ impl LocalNode {
     /// Returns the details for the `ready` line.
     pub fn ready(&self) -> ReadyInfo {
         let local = self.inner.services.network.local();
+        let table = Arc::clone(&self.inner.services.network.peers().borrow());
         ReadyInfo {
             peer_id: local.to_string(),
-            listen: self.listen_addresses(),
+            listen: table.listen.iter().map(|address| address.clone().with(Protocol::P2p(local)).to_string()).collect(),
             network: self.network_name().to_owned(),
             private: self.join_code().is_some(),
             founded: self.inner.founded,
@@ -664,7 +653,7 @@ impl LocalNode {
 
     /// Returns whether an add skips unreadable files by default instead of failing.
     pub fn keeps_going(&self) -> bool {
-        self.inner.keep_going
+        self.inner.settings.keep_going
     }
 
     /// Returns the network's display name.
@@ -685,7 +674,7 @@ impl LocalNode {
 
     /// Returns the data directory.
     pub fn data_dir(&self) -> &Path {
-        &self.inner.data_dir
+        &self.inner.settings.data_dir
     }
 
     /// Returns the channel that tells the dashboard of a new token.
@@ -702,12 +691,6 @@ impl LocalNode {
     /// more.
     pub fn stopping(&self) -> CancellationToken {
         self.inner.stopping.clone()
-    }
-
-    fn listen_addresses(&self) -> Vec<String> {
-        let local = self.inner.services.network.local();
-        let table = Arc::clone(&self.inner.services.network.peers().borrow());
-        table.listen.iter().map(|address| address.clone().with(Protocol::P2p(local)).to_string()).collect()
     }
 }
 
@@ -798,11 +781,6 @@ fn bootstrap(settings: &Settings, admission: &Admission, alone: bool) -> Vec<Mul
         }
         _ => settings.bootstrap.clone(),
     }
-}
-
-fn make_directory(directory: &Path) -> Result<()> {
-    let created = p2p_node_platform::create_private_directory(directory);
-    created.map_err(|why| NodeError::Directory { path: directory.to_owned(), why })
 }
 
 /// Saves a port that was chosen because the default was in use, so that the next start tries it first.

@@ -14,7 +14,6 @@ mod role;
 pub mod units;
 
 use std::{
-    fmt,
     io::Read,
     net::{Ipv4Addr, SocketAddr},
     path::{Path, PathBuf},
@@ -34,7 +33,7 @@ use p2p_protocol::{
 use zeroize::Zeroizing;
 
 // The aliases below are kept for compatibility: the library's public API used these names in version 0.1.0.
-pub(crate) use self::change::DecidingFiles;
+pub(crate) use self::change::save_changes;
 use self::units::{TypedCapacity, TypedRate};
 #[doc(hidden)]
 pub use self::{DisplayedSetting as Shown, ListenSetting as Served, PartialSettings as Partial};
@@ -156,22 +155,14 @@ pub struct Settings {
 }
 
 /// Format of the log.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, derive_more::Display)]
+#[display(rename_all = "lowercase")]
 pub enum LogFormat {
     /// Human-readable text.
     #[default]
     Text,
     /// One JSON object per line.
     Json,
-}
-
-impl fmt::Display for LogFormat {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Text => "text",
-            Self::Json => "json",
-        })
-    }
 }
 
 impl FromStr for LogFormat {
@@ -187,21 +178,13 @@ impl FromStr for LogFormat {
 }
 
 /// The address of an optional HTTP listener.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, derive_more::Display)]
 pub enum ListenSetting {
     /// The listener is disabled.
+    #[display("off")]
     Off,
     /// The address to bind; port 0 picks a free port.
     At(SocketAddr),
-}
-
-impl fmt::Display for ListenSetting {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Off => f.write_str("off"),
-            Self::At(address) => address.fmt(f),
-        }
-    }
 }
 
 impl FromStr for ListenSetting {

@@ -33,6 +33,7 @@ mod worker;
 use std::{
     collections::BTreeMap,
     hash::{DefaultHasher, Hash as _, Hasher as _},
+    io,
     path::{Path, PathBuf},
     sync::{Arc, Mutex},
     time::Duration,
@@ -45,7 +46,7 @@ use p2p_node_content::{
     migrate::synced::NameOnDisk,
     scanner::PatternList,
 };
-use p2p_node_platform::{Dir, FileId};
+use p2p_node_platform::{Dir, FileId, canonicalize};
 use p2p_node_store::{Store, StoreError};
 use p2p_node_util::{
     boxed,
@@ -155,8 +156,8 @@ impl From<AddError> for FolderSyncError {
     }
 }
 
-impl From<std::io::Error> for FolderSyncError {
-    fn from(why: std::io::Error) -> Self {
+impl From<io::Error> for FolderSyncError {
+    fn from(why: io::Error) -> Self {
         Self::Disk(reason(&why))
     }
 }
@@ -168,10 +169,11 @@ impl From<StoreError> for FolderSyncError {
 }
 
 /// The sync state of a folder.
-#[derive(Clone, Debug)]
+#[derive(Clone, Default, Debug)]
 pub enum FolderCondition {
     /// The folder is being compared for the first time since the daemon started, or has changes that are about to be
     /// saved.
+    #[default]
     Saving,
     /// The store has everything that the folder contained at the last scan.
     InStep,
@@ -343,7 +345,7 @@ impl SyncDeps {
 
     /// Returns the identities of the synced folders whose paths lie inside `top`. Blocks.
     fn folders_inside(&self, top: &Path) -> Vec<FileId> {
-        let resolved = p2p_node_platform::canonicalize(top).unwrap_or_else(|_| top.to_owned());
+        let resolved = canonicalize(top).unwrap_or_else(|_| top.to_owned());
         let paths = self.fs.synced_sources().into_iter().map(|source| source.path);
         let inside = paths.filter(|path| *path != top && path.starts_with(&resolved));
         inside.filter_map(|path| Some(p2p_node_platform::status(&path).ok()?.id)).collect()
@@ -805,16 +807,25 @@ pub async fn names_on_disk(store: &Store) -> Result<Vec<NameOnDisk>, StoreError>
     Ok(names)
 }
 
-async fn resolve_links(path: &Path) -> std::io::Result<PathBuf> {
-    let path = path.to_owned();
-    tokio::task::spawn_blocking(|| p2p_node_platform::canonicalize(path)).await?
+async fn unblock<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+    let (reply, done) = oneshot::channel();
+    // Boxed, so that the runtime's task code is compiled once.
+    let job: Box<dyn FnOnce() + Send> = Box::new(move || drop(reply.send(work())));
+    tokio::task::spawn_blocking(job).await?;
+    done.await.map_err(io::Error::other)?
+}
+
+/// Returns a 128-bit hash in hex, for use as a file name. It is this long because two keys must never share a file.
+fn short_hex(key: &[u8]) -> String {
+    blake3::hash(key).to_hex()[..32].to_owned()
 }
 
 /// Resolves symbolic links in the part of the path that exists, so that a folder can be identified even while its disk
 /// is not mounted.
 async fn canonical(path: &Path) -> PathBuf {
     for above in path.ancestors() {
-        if let (Ok(found), Ok(rest)) = (resolve_links(above).await, path.strip_prefix(above)) {
+        let owned = above.to_owned();
+        if let (Ok(found), Ok(rest)) = (unblock(move || canonicalize(owned)).await, path.strip_prefix(above)) {
             return found.components().chain(rest.components()).collect();
         }
     }

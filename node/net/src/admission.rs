@@ -10,7 +10,7 @@ use std::{
     future::poll_fn,
     io,
     pin::pin,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     task::Poll,
     time::Duration,
 };
@@ -23,6 +23,7 @@ use libp2p::{
         muxing::{StreamMuxer, StreamMuxerExt as _},
     },
 };
+use p2p_node_util::lock;
 use p2p_protocol::admission::{
     ANSWER_BYTES, AdmissionKey, HELLO_BYTES, HandshakeAcceptor, HandshakeError, HandshakeOpener, HandshakeParties,
     InvalidRotation, MAX_ROTATIONS_BYTES, Membership, PROOF_BYTES, Secret,
@@ -96,17 +97,13 @@ impl Keyring {
         if membership.is_excluded(peer) {
             return false;
         }
-        membership.key_version() == 1 || membership.is_retained(peer) || self.proofs().get(peer) == membership.secret()
-    }
-
-    fn proofs(&self) -> MutexGuard<'_, HashMap<PeerId, Secret>> {
-        // Nothing under this lock panics.
-        self.proofs.lock().unwrap_or_else(PoisonError::into_inner)
+        let has_proof = || lock(&self.proofs).get(peer) == membership.secret();
+        membership.key_version() == 1 || membership.is_retained(peer) || has_proof()
     }
 
     fn record_proof(&self, peer: PeerId, membership: &Membership) {
         let Some(secret) = membership.secret() else { return };
-        let mut proofs = self.proofs();
+        let mut proofs = lock(&self.proofs);
         if proofs.len() >= MAX_PROOFS {
             proofs.clear();
         }
@@ -177,20 +174,15 @@ impl Keyring {
         Ok(changed)
     }
 
-    fn rejections(&self) -> MutexGuard<'_, HashMap<PeerId, usize>> {
-        // Nothing under this lock panics.
-        self.rejections.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns the index of the older key to try next with `peer`, or `None` for the current key. Each rejection
     /// advances to the next key, in a cycle.
     fn next_key_index(&self, peer: &PeerId, others: usize) -> Option<usize> {
-        let count = self.rejections().get(peer).copied().unwrap_or_default();
+        let count = lock(&self.rejections).get(peer).copied().unwrap_or_default();
         (count % (others + 1)).checked_sub(1)
     }
 
     fn record_rejection(&self, peer: PeerId, others: usize) {
-        let mut rejections = self.rejections();
+        let mut rejections = lock(&self.rejections);
         if others > 0 && (rejections.len() < MAX_REJECTING_PEERS || rejections.contains_key(&peer)) {
             *rejections.entry(peer).or_default() += 1;
         }
@@ -323,7 +315,7 @@ where
     .await;
     match opened {
         Err(AdmissionFailure::Closed) => keyring.record_rejection(peer, others.len()),
-        _ => drop(keyring.rejections().remove(&peer)),
+        _ => drop(lock(&keyring.rejections).remove(&peer)),
     }
     opened
 }

@@ -18,12 +18,12 @@ use if_addrs::IfAddr;
 use if_watch::IpNet;
 use libp2p::{
     Multiaddr,
-    core::muxing::{StreamMuxer, StreamMuxerBox, StreamMuxerEvent, StreamMuxerExt as _, SubstreamBox},
+    core::muxing::{StreamMuxerBox, SubstreamBox},
 };
 use p2p_node_util::lock;
 use tokio::time::{Instant, Sleep, sleep_until};
 
-use super::address;
+use super::{address, mapped_muxer::MappedMuxer};
 
 /// A stream transfers at most `rate / TURNS_PER_SECOND` bytes at a time, before other streams get their turn.
 const TURNS_PER_SECOND: u64 = 20;
@@ -104,7 +104,7 @@ impl BandwidthLimiter {
         if self.upload.is_none() && self.download.is_none() || is_on_local_network(remote) {
             return connection;
         }
-        StreamMuxerBox::new(PacedMuxer { inner: connection, limiter: self })
+        StreamMuxerBox::new(MappedMuxer { inner: connection, wrap: move |stream: SubstreamBox| self.pace(stream) })
     }
 
     fn pace<S>(&self, inner: S) -> PacedStream<S> {
@@ -194,32 +194,6 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for PacedStream<S> {
 
     fn poll_close(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.inner).poll_close(context)
-    }
-}
-
-struct PacedMuxer {
-    inner: StreamMuxerBox,
-    limiter: BandwidthLimiter,
-}
-
-impl StreamMuxer for PacedMuxer {
-    type Substream = PacedStream<SubstreamBox>;
-    type Error = io::Error;
-
-    fn poll_inbound(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<Self::Substream>> {
-        self.inner.poll_inbound_unpin(context).map_ok(|stream| self.limiter.pace(stream))
-    }
-
-    fn poll_outbound(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<Self::Substream>> {
-        self.inner.poll_outbound_unpin(context).map_ok(|stream| self.limiter.pace(stream))
-    }
-
-    fn poll_close(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.inner.poll_close_unpin(context)
-    }
-
-    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<StreamMuxerEvent>> {
-        self.inner.poll_unpin(context)
     }
 }
 

@@ -16,11 +16,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use futures::{
-    AsyncRead, AsyncWrite,
-    io::{IoSlice, IoSliceMut},
-    task::AtomicWaker,
-};
+use futures::{AsyncRead, AsyncWrite, io::IoSlice, task::AtomicWaker};
 use p2p_node_util::runner::now;
 use tokio::time::sleep;
 
@@ -73,14 +69,6 @@ impl<S: AsyncWrite + Unpin> CoalescingStream<S> {
 impl<S: AsyncRead + Unpin> AsyncRead for CoalescingStream<S> {
     fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.inner).poll_read(context, buffer)
-    }
-
-    fn poll_read_vectored(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffers: &mut [IoSliceMut<'_>],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.inner).poll_read_vectored(context, buffers)
     }
 }
 

@@ -14,9 +14,8 @@ use libp2p::{
     kad::{self, QueryId, QueryResult, RecordKey},
 };
 use p2p_protocol::{addresses::ROUTING_BUDGET, reachability::is_global};
-use tokio::sync::oneshot;
 
-use super::{NetError, address, providers::ProviderStore};
+use super::{NetError, NetReply, address, providers::ProviderStore};
 
 /// Maximum concurrent lookups. Each holds a few KiB and queries about twenty peers (a guess).
 const MAX_LOOKUPS: usize = 256;
@@ -30,15 +29,14 @@ const MAX_PER_SUBNET: usize = 48;
 const MAX_PROVIDERS: usize = 64;
 
 type Kademlia = kad::Behaviour<ProviderStore>;
-type LookupReply<T> = oneshot::Sender<Result<T, NetError>>;
 
 #[derive(Debug)]
 enum DhtQuery {
-    Closest(LookupReply<Vec<PeerId>>),
-    Provide(LookupReply<()>),
+    Closest(NetReply<Vec<PeerId>>),
+    Provide(NetReply<()>),
     Providers {
         found: BTreeSet<PeerId>,
-        reply: LookupReply<Vec<PeerId>>,
+        reply: NetReply<Vec<PeerId>>,
     },
     /// A lookup started by the discovery state machine to find more peers. No caller waits for its result.
     Discovery,
@@ -73,7 +71,7 @@ impl Dht {
         kad: &mut Kademlia,
         preimage: Vec<u8>,
         all_peers: Option<Vec<PeerId>>,
-        reply: LookupReply<Vec<PeerId>>,
+        reply: NetReply<Vec<PeerId>>,
     ) {
         if let Some(peers) = all_peers {
             let target = kad::KBucketKey::new(preimage);
@@ -88,20 +86,20 @@ impl Dht {
     }
 
     /// Announces this node as a provider of `key`.
-    pub fn provide(&mut self, kad: &mut Kademlia, key: &[u8], reply: LookupReply<()>) {
+    pub fn provide(&mut self, kad: &mut Kademlia, key: &[u8], reply: NetReply<()>) {
         let Some(reply) = self.check_capacity(reply) else { return };
         match kad.start_providing(RecordKey::new(&key)) {
             Ok(id) => {
                 self.lookups.insert(id, DhtQuery::Provide(reply));
             }
             Err(error) => {
-                let _ = reply.send(Err(NetError::Unreachable { subject: "the DHT".into(), reason: error.to_string() }));
+                let _ = reply.send(Err(NetError::unreachable("the DHT", error)));
             }
         }
     }
 
     /// Looks up the providers of a key.
-    pub fn providers(&mut self, kad: &mut Kademlia, key: &[u8], reply: LookupReply<Vec<PeerId>>) {
+    pub fn providers(&mut self, kad: &mut Kademlia, key: &[u8], reply: NetReply<Vec<PeerId>>) {
         if let Some(reply) = self.check_capacity(reply) {
             let id = kad.get_providers(RecordKey::new(&key));
             self.lookups.insert(id, DhtQuery::Providers { found: BTreeSet::new(), reply });
@@ -114,12 +112,11 @@ impl Dht {
         self.lookups.insert(id, DhtQuery::Discovery);
     }
 
-    fn check_capacity<T>(&self, reply: LookupReply<T>) -> Option<LookupReply<T>> {
+    fn check_capacity<T>(&self, reply: NetReply<T>) -> Option<NetReply<T>> {
         if self.lookups.len() < MAX_LOOKUPS {
             return Some(reply);
         }
-        let reason = "too many lookups are in progress".to_owned();
-        let _ = reply.send(Err(NetError::Unreachable { subject: "the DHT".to_owned(), reason }));
+        let _ = reply.send(Err(NetError::unreachable("the DHT", "too many lookups are in progress")));
         None
     }
 

@@ -7,17 +7,16 @@ use std::{
     collections::HashMap,
     io,
     net::IpAddr,
-    pin::Pin,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    task::{Context, Poll},
+    sync::{Arc, Mutex},
     time::Instant,
 };
 
 use futures::{FutureExt as _, future::BoxFuture};
 use libp2p::{
     Multiaddr,
-    core::transport::{Boxed, DialOpts, ListenerId, Transport, TransportError, TransportEvent},
+    core::transport::{Boxed, DialOpts, Transport as _, TransportError},
 };
+use p2p_node_util::lock;
 use p2p_protocol::token_bucket::TokenBucket;
 
 use super::address;
@@ -48,24 +47,40 @@ enum HostTrust {
 struct DialRateLimited(IpAddr);
 
 impl DialLimiter {
-    fn lock(&self) -> MutexGuard<'_, HashMap<IpAddr, HostTrust>> {
-        // Nothing under this lock panics.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Exempts the address's host from the limit.
     pub(super) fn trust(&self, address: &Multiaddr) {
         if let Some(host) = host(address) {
-            let mut hosts = self.lock();
+            let mut hosts = lock(&self.0);
             if make_space(&mut hosts, host, Instant::now()) {
                 hosts.insert(host, HostTrust::Trusted);
             }
         }
     }
 
+    /// Dials `address` with `transport`, unless its host is rate-limited.
+    pub(super) fn dial<T: Send + 'static>(
+        &self,
+        transport: &mut Boxed<T>,
+        address: Multiaddr,
+        options: DialOpts,
+    ) -> Result<BoxFuture<'static, io::Result<T>>, TransportError<io::Error>> {
+        if let Some(host) = host(&address)
+            && self.should_refuse(host, Instant::now())
+        {
+            return Ok(std::future::ready(Err(io::Error::other(DialRateLimited(host)))).boxed());
+        }
+        let (dial, hosts) = (transport.dial(address.clone(), options)?, self.clone());
+        Ok(async move {
+            let connected = dial.await?;
+            hosts.trust(&address);
+            Ok(connected)
+        }
+        .boxed())
+    }
+
     /// Charges one dial to `host`. Returns `true` if the dial must be refused.
     fn should_refuse(&self, host: IpAddr, now: Instant) -> bool {
-        let mut hosts = self.lock();
+        let mut hosts = lock(&self.0);
         if !make_space(&mut hosts, host, now) {
             return true;
         }
@@ -95,49 +110,6 @@ fn make_space(hosts: &mut HashMap<IpAddr, HostTrust>, host: IpAddr, now: Instant
 /// Returns the address's key in the table of hosts, or `None` for memory and relayed addresses.
 fn host(address: &Multiaddr) -> Option<IpAddr> {
     address::ip(address).map(address::host_prefix)
-}
-
-/// Transport that refuses dials to rate-limited hosts.
-pub(super) struct DialLimitTransport<T> {
-    pub inner: Boxed<T>,
-    pub limiter: DialLimiter,
-}
-
-impl<T: Send + 'static> Transport for DialLimitTransport<T> {
-    type Output = T;
-    type Error = io::Error;
-    type ListenerUpgrade = <Boxed<T> as Transport>::ListenerUpgrade;
-    type Dial = BoxFuture<'static, io::Result<T>>;
-
-    fn listen_on(&mut self, id: ListenerId, address: Multiaddr) -> Result<(), TransportError<io::Error>> {
-        self.inner.listen_on(id, address)
-    }
-
-    fn remove_listener(&mut self, id: ListenerId) -> bool {
-        self.inner.remove_listener(id)
-    }
-
-    fn dial(&mut self, address: Multiaddr, options: DialOpts) -> Result<Self::Dial, TransportError<io::Error>> {
-        if let Some(host) = host(&address)
-            && self.limiter.should_refuse(host, Instant::now())
-        {
-            return Ok(std::future::ready(Err(io::Error::other(DialRateLimited(host)))).boxed());
-        }
-        let (dial, hosts) = (self.inner.dial(address.clone(), options)?, self.limiter.clone());
-        Ok(async move {
-            let connected = dial.await?;
-            hosts.trust(&address);
-            Ok(connected)
-        }
-        .boxed())
-    }
-
-    fn poll(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<TransportEvent<Self::ListenerUpgrade, io::Error>> {
-        Pin::new(&mut self.inner).poll(context)
-    }
 }
 
 #[cfg(test)]
@@ -170,7 +142,7 @@ mod tests {
         assert!((0..MAX_HOSTS as u32).all(|host| !hosts.should_refuse(at(host), now)));
         assert!(hosts.should_refuse(at(MAX_HOSTS as u32), now), "all of them were dialled just now");
         assert!(!hosts.should_refuse(at(MAX_HOSTS as u32), now + Duration::from_secs(SECONDS_PER_DIAL.into())));
-        assert_eq!(hosts.lock().len(), 1, "idle hosts are evicted");
+        assert_eq!(lock(&hosts.0).len(), 1, "idle hosts are evicted");
     }
 
     #[test]
@@ -179,7 +151,7 @@ mod tests {
         for host in 0..2 * MAX_HOSTS as u32 {
             hosts.trust(&format!("/ip4/{}/tcp/1", at(host)).parse().expect("a multiaddr"));
         }
-        assert!(hosts.lock().len() <= MAX_HOSTS);
+        assert!(lock(&hosts.0).len() <= MAX_HOSTS);
         assert!(!hosts.should_refuse(at(3 * MAX_HOSTS as u32), Instant::now()));
     }
 }

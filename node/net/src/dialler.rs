@@ -1,10 +1,10 @@
 //! Starts the dials that services request, deciding whether a dial is needed and which addresses to use.
-//! [`PendingDials`] tracks the callers that wait for the result.
+//! [`PendingDials`](super::pending_dials::PendingDials) tracks the callers that wait for the result.
 
 use std::time::Instant;
 
 use libp2p::{
-    Multiaddr, PeerId, Swarm,
+    Multiaddr, PeerId,
     swarm::{
         DialError,
         dial_opts::{DialOpts, PeerCondition},
@@ -12,75 +12,66 @@ use libp2p::{
 };
 
 use super::{
-    NetError, PeerSource, address,
-    bans::{BANNED_REASON, Bans},
-    behaviour::Behaviour,
-    discovery::DiscoveryDriver,
-    peers::PeerTracker,
-    pending_dials::{DialAttempt, DialReply, PendingDials, describe_error},
+    NetError, NetReply, PeerSource, address,
+    bans::BANNED_REASON,
+    driver::SwarmLoop,
+    pending_dials::{DialAttempt, describe_error},
 };
+
+const SELF_DIAL_REASON: &str = "that is this machine itself";
 
 /// Returns dial options that open a new connection even if `peer` is already connected or being dialled.
 pub(super) fn new_connection(peer: PeerId, addresses: Vec<Multiaddr>) -> DialOpts {
     DialOpts::peer_id(peer).condition(PeerCondition::Always).addresses(addresses).allocate_new_port().build()
 }
 
-/// The parts of the swarm loop's state that are needed to start a dial.
-pub(super) struct Dialler<'a> {
-    pub swarm: &'a mut Swarm<Behaviour>,
-    pub dials: &'a mut PendingDials,
-    pub peers: &'a mut PeerTracker,
-    pub discovery: &'a DiscoveryDriver,
-    pub bans: &'a Bans,
-}
+impl SwarmLoop {
+    /// Returns the result of dialling `peer` if it is known without a dial. An error names `subject`.
+    fn known_outcome(&self, peer: PeerId, subject: impl ToString) -> Option<Result<PeerId, NetError>> {
+        // Bans are checked first, because a banned peer's connection may still be closing.
+        if self.bans.contains(&peer) {
+            Some(Err(NetError::unreachable(subject, BANNED_REASON)))
+        } else if self.peers.is_connected(&peer) {
+            Some(Ok(peer))
+        } else {
+            (peer == self.local).then(|| Err(NetError::unreachable(subject, SELF_DIAL_REASON)))
+        }
+    }
 
-impl Dialler<'_> {
     /// Dials a specific address.
-    pub fn dial_address(self, address: Multiaddr, source: PeerSource, reply: DialReply) {
-        let now = Instant::now();
+    pub fn dial_address(&mut self, address: Multiaddr, source: PeerSource, reply: NetReply<PeerId>) {
         let (bare, peer) = address::split_peer(&address);
+        if let Some(outcome) = peer.and_then(|peer| self.known_outcome(peer, &address)) {
+            if let Ok(connected) = &outcome {
+                self.peers.update_source(connected, source);
+            }
+            let _ = reply.send(outcome);
+            return;
+        }
         let options = match peer {
-            // Bans are checked first, because a banned peer's connection may still be closing.
-            Some(peer) if self.bans.contains(&peer) => return reply.send(Err(unreachable(&address, BANNED_REASON))),
-            Some(peer) if self.peers.is_connected(&peer) => {
-                self.peers.update_source(&peer, source);
-                return reply.send(Ok(peer));
-            }
-            Some(peer) if peer == *self.swarm.local_peer_id() => {
-                return reply.send(Err(unreachable(&address, SELF_DIAL_REASON)));
-            }
             Some(peer) => new_connection(peer, vec![bare.clone()]),
             None => DialOpts::unknown_peer_id().address(bare.clone()).allocate_new_port().build(),
         };
         let attempt = DialAttempt { id: options.connection_id(), address: bare, source };
         match self.swarm.dial(options) {
-            Ok(()) => match peer {
-                Some(peer) => self.dials.wait_peer(peer, Some(attempt), reply, now),
-                None => self.dials.wait_address(attempt, reply, now),
-            },
+            Ok(()) => self.dials.wait(peer, Some(attempt), reply, Instant::now()),
             // The swarm filters out its own listen addresses, so `NoAddresses` means that the address is this node's.
-            Err(DialError::NoAddresses) => reply.send(Err(unreachable(&address, SELF_DIAL_REASON))),
-            Err(error) => reply.send(Err(unreachable(&address, &describe_error(&error)))),
+            Err(DialError::NoAddresses) => drop(reply.send(Err(NetError::unreachable(address, SELF_DIAL_REASON)))),
+            Err(error) => drop(reply.send(Err(NetError::unreachable(address, describe_error(&error))))),
         }
     }
 
     /// Opens an additional connection to a connected peer, to retry hole punching. No caller waits for the result.
-    pub fn dial_again(self, peer: PeerId) {
+    pub fn dial_again(&mut self, peer: PeerId) {
         let dialled = self.swarm.dial(new_connection(peer, self.peers.addresses(&peer)));
         tracing::debug!(%peer, ?dialled, "retrying hole punching");
     }
 
     /// Dials a peer at its known addresses.
-    pub fn dial_peer(self, peer: PeerId, reply: DialReply) {
-        // Bans are checked first, because a banned peer's connection may still be closing.
-        if self.bans.contains(&peer) {
-            return reply.send(Err(unreachable(&peer, BANNED_REASON)));
-        }
-        if self.peers.is_connected(&peer) {
-            return reply.send(Ok(peer));
-        }
-        if peer == *self.swarm.local_peer_id() {
-            return reply.send(Err(unreachable(&peer, SELF_DIAL_REASON)));
+    pub fn dial_peer(&mut self, peer: PeerId, reply: NetReply<PeerId>) {
+        if let Some(outcome) = self.known_outcome(peer, peer) {
+            let _ = reply.send(outcome);
+            return;
         }
         let known = self.discovery.machine().addresses(&peer).into_iter().chain(self.peers.addresses(&peer));
         let options = DialOpts::peer_id(peer)
@@ -93,15 +84,9 @@ impl Dialler<'_> {
             // `DialPeerConditionFalse` means that the peer is already being dialled, or is connected but not yet
             // identified. The caller waits for that connection.
             Ok(()) | Err(DialError::DialPeerConditionFalse(_)) => {
-                self.dials.wait_peer(peer, None, reply, Instant::now());
+                self.dials.wait(Some(peer), None, reply, Instant::now())
             }
-            Err(error) => reply.send(Err(unreachable(&peer, &describe_error(&error)))),
+            Err(error) => drop(reply.send(Err(NetError::unreachable(peer, describe_error(&error))))),
         }
     }
-}
-
-const SELF_DIAL_REASON: &str = "that is this machine itself";
-
-fn unreachable(subject: &impl ToString, reason: &str) -> NetError {
-    NetError::Unreachable { subject: subject.to_string(), reason: reason.to_owned() }
 }

@@ -18,7 +18,11 @@ use libp2p::{
     dcutr, identify, kad, mdns, relay,
     swarm::{StreamUpgradeError, SwarmEvent},
 };
-use p2p_protocol::{discovery::DiscoveryInput, reachability::CLOCK_SLACK, rng::SeededRng};
+use p2p_protocol::{
+    discovery::DiscoveryInput,
+    reachability::{CLOCK_SLACK, ReachabilityInput},
+    rng::SeededRng,
+};
 use tokio::{
     sync::{mpsc, oneshot, watch},
     task::JoinHandle,
@@ -31,13 +35,12 @@ use super::{
     behaviour::{Behaviour, BehaviourEvent},
     dht::Dht,
     dial_limit::DialLimiter,
-    dialler::Dialler,
     discovery::DiscoveryDriver,
     gossip::{Gossip, ValidatedMessage},
     listen,
     liveness::LivenessTracker,
-    peers::{IdentifyOutcome, PeerTracker, PingConfig, PunchRetry},
-    pending_dials::{self, DialReply, PendingDials},
+    peers::{IdentifyOutcome, PeerTracker, PunchRetry},
+    pending_dials::{self, PendingDials},
     port_mapping::PortMapper,
     reachability::ReachabilityDriver,
     streams::StreamManager,
@@ -84,7 +87,7 @@ pub async fn start_tuned(config: NetConfig, tuning: NetTuning) -> Result<(Networ
         swarm,
         dials: PendingDials::new(dial_timeout),
         dial_limiter,
-        peers: PeerTracker::new(membership.id(), PingConfig::from(&tuning), tracker, table),
+        peers: PeerTracker::new(membership.id(), tuning.clone(), tracker, table),
         discovery: DiscoveryDriver::new(local, &config, &tuning, SeededRng::new(rand::random()), now),
         reachability: ReachabilityDriver::new(&local, config.relays, membership.is_private()),
         port_mapper: PortMapper::new(&local, config.mdns),
@@ -135,19 +138,19 @@ impl Drop for NetDriver {
     }
 }
 
-struct SwarmLoop {
-    local: PeerId,
-    swarm: Swarm<Behaviour>,
-    dials: PendingDials,
+pub(super) struct SwarmLoop {
+    pub local: PeerId,
+    pub swarm: Swarm<Behaviour>,
+    pub dials: PendingDials,
     dial_limiter: DialLimiter,
-    peers: PeerTracker,
-    discovery: DiscoveryDriver,
+    pub peers: PeerTracker,
+    pub discovery: DiscoveryDriver,
     reachability: ReachabilityDriver,
     port_mapper: PortMapper,
     dht: Dht,
     gossip: Gossip,
     streams: StreamManager,
-    bans: Bans,
+    pub bans: Bans,
     listeners: Vec<ListenerId>,
     suspend: SuspendDetector,
     tuning: NetTuning,
@@ -200,9 +203,9 @@ impl SwarmLoop {
         match command {
             NetCommand::Dial { address, source, reply } => {
                 self.dial_limiter.trust(&address);
-                self.dialler().dial_address(address, source, DialReply::Peer(reply));
+                self.dial_address(address, source, reply);
             }
-            NetCommand::DialPeer { peer, reply } => self.dialler().dial_peer(peer, DialReply::Done(reply)),
+            NetCommand::DialPeer { peer, reply } => self.dial_peer(peer, reply),
             NetCommand::ClosestPeers { preimage, reply } => {
                 let all_peers = self.is_complete().then(|| self.peers.connected().copied().collect());
                 self.dht.closest(&mut self.swarm.behaviour_mut().kad, preimage, all_peers, reply);
@@ -211,7 +214,7 @@ impl SwarmLoop {
             NetCommand::Providers { key, reply } => self.dht.providers(&mut behaviour.kad, &key, reply),
             NetCommand::OpenStream { peer, protocol, reply } => {
                 let (connected, connected_rx) = oneshot::channel();
-                self.dialler().dial_peer(peer, DialReply::Done(connected));
+                self.dial_peer(peer, connected);
                 self.streams.open(peer, protocol, connected_rx, self.peers.liveness(&peer), reply);
             }
             // Send errors are ignored here and below: the caller has stopped waiting.
@@ -256,7 +259,7 @@ impl SwarmLoop {
                     self.dials.on_lost(peer, "it closed the connection");
                 }
                 if !self.peers.is_direct(&peer) {
-                    self.reachability.on_disconnected(peer);
+                    self.reachability.handle(ReachabilityInput::Disconnected { peer });
                 }
             }
             SwarmEvent::OutgoingConnectionError { peer_id, connection_id, error, .. } => {
@@ -284,8 +287,8 @@ impl SwarmLoop {
             }
             SwarmEvent::ExpiredListenAddr { address, .. } => {
                 self.peers.on_listen(&address, false);
-                self.reachability.on_expired(&address);
-                if address::ip(&address).is_some() {
+                if let Some(local_ip) = address::ip(&address) {
+                    self.reachability.handle(ReachabilityInput::AddressExpired { local_ip });
                     self.on_network_change(now);
                 }
             }
@@ -409,7 +412,7 @@ impl SwarmLoop {
             tracing::debug!("resumed from suspend, pinging all peers");
             self.on_network_change(now);
             if slept > CLOCK_SLACK {
-                self.reachability.on_clock_jump();
+                self.reachability.handle(ReachabilityInput::ClockJumped);
             }
         }
         self.retry_listening();
@@ -443,7 +446,7 @@ impl SwarmLoop {
         }
         for step in self.peers.punch_retries(&self.local, now) {
             match step {
-                PunchRetry::Dial(peer) => self.dialler().dial_again(peer),
+                PunchRetry::Dial(peer) => self.dial_again(peer),
                 PunchRetry::Close(id) => drop(self.swarm.close_connection(id)),
             }
         }
@@ -453,11 +456,6 @@ impl SwarmLoop {
                 self.swarm.close_connection(id);
             }
         }
-    }
-
-    fn dialler(&mut self) -> Dialler<'_> {
-        let Self { swarm, dials, peers, discovery, bans, .. } = self;
-        Dialler { swarm, dials, peers, discovery, bans }
     }
 
     fn ban(&mut self, peer: PeerId, duration: Duration, reason: &str) {

@@ -89,7 +89,7 @@ impl Gossip {
         topic: &str,
         messages: mpsc::Sender<GossipMessage>,
     ) -> Result<(), NetError> {
-        let refused = |reason: &str| NetError::Unreachable { subject: topic.to_owned(), reason: reason.to_owned() };
+        let refused = |reason: &str| NetError::unreachable(topic, reason);
         let name = IdentTopic::new(topic);
         if self.topics.get(&name.hash()).is_some_and(|subscriber| !subscriber.is_closed()) {
             return Err(refused("it already has a subscriber"));

@@ -22,6 +22,7 @@ mod gossip;
 mod handshake_limit;
 mod listen;
 pub mod liveness;
+mod mapped_muxer;
 mod mdns;
 mod muxer;
 mod peers;
@@ -239,41 +240,31 @@ pub struct GossipMessage {
 /// An inbound stream and the peer that opened it.
 pub type InboundStream = (PeerId, Stream);
 
+/// The channel for the result of a command.
+type NetReply<T> = oneshot::Sender<Result<T, NetError>>;
+
 /// A request to the driver or the simulated network.
+#[allow(missing_docs)] // Each variant's comment covers its fields.
 pub enum NetCommand {
     /// Dials an address. Replies once the peer is identified as a member.
-    #[allow(missing_docs)]
-    Dial { address: Multiaddr, source: PeerSource, reply: oneshot::Sender<Result<PeerId, NetError>> },
+    Dial { address: Multiaddr, source: PeerSource, reply: NetReply<PeerId> },
     /// Dials a known peer. Replies like `Dial`, or immediately if it is connected.
-    #[allow(missing_docs)]
-    DialPeer { peer: PeerId, reply: oneshot::Sender<Result<(), NetError>> },
+    DialPeer { peer: PeerId, reply: NetReply<PeerId> },
     /// Looks up at most 20 peers nearest to SHA-256(`preimage`), excluding this node.
-    #[allow(missing_docs)]
-    ClosestPeers { preimage: Vec<u8>, reply: oneshot::Sender<Result<Vec<PeerId>, NetError>> },
+    ClosestPeers { preimage: Vec<u8>, reply: NetReply<Vec<PeerId>> },
     /// Stores a Kademlia provider record that announces this node as a provider of `key`, the root of a DAG.
-    #[allow(missing_docs)]
-    Provide { key: Vec<u8>, reply: oneshot::Sender<Result<(), NetError>> },
+    Provide { key: Vec<u8>, reply: NetReply<()> },
     /// Looks up the providers of `key`, the root of a DAG.
-    #[allow(missing_docs)]
-    Providers { key: Vec<u8>, reply: oneshot::Sender<Result<Vec<PeerId>, NetError>> },
+    Providers { key: Vec<u8>, reply: NetReply<Vec<PeerId>> },
     /// Opens a stream to a peer, dialling it if necessary.
-    #[allow(missing_docs)]
-    OpenStream { peer: PeerId, protocol: String, reply: oneshot::Sender<Result<Stream, NetError>> },
+    OpenStream { peer: PeerId, protocol: String, reply: NetReply<Stream> },
     /// Delivers a protocol's inbound streams to `streams`. Each protocol has one acceptor.
-    #[allow(missing_docs)]
-    AcceptStreams {
-        protocol: String,
-        streams: mpsc::Sender<InboundStream>,
-        reply: oneshot::Sender<Result<(), NetError>>,
-    },
+    AcceptStreams { protocol: String, streams: mpsc::Sender<InboundStream>, reply: NetReply<()> },
     /// Subscribes to a gossip topic. Each topic has one subscriber.
-    #[allow(missing_docs)]
-    Subscribe { topic: String, messages: mpsc::Sender<GossipMessage>, reply: oneshot::Sender<Result<(), NetError>> },
+    Subscribe { topic: String, messages: mpsc::Sender<GossipMessage>, reply: NetReply<()> },
     /// Publishes on a topic. Having no subscribers is not an error.
-    #[allow(missing_docs)]
-    Publish { topic: String, data: Bytes, reply: oneshot::Sender<Result<(), NetError>> },
+    Publish { topic: String, data: Bytes, reply: NetReply<()> },
     /// Disconnects a misbehaving peer and refuses it for `duration`.
-    #[allow(missing_docs)]
     Ban { peer: PeerId, duration: Duration, reason: String },
     /// Resends this node's addresses to all connected peers and restarts the discovery lookups.
     Rejoin,
@@ -327,6 +318,12 @@ pub enum NetError {
     },
 }
 
+impl NetError {
+    fn unreachable(subject: impl ToString, reason: impl ToString) -> Self {
+        Self::Unreachable { subject: subject.to_string(), reason: reason.to_string() }
+    }
+}
+
 /// Cloneable handle to the driver or the simulated network.
 #[derive(Clone, Debug)]
 pub struct Network {
@@ -370,7 +367,7 @@ impl Network {
 
     /// Dials a known peer. Returns immediately if it is connected.
     pub async fn dial_peer(&self, peer: PeerId) -> Result<(), NetError> {
-        self.request(|reply| NetCommand::DialPeer { peer, reply }).await
+        self.request(|reply| NetCommand::DialPeer { peer, reply }).await.map(drop)
     }
 
     /// Returns at most 20 peers nearest to SHA-256(`preimage`), nearest first, excluding this node.
@@ -393,10 +390,7 @@ impl Network {
         &self.lookups
     }
 
-    async fn timed_request<T>(
-        &self,
-        command: impl FnOnce(oneshot::Sender<Result<T, NetError>>) -> NetCommand,
-    ) -> Result<T, NetError> {
+    async fn timed_request<T>(&self, command: impl FnOnce(NetReply<T>) -> NetCommand) -> Result<T, NetError> {
         let started = Instant::now();
         let answer = self.request(command).await;
         self.lookups.record_since(started);
@@ -487,10 +481,7 @@ impl Network {
         let _ = self.commands.send(NetCommand::Ban { peer, duration, reason }).await;
     }
 
-    async fn request<T>(
-        &self,
-        command: impl FnOnce(oneshot::Sender<Result<T, NetError>>) -> NetCommand,
-    ) -> Result<T, NetError> {
+    async fn request<T>(&self, command: impl FnOnce(NetReply<T>) -> NetCommand) -> Result<T, NetError> {
         let (reply, answer) = oneshot::channel();
         self.commands.send(command(reply)).await.map_err(|_| NetError::Stopped)?;
         answer.await.map_err(|_| NetError::Stopped)?

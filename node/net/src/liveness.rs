@@ -3,10 +3,10 @@
 
 use std::{
     collections::HashMap,
-    fmt, io,
+    io,
     pin::Pin,
     sync::{
-        Arc, Mutex, PoisonError, Weak,
+        Arc, Mutex, Weak,
         atomic::{AtomicU64, Ordering},
     },
     task::{Context, Poll},
@@ -16,25 +16,26 @@ use std::{
 use futures::{
     AsyncRead, AsyncWrite, TryFutureExt as _,
     future::{Either, MapOk},
-    io::{IoSlice, IoSliceMut},
+    io::IoSlice,
 };
 use libp2p::{
     PeerId,
     core::{
         UpgradeInfo,
-        muxing::{StreamMuxer, StreamMuxerEvent},
+        muxing::StreamMuxer,
         upgrade::{InboundConnectionUpgrade, OutboundConnectionUpgrade},
     },
 };
-use p2p_node_util::runner::now;
+use p2p_node_util::{lock, runner::now};
 
-use super::coalesce::CoalescingStream;
+use super::{coalesce::CoalescingStream, mapped_muxer::MappedMuxer};
 
 /// Data sent within this time after receiving counts as a reply, and so expects no answer. Otherwise the last message
 /// of every exchange would trigger a ping. The window is longer than a round trip.
 const REPLY_WINDOW: Duration = Duration::from_secs(2);
 
 /// A peer's timestamps, in microseconds after `since`. They are independent hints, so relaxed ordering suffices.
+#[derive(Debug)]
 struct LivenessStamps {
     since: Instant,
     received: AtomicU64,
@@ -45,21 +46,17 @@ struct LivenessStamps {
 }
 
 /// Live view of a peer's timestamps. Clones share state.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub struct Liveness(Arc<LivenessStamps>);
 
 impl Default for Liveness {
+    /// Creates the record of a peer first seen now.
     fn default() -> Self {
-        Self::now()
+        Self::since(now())
     }
 }
 
 impl Liveness {
-    /// Creates the record of a peer first seen now.
-    pub fn now() -> Self {
-        Self::since(now())
-    }
-
     fn since(since: Instant) -> Self {
         let (received, sent, round_trip) = (AtomicU64::new(0), AtomicU64::new(0), AtomicU64::new(0));
         Self(Arc::new(LivenessStamps { since, received, sent, round_trip }))
@@ -67,7 +64,7 @@ impl Liveness {
 
     /// Returns when the last byte arrived on any of the peer's connections.
     pub fn last_seen(&self) -> Instant {
-        self.at(&self.0.received)
+        self.0.since + Duration::from_micros(self.0.received.load(Ordering::Relaxed))
     }
 
     /// Returns the time of the first unanswered send, if any.
@@ -100,8 +97,13 @@ impl Liveness {
         self.0.round_trip.store(stamp, Ordering::Relaxed);
     }
 
-    fn at(&self, stamp: &AtomicU64) -> Instant {
-        self.0.since + Duration::from_micros(stamp.load(Ordering::Relaxed))
+    /// Records the traffic of each stream of a natively multiplexed connection (QUIC).
+    pub(super) fn track_streams<M: StreamMuxer>(
+        self,
+        connection: M,
+    ) -> MappedMuxer<M, impl Fn(M::Substream) -> TrackedStream<M::Substream>> {
+        let wrap = move |inner: M::Substream| TrackedStream { inner, liveness: self.clone() };
+        MappedMuxer { inner: connection, wrap }
     }
 
     fn micros(&self, at: Instant) -> u64 {
@@ -123,15 +125,6 @@ impl PartialEq for Liveness {
 
 impl Eq for Liveness {}
 
-impl fmt::Debug for Liveness {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Liveness")
-            .field("last", &self.last_seen())
-            .field("unanswered", &self.unanswered_since())
-            .finish()
-    }
-}
-
 /// Maps each peer to its timestamps. The references are weak: the peer's connections and its row in the peer table keep
 /// them alive.
 #[derive(Clone, Debug, Default)]
@@ -140,26 +133,20 @@ pub struct LivenessTracker(Arc<Mutex<HashMap<PeerId, Weak<LivenessStamps>>>>);
 impl LivenessTracker {
     /// Returns a peer's record, creating it if necessary.
     pub fn get_or_create(&self, peer: &PeerId) -> Liveness {
-        // Nothing under this lock panics.
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = lock(&self.0);
         if let Some(stamps) = all.get(peer).and_then(Weak::upgrade) {
             return Liveness(stamps);
         }
         // New peers are rare, so this is a cheap time to prune dead entries.
         all.retain(|_, stamps| stamps.strong_count() > 0);
-        let liveness = Liveness::now();
+        let liveness = Liveness::default();
         all.insert(*peer, Arc::downgrade(&liveness.0));
         liveness
     }
 
     /// Returns the approximate number of connected peers.
     pub(super) fn peer_count(&self) -> usize {
-        self.0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .values()
-            .filter(|stamps| stamps.strong_count() > 0)
-            .count()
+        lock(&self.0).values().filter(|stamps| stamps.strong_count() > 0).count()
     }
 
     /// Marks a peer as seen after its handshake, and returns its record.
@@ -179,27 +166,14 @@ pub(super) struct TrackedStream<S> {
 impl<S: AsyncRead + Unpin> AsyncRead for TrackedStream<S> {
     fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
         let read = Pin::new(&mut self.inner).poll_read(context, buffer);
-        self.track_read(read)
-    }
-
-    fn poll_read_vectored(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffers: &mut [IoSliceMut<'_>],
-    ) -> Poll<io::Result<usize>> {
-        let read = Pin::new(&mut self.inner).poll_read_vectored(context, buffers);
-        self.track_read(read)
-    }
-}
-
-impl<S> TrackedStream<S> {
-    fn track_read(&self, read: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
         if matches!(read, Poll::Ready(Ok(1..))) {
             self.liveness.record_received(now());
         }
         read
     }
+}
 
+impl<S> TrackedStream<S> {
     fn track_write(&self, written: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
         if matches!(written, Poll::Ready(Ok(1..))) {
             self.liveness.record_sent(now());
@@ -293,44 +267,6 @@ where
     }
 }
 
-/// Tracks liveness on each stream of a natively multiplexed connection (QUIC).
-pub(super) struct TrackedMuxer<M> {
-    /// The connection.
-    pub inner: M,
-    /// The peer's timestamps.
-    pub liveness: Liveness,
-}
-
-impl<M: StreamMuxer + Unpin> TrackedMuxer<M> {
-    fn track(&self, inner: M::Substream) -> TrackedStream<M::Substream> {
-        TrackedStream { inner, liveness: self.liveness.clone() }
-    }
-}
-
-impl<M: StreamMuxer + Unpin> StreamMuxer for TrackedMuxer<M>
-where
-    M::Substream: Unpin,
-{
-    type Substream = TrackedStream<M::Substream>;
-    type Error = M::Error;
-
-    fn poll_inbound(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Result<Self::Substream, M::Error>> {
-        Pin::new(&mut self.inner).poll_inbound(context).map_ok(|stream| self.track(stream))
-    }
-
-    fn poll_outbound(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Result<Self::Substream, M::Error>> {
-        Pin::new(&mut self.inner).poll_outbound(context).map_ok(|stream| self.track(stream))
-    }
-
-    fn poll_close(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Result<(), M::Error>> {
-        Pin::new(&mut self.inner).poll_close(context)
-    }
-
-    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Result<StreamMuxerEvent, M::Error>> {
-        Pin::new(&mut self.inner).poll(context)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -358,7 +294,7 @@ mod tests {
 
     #[test]
     fn zero_latency_differs_from_unknown() {
-        let liveness = Liveness::now();
+        let liveness = Liveness::default();
         assert_eq!(liveness.latency(), None);
         for round_trip in [Duration::ZERO, Duration::from_micros(350)] {
             liveness.set_latency(Some(round_trip));

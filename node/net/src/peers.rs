@@ -71,24 +71,6 @@ struct OpenPeer {
     liveness: Liveness,
 }
 
-/// When to ping a silent peer, and how long to wait for the reply.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct PingConfig {
-    after_idle: Duration,
-    after_unanswered: Duration,
-    timeout: Duration,
-}
-
-impl From<&NetTuning> for PingConfig {
-    fn from(tuning: &NetTuning) -> Self {
-        Self {
-            after_idle: tuning.ping_after_idle,
-            after_unanswered: tuning.ping_after_unanswered,
-            timeout: tuning.ping_timeout,
-        }
-    }
-}
-
 /// The result of a connection check.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct ConnectionActions {
@@ -117,7 +99,7 @@ pub(super) struct PeerTracker {
     changed: bool,
     watch: watch::Sender<Arc<PeerTable>>,
     protocol: String,
-    ping: PingConfig,
+    tuning: NetTuning,
     liveness: LivenessTracker,
     last_tick: Instant,
 }
@@ -126,7 +108,7 @@ impl PeerTracker {
     /// Creates an empty table for `network`. `liveness` is the tracker that the transports update.
     pub fn new(
         network: &str,
-        timing: PingConfig,
+        tuning: NetTuning,
         liveness: LivenessTracker,
         watch: watch::Sender<Arc<PeerTable>>,
     ) -> Self {
@@ -138,7 +120,7 @@ impl PeerTracker {
             changed: true,
             watch,
             protocol: protocol_name(network, "id", 1),
-            ping: timing,
+            tuning,
             liveness,
             last_tick: Instant::now(),
         }
@@ -321,7 +303,7 @@ impl PeerTracker {
     /// A peer is pinged only after a long silence, or when a reply is overdue. Any received data then proves it alive.
     /// If it has several connections, each must answer its own ping.
     pub fn check_connections(&mut self, identify_timeout: Duration, now: Instant) -> ConnectionActions {
-        let PingConfig { after_idle, after_unanswered, timeout } = self.ping;
+        let NetTuning { ping_after_idle, ping_after_unanswered, ping_timeout, .. } = self.tuning;
         if now.duration_since(self.last_tick) > SUSPEND_GAP {
             // Replies that arrived during the suspend may still be unread.
             let connections = self.open.values_mut().flat_map(|open| &mut open.connections);
@@ -333,7 +315,7 @@ impl PeerTracker {
             let unwanted = open.close_at.is_some_and(|close_at| close_at <= now)
                 || (!open.identified && now.duration_since(open.since) > identify_timeout);
             let since = |at: Instant| now.saturating_duration_since(at);
-            let unanswered = open.liveness.unanswered_since().is_some_and(|sent| since(sent) > after_unanswered);
+            let unanswered = open.liveness.unanswered_since().is_some_and(|sent| since(sent) > ping_after_unanswered);
             let single = open.connections.len() == 1;
             let direct = open.connections.iter().any(|c| !c.relayed && since(c.since) > DIRECT_SETTLE_TIME);
             for connection in &mut open.connections {
@@ -344,14 +326,14 @@ impl PeerTracker {
                 if connection.pinged_at.is_some_and(|pinged_at| connection.last_alive > pinged_at + margin) {
                     (connection.pinged_at, connection.suspect) = (None, false);
                 }
-                let timing = if connection.suspect { SUSPECT_PING_TIMEOUT } else { timeout };
+                let timing = if connection.suspect { SUSPECT_PING_TIMEOUT } else { ping_timeout };
                 let dead = connection.pinged_at.is_some_and(|pinged_at| since(pinged_at) > timing);
                 let redundant = connection.relayed && direct && open.identified;
                 if unwanted || dead || redundant {
                     tracing::debug!(%peer, dead, redundant, "closing a connection");
                     actions.close.push(connection.id);
                 } else if connection.pinged_at.is_none()
-                    && (unanswered || connection.suspect || since(connection.last_alive) > after_idle)
+                    && (unanswered || connection.suspect || since(connection.last_alive) > ping_after_idle)
                 {
                     tracing::debug!(%peer, unanswered, "pinging a silent peer");
                     connection.pinged_at = Some(now);
@@ -378,13 +360,8 @@ impl PeerTracker {
 
     /// Removes peers that have been disconnected for over an hour.
     pub fn forget_old(&mut self, now: Instant) {
-        let mut expired: Vec<PeerId> = Vec::new();
-        expired.extend(
-            self.disconnected
-                .iter()
-                .filter(|(_, at)| now.duration_since(**at) > DISCONNECTED_TTL)
-                .map(|(peer, _)| *peer),
-        );
+        let expired = self.disconnected.iter().filter(|(_, at)| now.duration_since(**at) > DISCONNECTED_TTL);
+        let mut expired: Vec<PeerId> = expired.map(|(peer, _)| *peer).collect();
         if self.disconnected.len() > MAX_DISCONNECTED
             && let Some(oldest) = self.disconnected.iter().min_by_key(|(_, at)| **at).map(|(peer, _)| *peer)
         {

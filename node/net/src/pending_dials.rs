@@ -1,48 +1,33 @@
 //! Tracks callers waiting for a dial. Each gets a reply once the peer is identified or the dial fails.
 
-use std::{
-    collections::HashMap,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use libp2p::{
     Multiaddr, PeerId,
     core::transport::TransportError,
     swarm::{ConnectionId, DialError},
 };
-use tokio::sync::oneshot;
 
-use super::{NetError, PeerSource, address, admission::AdmissionFailure};
+use super::{NetError, NetReply, PeerSource, address, admission::AdmissionFailure};
 
 /// Maximum waiting callers. Only a safeguard, since services bound their own work (a guess).
 const MAX_WAITING: usize = 1024;
 
-/// Reply channel of a dial.
-#[derive(Debug)]
-pub(super) enum DialReply {
-    /// The reply to `Network::dial`, which returns the peer id.
-    Peer(oneshot::Sender<Result<PeerId, NetError>>),
-    /// The reply to `Network::dial_peer`, or to a stream that waits for a connection.
-    Done(oneshot::Sender<Result<(), NetError>>),
-}
-
-impl DialReply {
-    /// Sends the result, ignoring a dropped receiver.
-    pub fn send(self, answer: Result<PeerId, NetError>) {
-        match self {
-            Self::Peer(reply) => drop(reply.send(answer)),
-            Self::Done(reply) => drop(reply.send(answer.map(|_| ()))),
-        }
-    }
-}
-
 #[derive(Debug)]
 struct DialWaiter {
+    /// `None` while an address without a peer id is being dialled.
+    peer: Option<PeerId>,
     subject: String,
-    reply: DialReply,
+    reply: NetReply<PeerId>,
     deadline: Instant,
     /// The attempt that the caller waits for. `None`: any attempt to reach the peer.
     attempt: Option<DialAttempt>,
+}
+
+impl DialWaiter {
+    fn waits_for(&self, id: ConnectionId) -> bool {
+        self.attempt.as_ref().is_some_and(|attempt| attempt.id == id)
+    }
 }
 
 /// A dial of a specific address.
@@ -59,112 +44,73 @@ pub(super) struct DialAttempt {
 /// All callers waiting for a dial.
 #[derive(Debug)]
 pub(super) struct PendingDials {
-    /// Dials of an address whose peer is not known yet.
-    by_connection: HashMap<ConnectionId, DialWaiter>,
-    by_peer: HashMap<PeerId, Vec<DialWaiter>>,
+    waiters: Vec<DialWaiter>,
     timeout: Duration,
 }
 
 impl PendingDials {
     /// Creates an empty set. Every caller gets a reply within `timeout`.
     pub fn new(timeout: Duration) -> Self {
-        Self { by_connection: HashMap::new(), by_peer: HashMap::new(), timeout }
+        Self { waiters: Vec::new(), timeout }
     }
 
-    /// Registers a caller for the dial of an address without a peer id.
-    pub fn wait_address(&mut self, attempt: DialAttempt, reply: DialReply, now: Instant) {
-        let subject = attempt.address.to_string();
-        if let Some(reply) = self.check_capacity(&subject, reply) {
-            let deadline = now + self.timeout;
-            self.by_connection.insert(attempt.id, DialWaiter { subject, reply, deadline, attempt: Some(attempt) });
+    /// Registers a caller until the peer is identified or `attempt` fails (any attempt to reach `peer`, if `None`).
+    pub fn wait(&mut self, peer: Option<PeerId>, attempt: Option<DialAttempt>, reply: NetReply<PeerId>, now: Instant) {
+        let address = || attempt.as_ref().map(|attempt| attempt.address.to_string()).unwrap_or_default();
+        let subject = peer.map_or_else(address, |peer| peer.to_string());
+        if self.waiters.len() < MAX_WAITING {
+            self.waiters.push(DialWaiter { peer, subject, reply, deadline: now + self.timeout, attempt });
+        } else {
+            let _ = reply.send(Err(NetError::unreachable(subject, "too many connection attempts are in progress")));
         }
     }
 
-    /// Registers a caller until `peer` is identified or `attempt` fails (any attempt, if `None`).
-    pub fn wait_peer(&mut self, peer: PeerId, attempt: Option<DialAttempt>, reply: DialReply, now: Instant) {
-        let subject = peer.to_string();
-        if let Some(reply) = self.check_capacity(&subject, reply) {
-            let waiter = DialWaiter { subject, reply, deadline: now + self.timeout, attempt };
-            self.by_peer.entry(peer).or_default().push(waiter);
+    /// Removes the waiters that are `done`, and sends each the `outcome` for its subject.
+    fn finish(&mut self, done: impl Fn(&DialWaiter) -> bool, outcome: impl Fn(String) -> Result<PeerId, NetError>) {
+        for waiter in self.waiters.extract_if(.., |waiter| done(waiter)) {
+            // The caller may have stopped waiting.
+            let _ = waiter.reply.send(outcome(waiter.subject));
         }
-    }
-
-    fn check_capacity(&self, subject: &str, reply: DialReply) -> Option<DialReply> {
-        if self.by_connection.len() + self.by_peer.values().map(Vec::len).sum::<usize>() < MAX_WAITING {
-            return Some(reply);
-        }
-        let reason = "too many connection attempts are in progress".to_owned();
-        reply.send(Err(NetError::Unreachable { subject: subject.to_owned(), reason }));
-        None
     }
 
     /// Handles a new connection. Returns its attempt if a caller waits for it, which confirms the peer's address.
     pub fn on_established(&mut self, id: ConnectionId, peer: PeerId) -> Option<DialAttempt> {
-        if let Some(waiter) = self.by_connection.remove(&id) {
-            self.by_peer.entry(peer).or_default().push(waiter);
-        }
-        let waiters = self.by_peer.get(&peer)?;
-        waiters.iter().filter_map(|waiter| waiter.attempt.as_ref()).find(|attempt| attempt.id == id).cloned()
+        let waiter = self.waiters.iter_mut().find(|waiter| waiter.waits_for(id))?;
+        waiter.peer = Some(peer);
+        waiter.attempt.clone()
     }
 
     /// Completes the dials of a peer identified as a member.
     pub fn on_identified(&mut self, peer: PeerId) {
-        for waiter in self.by_peer.remove(&peer).unwrap_or_default() {
-            waiter.reply.send(Ok(peer));
-        }
+        self.finish(|waiter| waiter.peer == Some(peer), |_| Ok(peer));
     }
 
     /// Fails the dials of a peer that belongs to another network.
     pub fn on_foreign(&mut self, peer: PeerId, reason: &str) {
-        for waiter in self.by_peer.remove(&peer).unwrap_or_default() {
-            let reason = reason.to_owned();
-            waiter.reply.send(Err(NetError::WrongNetwork { subject: waiter.subject, reason }));
-        }
+        let refused = |subject| Err(NetError::WrongNetwork { subject, reason: reason.to_owned() });
+        self.finish(|waiter| waiter.peer == Some(peer), refused);
     }
 
     /// Fails the dials of a peer that disconnected before identify, or was banned.
     pub fn on_lost(&mut self, peer: PeerId, reason: &str) {
-        for waiter in self.by_peer.remove(&peer).unwrap_or_default() {
-            let reason = reason.to_owned();
-            waiter.reply.send(Err(NetError::Unreachable { subject: waiter.subject, reason }));
-        }
+        self.finish(|waiter| waiter.peer == Some(peer), |subject| Err(NetError::unreachable(subject, reason)));
     }
 
     /// Handles a failed attempt. `open` is set if the peer has another connection.
     pub fn on_failed(&mut self, attempt: ConnectionId, peer: Option<PeerId>, open: bool, error: &DialError) {
-        let refused = |subject| match foreign_reason(error) {
-            Some(failure) => NetError::WrongNetwork { subject, reason: failure.to_string() },
-            None => NetError::Unreachable { subject, reason: describe_error(error) },
+        let has_failed = |waiter: &DialWaiter| match waiter.peer {
+            None => waiter.waits_for(attempt),
+            Some(_) => !open && waiter.peer == peer && (waiter.attempt.is_none() || waiter.waits_for(attempt)),
         };
-        if let Some(waiter) = self.by_connection.remove(&attempt) {
-            waiter.reply.send(Err(refused(waiter.subject)));
-        }
-        let Some(peer) = peer.filter(|_| !open) else { return };
-        let Some(waiters) = self.by_peer.get_mut(&peer) else { return };
-        let (failed, rest) = std::mem::take(waiters)
-            .into_iter()
-            .partition::<Vec<_>, _>(|waiter| waiter.attempt.as_ref().is_none_or(|mine| mine.id == attempt));
-        if rest.is_empty() {
-            self.by_peer.remove(&peer);
-        } else {
-            *waiters = rest;
-        }
-        for waiter in failed {
-            waiter.reply.send(Err(refused(waiter.subject)));
-        }
+        self.finish(has_failed, |subject| match foreign_reason(error) {
+            Some(failure) => Err(NetError::WrongNetwork { subject, reason: failure.to_string() }),
+            None => Err(NetError::Unreachable { subject, reason: describe_error(error) }),
+        });
     }
 
     /// Fails the dials that have timed out.
     pub fn tick(&mut self, now: Instant) {
-        let late: Vec<_> = self.by_connection.extract_if(|_, waiter| waiter.deadline <= now).map(|(_, w)| w).collect();
-        let late: Vec<_> = late
-            .into_iter()
-            .chain(self.by_peer.values_mut().flat_map(|w| w.extract_if(.., |w| w.deadline <= now)))
-            .collect();
-        self.by_peer.retain(|_, waiters| !waiters.is_empty());
-        for waiter in late {
-            waiter.reply.send(Err(NetError::Timeout { subject: waiter.subject }));
-        }
+        self.finish(|waiter| waiter.deadline <= now, |subject| Err(NetError::Timeout { subject }));
     }
 }
 
@@ -245,11 +191,13 @@ fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
 
 #[cfg(test)]
 mod tests {
+    use tokio::sync::oneshot;
+
     use super::*;
 
-    fn waiter(dials: &mut PendingDials, peer: PeerId, now: Instant) -> oneshot::Receiver<Result<(), NetError>> {
+    fn waiter(dials: &mut PendingDials, peer: PeerId, now: Instant) -> oneshot::Receiver<Result<PeerId, NetError>> {
         let (reply, answer) = oneshot::channel();
-        dials.wait_peer(peer, None, DialReply::Done(reply), now);
+        dials.wait(Some(peer), None, reply, now);
         answer
     }
 
@@ -262,12 +210,12 @@ mod tests {
         dials.on_foreign(foreign, "another");
         dials.on_lost(lost, "closed");
         dials.tick(now + Duration::from_secs(21));
-        assert_eq!(answers[0].try_recv(), Ok(Ok(())));
+        assert_eq!(answers[0].try_recv(), Ok(Ok(found)));
         assert!(matches!(answers[1].try_recv(), Ok(Err(NetError::WrongNetwork { .. }))));
         assert!(matches!(answers[2].try_recv(), Ok(Err(NetError::Unreachable { .. }))));
         assert!(matches!(answers[3].try_recv(), Ok(Err(NetError::Timeout { .. }))));
-        // The private maps are inspected, because the public interface does not reveal this memory bound.
-        assert!(dials.by_peer.is_empty() && dials.by_connection.is_empty());
+        // The private list is inspected, because the public interface does not reveal this memory bound.
+        assert!(dials.waiters.is_empty());
     }
 
     #[test]
@@ -279,7 +227,7 @@ mod tests {
             source: PeerSource::Manual,
         };
         let (reply, mut answer) = oneshot::channel();
-        dials.wait_peer(peer, Some(attempt(1)), DialReply::Peer(reply), now);
+        dials.wait(Some(peer), Some(attempt(1)), reply, now);
         dials.on_failed(ConnectionId::new_unchecked(2), Some(peer), false, &DialError::Aborted);
         assert!(answer.try_recv().is_err());
         assert!(dials.on_established(ConnectionId::new_unchecked(2), peer).is_none());

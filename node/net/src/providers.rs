@@ -4,10 +4,7 @@
 //! allocates on demand. Value records (`PUT_VALUE`) are refused, because chunks and publications are never stored in
 //! the DHT.
 
-use std::{
-    borrow::Cow,
-    collections::{BTreeSet, HashMap},
-};
+use std::{borrow::Cow, collections::HashMap};
 
 use libp2p::{
     PeerId,
@@ -37,23 +34,12 @@ pub(super) struct ProviderStore {
     records: HashMap<RecordKey, Vec<ProviderRecord>>,
     counts: HashMap<PeerId, usize>,
     total: usize,
-    own: BTreeSet<Vec<u8>>,
 }
 
 impl ProviderStore {
     /// Creates an empty store for the node `local`.
     pub fn new(local: PeerId) -> Self {
-        Self { local, records: HashMap::new(), counts: HashMap::new(), total: 0, own: BTreeSet::new() }
-    }
-
-    fn decrement_counts(&mut self, peer: &PeerId) {
-        self.total -= 1;
-        if let Some(count) = self.counts.get_mut(peer) {
-            *count -= 1;
-            if *count == 0 {
-                self.counts.remove(peer);
-            }
-        }
+        Self { local, records: HashMap::new(), counts: HashMap::new(), total: 0 }
     }
 }
 
@@ -99,9 +85,6 @@ impl RecordStore for ProviderStore {
         if self.total >= MAX_RECORDS || (count >= MAX_RECORDS_PER_PEER && !own) {
             return Err(Error::MaxProvidedKeys);
         }
-        if own {
-            self.own.insert(record.key.to_vec());
-        }
         *self.counts.entry(record.provider).or_default() += 1;
         self.total += 1;
         self.records.entry(record.key.clone()).or_default().push(record);
@@ -113,14 +96,9 @@ impl RecordStore for ProviderStore {
     }
 
     fn provided(&self) -> Self::ProvidedIter<'_> {
-        let own: Vec<_> = self
-            .own
-            .iter()
-            .filter_map(|key| self.records.get(&RecordKey::new(key)))
-            .filter_map(|records| records.iter().find(|record| record.provider == self.local))
-            .map(Cow::Borrowed)
-            .collect();
-        own.into_iter()
+        // Kademlia calls this only when it republishes, twice a day.
+        let own = self.records.values().flatten().filter(|record| record.provider == self.local);
+        Vec::from_iter(own.map(Cow::Borrowed)).into_iter()
     }
 
     fn remove_provider(&mut self, key: &RecordKey, peer: &PeerId) {
@@ -130,10 +108,13 @@ impl RecordStore for ProviderStore {
         if records.is_empty() {
             self.records.remove(key);
         }
-        if *peer == self.local {
-            self.own.remove(key.as_ref());
+        self.total -= 1;
+        if let Some(count) = self.counts.get_mut(peer) {
+            *count -= 1;
+            if *count == 0 {
+                self.counts.remove(peer);
+            }
         }
-        self.decrement_counts(peer);
     }
 }
 

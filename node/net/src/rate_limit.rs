@@ -8,11 +8,11 @@
 //! port as hole punching, and delays it in favour of QUIC.
 
 use std::{
-    ops::{Deref, DerefMut},
     pin::Pin,
     task::{Context, Poll, ready},
 };
 
+use derive_more::{Deref, DerefMut};
 use libp2p::{
     Multiaddr, PeerId,
     core::{Endpoint, transport::PortUse},
@@ -27,7 +27,10 @@ use p2p_protocol::token_bucket::TokenBucket;
 use tokio::time::{Sleep, sleep};
 
 /// A behaviour with a per-connection event rate limit.
+#[derive(Deref, DerefMut)]
 pub(super) struct RateLimitedBehaviour<B> {
+    #[deref]
+    #[deref_mut]
     inner: B,
     /// Events allowed per connection: burst size and sustained rate.
     burst: u32,
@@ -45,20 +48,6 @@ impl<B> RateLimitedBehaviour<B> {
 
     fn handler<H>(&self, inner: H) -> RateLimitedHandler<H> {
         RateLimitedHandler { inner, bucket: TokenBucket::new(now(), self.burst, self.per_second), pause: None }
-    }
-}
-
-impl<B> Deref for RateLimitedBehaviour<B> {
-    type Target = B;
-
-    fn deref(&self) -> &B {
-        &self.inner
-    }
-}
-
-impl<B> DerefMut for RateLimitedBehaviour<B> {
-    fn deref_mut(&mut self) -> &mut B {
-        &mut self.inner
     }
 }
 

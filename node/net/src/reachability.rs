@@ -97,8 +97,7 @@ impl ReachabilityDriver {
         info: &identify::Info,
     ) {
         if peers.is_direct(&peer) {
-            self.runner
-                .handle(ReachabilityInput::Connected { peer, is_relay: info.protocols.contains(&HOP_PROTOCOL_NAME) });
+            self.handle(ReachabilityInput::Connected { peer, is_relay: info.protocols.contains(&HOP_PROTOCOL_NAME) });
         }
         let observed = address::without_peer(&info.observed_addr);
         if self.is_private && !address::is_relayed(&observed) {
@@ -141,9 +140,9 @@ impl ReachabilityDriver {
         }
     }
 
-    /// Handles the loss of a peer's last direct connection.
-    pub fn on_disconnected(&mut self, peer: PeerId) {
-        self.runner.handle(ReachabilityInput::Disconnected { peer });
+    /// Passes an input to the state machine.
+    pub fn handle(&mut self, input: ReachabilityInput<Multiaddr>) {
+        self.runner.handle(input);
     }
 
     /// Handles a new listen address.
@@ -158,18 +157,6 @@ impl ReachabilityDriver {
                 remote_ip: local_ip,
             });
         }
-    }
-
-    /// Handles an expired listen address.
-    pub fn on_expired(&mut self, address: &Multiaddr) {
-        if let Some(local_ip) = address::ip(address) {
-            self.runner.handle(ReachabilityInput::AddressExpired { local_ip });
-        }
-    }
-
-    /// Handles a forward jump of the wall clock.
-    pub fn on_clock_jump(&mut self) {
-        self.runner.handle(ReachabilityInput::ClockJumped);
     }
 
     /// Handles updated port mappings.

@@ -28,6 +28,8 @@ use libp2p::{
 use p2p_node_util::lock;
 use tokio::sync::{Semaphore, oneshot};
 
+use super::DialLimiter;
+
 /// Maximum concurrent DNS lookups. Each blocks a thread and cannot be cancelled, and peers can advertise any number of
 /// host names.
 const MAX_LOOKUPS: usize = 8;
@@ -36,16 +38,18 @@ const MAX_ADDRESSES: usize = 8;
 /// Delay between the dials of a host name's successive IP addresses (RFC 8305, section 5).
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
-/// Adds `/dns`, `/dns4` and `/dns6` addresses to a transport that dials IP addresses.
+/// Adds `/dns`, `/dns4` and `/dns6` addresses to a transport that dials IP addresses, and limits its dials.
 pub(super) struct ResolvingTransport<T> {
     /// The underlying transport. It is shared with pending dials, which use it once their DNS lookup has finished.
     inner: Arc<Mutex<Boxed<T>>>,
     lookups: Arc<Semaphore>,
+    /// The dial limits apply after DNS resolution, because a host name can resolve to any IP address.
+    limiter: DialLimiter,
 }
 
 impl<T> ResolvingTransport<T> {
-    pub(super) fn new(inner: Boxed<T>) -> Self {
-        Self { inner: Arc::new(Mutex::new(inner)), lookups: Arc::new(Semaphore::new(MAX_LOOKUPS)) }
+    pub(super) fn new(inner: Boxed<T>, limiter: DialLimiter) -> Self {
+        Self { inner: Arc::new(Mutex::new(inner)), lookups: Arc::new(Semaphore::new(MAX_LOOKUPS)), limiter }
     }
 }
 
@@ -102,15 +106,19 @@ impl<T: Send + 'static> Transport for ResolvingTransport<T> {
     }
 
     fn dial(&mut self, address: Multiaddr, options: DialOpts) -> Result<Self::Dial, TransportError<io::Error>> {
-        let Some(host) = HostName::of(&address) else { return lock(&self.inner).dial(address, options) };
+        let Some(host) = HostName::of(&address) else {
+            return self.limiter.dial(&mut lock(&self.inner), address, options);
+        };
         let inner = self.inner.clone();
+        let limiter = self.limiter.clone();
         let lookup = host.resolve(self.lookups.clone());
         let attempt = move |(position, ip): (u32, IpAddr)| {
             let resolved = Multiaddr::from_iter(std::iter::once(ip.into()).chain(address.iter().skip(1)));
             let inner = inner.clone();
+            let limiter = limiter.clone();
             async move {
                 tokio::time::sleep(ATTEMPT_DELAY * position).await;
-                let dial = lock(&inner).dial(resolved, options);
+                let dial = limiter.dial(&mut lock(&inner), resolved, options);
                 match dial {
                     Ok(dial) => dial.await,
                     Err(TransportError::Other(error)) => Err(error),
@@ -140,7 +148,7 @@ mod tests {
     async fn host_name_and_ip_address_reach_the_same_listener() -> io::Result<()> {
         let listener = std::net::TcpListener::bind("127.0.0.1:0")?;
         let port = listener.local_addr()?.port();
-        let mut transport = ResolvingTransport::new(tcp::tokio::Transport::default().boxed());
+        let mut transport = ResolvingTransport::new(tcp::tokio::Transport::default().boxed(), DialLimiter::default());
         // A host name that is an IP address literal resolves without a name server.
         for (host, connects) in
             [("ip4/127.0.0.1", true), ("dns/localhost", true), ("dns4/localhost", true), ("dns6/127.0.0.1", false)]

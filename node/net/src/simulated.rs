@@ -313,21 +313,13 @@ impl SimulatedNetwork {
     fn on_command(&self, local: PeerId, command: NetCommand, alive: &CancellationToken) {
         match command {
             NetCommand::Dial { address, source, reply } => {
-                let peer = self
-                    .lock()
-                    .nodes
-                    .iter()
-                    .find(|(_, m)| address.iter().next() == m.address.iter().next())
-                    .map(|(p, _)| *p);
+                let has_address = |node: &SimulatedNode| address.iter().next() == node.address.iter().next();
+                let peer = self.lock().nodes.iter().find(|(_, node)| has_address(node)).map(|(peer, _)| *peer);
                 let network = self.clone();
                 spawn_while_alive(alive, async move {
-                    let unreachable = || NetError::Unreachable {
-                        subject: address.to_string(),
-                        reason: "no node has this address".to_owned(),
-                    };
                     let outcome = match peer {
-                        Some(peer) => network.dial(local, peer, source).await.map(|()| peer),
-                        None => Err(unreachable()),
+                        Some(peer) => network.dial(local, peer, source).await,
+                        None => Err(NetError::unreachable(address, "no node has this address")),
                     };
                     let _ = reply.send(outcome);
                 });
@@ -340,18 +332,14 @@ impl SimulatedNetwork {
             }
             NetCommand::ClosestPeers { preimage, reply } => {
                 let key = Key(Sha256::digest(&preimage).into());
-                let mut peers: Vec<_> = {
-                    let state = self.lock();
-                    let online = state.nodes.keys().filter(|peer| **peer != local && !state.offline.contains(peer));
-                    online.copied().collect()
-                };
+                let mut state = self.lock();
+                let online = state.nodes.keys().filter(|peer| **peer != local && !state.offline.contains(peer));
+                let mut peers: Vec<_> = online.copied().collect();
                 peers.sort_by_key(|peer| Key::from(peer).distance(&key));
                 peers.truncate(20);
-                let delay = {
-                    let mut state = self.lock();
-                    state.lookups += 1;
-                    state.link.latency * 4
-                };
+                state.lookups += 1;
+                let delay = state.link.latency * 4;
+                drop(state);
                 spawn_while_alive(alive, async move {
                     sleep(delay).await;
                     let _ = reply.send(Ok(peers));
@@ -410,15 +398,11 @@ impl SimulatedNetwork {
         self.lock().nodes.get(&node).map(|node| node.dialled.clone()).unwrap_or_default()
     }
 
-    async fn dial(&self, local: PeerId, peer: PeerId, source: PeerSource) -> Result<(), NetError> {
+    async fn dial(&self, local: PeerId, peer: PeerId, source: PeerSource) -> Result<PeerId, NetError> {
         let latency = self.lock().link.latency;
         sleep(latency * 2).await;
-        let mut state = self.lock();
-        if state.connect(local, peer, source) {
-            Ok(())
-        } else {
-            Err(NetError::Unreachable { subject: peer.to_string(), reason: "the link is down".to_owned() })
-        }
+        let is_connected = self.lock().connect(local, peer, source);
+        if is_connected { Ok(peer) } else { Err(NetError::unreachable(peer, "the link is down")) }
     }
 
     async fn open(&self, local: PeerId, peer: PeerId, protocol: String) -> Result<Stream, NetError> {
@@ -430,9 +414,8 @@ impl SimulatedNetwork {
         sleep(latency).await;
         let (ours, theirs, acceptor) = {
             let state = self.lock();
-            let unreachable =
-                || NetError::Unreachable { subject: peer.to_string(), reason: "the link is down".to_owned() };
-            let cut = state.links.get(&pair(local, peer)).ok_or_else(unreachable)?;
+            let cut =
+                state.links.get(&pair(local, peer)).ok_or_else(|| NetError::unreachable(peer, "the link is down"))?;
             let acceptor = state.nodes.get(&peer).and_then(|node| node.acceptors.get(&protocol));
             let acceptor = acceptor.ok_or(NetError::Unsupported { peer, protocol })?.clone();
             let frozen = [local, peer]
@@ -440,8 +423,7 @@ impl SimulatedNetwork {
             let (ours, theirs) = pipe::pair(state.link, cut.clone(), frozen);
             (ours, theirs, acceptor)
         };
-        let gone = |_| NetError::Unreachable { subject: peer.to_string(), reason: "it accepts no streams".to_owned() };
-        acceptor.send((local, theirs)).await.map_err(gone)?;
+        acceptor.send((local, theirs)).await.map_err(|_| NetError::unreachable(peer, "it accepts no streams"))?;
         Ok(ours)
     }
 
@@ -543,7 +525,7 @@ impl SimulatedState {
                 agent: Some("simulated".to_owned()),
                 source,
                 epoch,
-                liveness: Liveness::now(),
+                liveness: Liveness::default(),
             };
             peer.liveness.set_latency(Some(self.link.latency * 2));
             self.update_table(local, |table| {

@@ -17,7 +17,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{InboundStream, Liveness, NetError, Stream, behaviour::stream_protocol};
+use super::{InboundStream, Liveness, NetError, NetReply, Stream, behaviour::stream_protocol};
 
 /// The first byte that an acceptor sends.
 pub const STREAM_ACCEPTED: u8 = 1;
@@ -50,19 +50,17 @@ impl StreamManager {
         &mut self,
         peer: PeerId,
         protocol: String,
-        connected: oneshot::Receiver<Result<(), NetError>>,
+        connected: oneshot::Receiver<Result<PeerId, NetError>>,
         liveness: Liveness,
-        reply: oneshot::Sender<Result<Stream, NetError>>,
+        mut reply: NetReply<Stream>,
     ) {
         while self.opening.try_join_next().is_some() {}
         if self.opening.len() >= MAX_OPENING {
-            let reason = "too many streams are being opened".to_owned();
-            let _ = reply.send(Err(NetError::Unreachable { subject: peer.to_string(), reason }));
+            let _ = reply.send(Err(NetError::unreachable(peer, "too many streams are being opened")));
             return;
         }
         let control = self.control.clone();
         self.opening.spawn(async move {
-            let mut reply = reply;
             let opened = async {
                 connected.await.map_err(|_| NetError::Stopped)??;
                 open(control, peer, protocol, &liveness).await
@@ -79,10 +77,8 @@ impl StreamManager {
     pub fn accept(&mut self, protocol: String, streams: mpsc::Sender<InboundStream>) -> Result<(), NetError> {
         while self.accepting.try_join_next().is_some() {}
         let name = stream_protocol(protocol.clone())?;
-        let mut inbound = self.control.accept(name).map_err(|_| NetError::Unreachable {
-            subject: protocol,
-            reason: "the protocol already has an acceptor".to_owned(),
-        })?;
+        let taken = |_| NetError::unreachable(protocol, "the protocol already has an acceptor");
+        let mut inbound = self.control.accept(name).map_err(taken)?;
         self.accepting.spawn(async move {
             // The capacity of `streams` bounds this set: each task holds a permit.
             let mut acknowledging = JoinSet::new();

@@ -62,7 +62,7 @@ fn ciphers() -> Vec<SupportedCipherSuite> {
 pub struct Tls {
     client: Arc<ClientConfig>,
     server: Arc<ServerConfig>,
-    verified: CertificateCache,
+    verifier: Arc<CertificateVerifier>,
 }
 
 impl Tls {
@@ -83,14 +83,14 @@ impl Tls {
             cipher_suites.reverse();
         }
         let provider = Arc::new(CryptoProvider { cipher_suites, ..aws_lc_rs::default_provider() });
-        let verified = CertificateCache(Arc::new(Mutex::new(LruCache::new(CERTIFICATE_CACHE_LEN))));
+        let verifier = Arc::new(CertificateVerifier { verified: Mutex::new(LruCache::new(CERTIFICATE_CACHE_LEN)) });
         // The certificates are reused from libp2p's configurations.
         let stock_config = make_client_config(keypair, None).map_err(io::Error::other)?;
         let mut client = ClientConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&[&TLS13])
             .map_err(io::Error::other)?
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(CertificateVerifier(verified.clone())))
+            .with_custom_certificate_verifier(verifier.clone())
             .with_client_cert_resolver(stock_config.client_auth_cert_resolver);
         client.alpn_protocols = stock_config.alpn_protocols;
         // Resumption is disabled, because rustls caches sessions by server name, and peers have no server name.
@@ -99,13 +99,13 @@ impl Tls {
         let mut server = ServerConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&TLS13])
             .map_err(io::Error::other)?
-            .with_client_cert_verifier(Arc::new(CertificateVerifier(verified.clone())))
+            .with_client_cert_verifier(verifier.clone())
             .with_cert_resolver(stock_config.cert_resolver);
         server.alpn_protocols = stock_config.alpn_protocols;
         server.send_tls13_tickets = 0;
         // The dialler's cipher preference applies, unless this CPU lacks AES instructions.
         server.ignore_client_order = !aes;
-        Ok(Self { client: Arc::new(client), server: Arc::new(server), verified })
+        Ok(Self { client: Arc::new(client), server: Arc::new(server), verifier })
     }
 
     /// Returns the dialler's configuration.
@@ -123,7 +123,13 @@ impl Tls {
     /// # Errors
     /// Fails unless there is exactly one valid certificate.
     pub fn peer(&self, certificates: Option<&[CertificateDer<'_>]>) -> io::Result<PeerId> {
-        self.verified.peer(certificates)
+        let Some([certificate]) = certificates else {
+            return Err(io::Error::other("expected exactly one certificate"));
+        };
+        if let Some(peer) = lock(&self.verifier.verified).remove(certificate.as_ref()) {
+            return Ok(peer);
+        }
+        Ok(certificate::parse(certificate).map_err(io::Error::other)?.peer_id())
     }
 }
 
@@ -166,34 +172,16 @@ impl<C: AsyncRead + AsyncWrite + Send + Unpin + 'static> OutboundConnectionUpgra
     }
 }
 
-/// Recently verified certificates and their peer ids. Verification costs a fifth of a handshake.
-#[derive(Clone, Debug)]
-struct CertificateCache(Arc<Mutex<LruCache<Vec<u8>, PeerId>>>);
-
 /// Cache capacity: enough for the handshakes that finish at the same time.
 const CERTIFICATE_CACHE_LEN: usize = 64;
-
-impl CertificateCache {
-    fn insert(&self, certificate: &CertificateDer<'_>, peer: PeerId) {
-        lock(&self.0).insert(certificate.to_vec(), peer);
-    }
-
-    /// Returns the peer id that the certificate proves.
-    fn peer(&self, certificates: Option<&[CertificateDer<'_>]>) -> io::Result<PeerId> {
-        let Some([certificate]) = certificates else {
-            return Err(io::Error::other("expected exactly one certificate"));
-        };
-        if let Some(peer) = lock(&self.0).remove(certificate.as_ref()) {
-            return Ok(peer);
-        }
-        Ok(certificate::parse(certificate).map_err(io::Error::other)?.peer_id())
-    }
-}
 
 /// Verifies certificates with libp2p's parser, as the spec requires ("Peer Authentication"): exactly one, currently
 /// valid, self-signed, with the host key and its signature. The expected peer id is compared later.
 #[derive(Debug)]
-struct CertificateVerifier(CertificateCache);
+struct CertificateVerifier {
+    /// Recently verified certificates and their peer ids. Verification costs a fifth of a handshake.
+    verified: Mutex<LruCache<Vec<u8>, PeerId>>,
+}
 
 impl CertificateVerifier {
     /// Rejects certificate chains. All other checks run with the signature check, which every handshake includes (RFC
@@ -210,7 +198,7 @@ impl CertificateVerifier {
     ) -> Result<HandshakeSignatureValid, Error> {
         let parsed = certificate::parse(certificate)?;
         parsed.verify_signature(signed.scheme, message, signed.signature())?;
-        self.0.insert(certificate, parsed.peer_id());
+        lock(&self.verified).insert(certificate.to_vec(), parsed.peer_id());
         Ok(HandshakeSignatureValid::assertion())
     }
 
@@ -368,7 +356,7 @@ mod tests {
         let provider = Arc::new(aws_lc_rs::default_provider());
         let versions = [&futures_rustls::rustls::version::TLS12];
         let mut old = peer()?;
-        let verifier = Arc::new(CertificateVerifier(old.verified.clone()));
+        let verifier = old.verifier.clone();
         let client = ClientConfig::builder_with_provider(provider.clone()).with_protocol_versions(&versions);
         let client = client.map_err(io::Error::other)?.dangerous().with_custom_certificate_verifier(verifier);
         old.client = client.with_no_client_auth().into();

@@ -30,9 +30,9 @@ use super::{
     NetConfig, NetError, NetTuning, TransportKind, address,
     admission::{Keyring, admit},
     behaviour::{Behaviour, NEVER},
-    dial_limit::{DialLimitTransport, DialLimiter},
+    dial_limit::DialLimiter,
     handshake_limit::{HandshakeLimitTransport, HandshakeLimiter},
-    liveness::{LivenessTracker, TrackedMuxer, TrackingUpgrade},
+    liveness::{LivenessTracker, TrackingUpgrade},
     muxer::Yamux,
     quic::{self, QuicTransport},
     resolve::ResolvingTransport,
@@ -78,8 +78,7 @@ pub(super) fn build_swarm(
         limiter: Arc::default(),
     };
     let relayed = DelayedTransport { inner: relayed, delay: |_, _| RELAY_DELAY };
-    let relayed =
-        TransportTimeout::new(admission.wrap(secure(relayed, &config.keypair, tracker)?), tuning.handshake_timeout);
+    let relayed = TransportTimeout::new(admission.secure(relayed, &config.keypair, tracker)?, tuning.handshake_timeout);
     let transport = OrTransport::new(relayed, direct).map(|either, _| either.into_inner()).boxed();
     // Idle mesh connections stay open; the driver detects dead connections.
     let settings = swarm::Config::with_tokio_executor().with_idle_connection_timeout(NEVER);
@@ -111,31 +110,20 @@ pub fn build_transport(
             let peers = tracker.clone();
             let tcp = DelayedTransport { inner: tcp, delay: tcp_delay }
                 .map(move |socket, _| with_keepalive(socket, peers.peer_count()));
-            let tcp = admission.wrap(secure(tcp, keypair, tracker)?);
-            let track = {
-                let tracker = tracker.clone();
-                move |(peer, inner): (PeerId, _), _| {
-                    (peer, TrackedMuxer { inner, liveness: tracker.on_handshake(&peer) })
-                }
-            };
-            let quic = admission.wrap(
-                DelayedTransport {
-                    inner: QuicTransport::new(keypair, tuning.bandwidth.download_rate()).map_err(setup_error)?,
-                    delay: quic_delay,
-                }
-                .map(track),
-            );
+            let tcp = admission.secure(tcp, keypair, tracker)?;
+            let tracker = tracker.clone();
+            let quic = QuicTransport::new(keypair, tuning.bandwidth.download_rate()).map_err(setup_error)?;
+            let quic = DelayedTransport { inner: quic, delay: quic_delay }
+                .map(move |(peer, connection), _| (peer, tracker.on_handshake(&peer).track_streams(connection)));
+            let quic = admission.wrap(quic);
             let bandwidth = tuning.bandwidth.clone();
             let paced = OrTransport::new(tcp, quic).map(move |either, point| {
                 let (peer, connection) = either.into_inner();
                 (peer, bandwidth.wrap(connection, point.get_remote_address()))
             });
-            let inner = paced.boxed();
-            // The dial limits apply after DNS resolution, because a host name can resolve to any IP address.
-            let limited = DialLimitTransport { inner, limiter: limiter.clone() }.boxed();
-            ResolvingTransport::new(limited).boxed()
+            ResolvingTransport::new(paced.boxed(), limiter.clone()).boxed()
         }
-        TransportKind::Memory => admission.wrap(secure(MemoryTransport::new(), keypair, tracker)?),
+        TransportKind::Memory => admission.secure(MemoryTransport::new(), keypair, tracker)?,
     };
     Ok(TransportTimeout::new(transport, tuning.handshake_timeout).boxed())
 }
@@ -176,46 +164,37 @@ impl AdmissionLayer {
             .boxed();
         HandshakeLimitTransport { inner, limiter: Arc::clone(&self.limiter) }.boxed()
     }
-}
 
-/// Adds authentication, liveness tracking and multiplexing to a byte-stream transport.
-fn secure<T>(
-    transport: T,
-    keypair: &Keypair,
-    tracker: &LivenessTracker,
-) -> Result<
-    impl Transport<
-        Output = (PeerId, impl StreamMuxer<Substream: Unpin + Send, Error: Send + Sync> + Unpin + Send + 'static),
-        Error: Send + Sync,
-        Dial: Send,
-        ListenerUpgrade: Send,
-    > + Send
-    + Unpin
-    + 'static,
-    NetError,
->
-where
-    T: Transport<
-            Output: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-            Error: Send + Sync,
-            Dial: Send,
-            ListenerUpgrade: Send,
-        > + Send
-        + Unpin
-        + 'static,
-{
-    let transport = transport.map(|socket, _| BufReader::with_capacity(READ_BUFFER_BYTES, socket));
-    // The dialler uses the first protocol that the peer supports.
-    let upgrade =
-        SelectUpgrade::new(Tls::new(keypair).map_err(setup_error)?, noise::Config::new(keypair).map_err(setup_error)?);
-    Ok(transport
-        .upgrade(Version::V1Lazy)
-        .authenticate(TrackingUpgrade { upgrade, tracker: tracker.clone() })
-        .multiplex(Yamux))
+    /// Adds authentication, liveness tracking, multiplexing and admission to a byte-stream transport.
+    fn secure<T>(
+        &self,
+        transport: T,
+        keypair: &Keypair,
+        tracker: &LivenessTracker,
+    ) -> Result<AdmittedTransport, NetError>
+    where
+        T: Transport<
+                Output: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+                Error: Send + Sync,
+                Dial: Send,
+                ListenerUpgrade: Send,
+            > + Send
+            + Unpin
+            + 'static,
+    {
+        let transport = transport.map(|socket, _| BufReader::with_capacity(READ_BUFFER_BYTES, socket));
+        // The dialler uses the first protocol that the peer supports.
+        let upgrade = SelectUpgrade::new(
+            Tls::new(keypair).map_err(setup_error)?,
+            noise::Config::new(keypair).map_err(setup_error)?,
+        );
+        let upgrade = TrackingUpgrade { upgrade, tracker: tracker.clone() };
+        Ok(self.wrap(transport.upgrade(Version::V1Lazy).authenticate(upgrade).multiplex(Yamux)))
+    }
 }
 
 fn setup_error(error: impl std::fmt::Display) -> NetError {
-    NetError::Unreachable { subject: "the network".to_owned(), reason: error.to_string() }
+    NetError::unreachable("the network", error)
 }
 
 /// Delays QUIC dials to LAN addresses in favour of TCP. A QUIC-only peer takes 250 ms longer to connect.

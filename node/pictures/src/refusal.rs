@@ -83,12 +83,8 @@ impl ConverterFailure {
     /// Classifies a failure by the converter's error output. Both converters use one exit code for all failures.
     pub(crate) fn from_complaint(printed: &[u8]) -> Self {
         let printed = String::from_utf8_lossy(printed).to_lowercase();
-        for (part, failure) in COMPLAINTS {
-            if printed.contains(part) {
-                return failure;
-            }
-        }
-        Self::Unreadable
+        let known = COMPLAINTS.into_iter().find(|(part, _)| printed.contains(*part));
+        known.map_or(Self::Unreadable, |(_, failure)| failure)
     }
 }
 

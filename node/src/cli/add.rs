@@ -28,7 +28,7 @@ use serde::Serialize;
 use tokio_util::io::ReaderStream;
 
 use super::{
-    global::{GlobalOptions, absolute, daemon_dir},
+    global::{GlobalOptions, absolute, daemon_client, daemon_dir},
     output::{self, CliFailure, Printer, single_result, warn_version_mismatch},
     progress::ProgressMeter,
     question, remote, text,
@@ -194,10 +194,10 @@ pub struct PublishArgs {
 
 impl PublishArgs {
     /// Says which versions a lower `--keep` would delete and, on a terminal, asks for confirmation.
-    pub(super) async fn confirm_keep(&self, client: &ApiClient, global: &GlobalOptions) -> Result<()> {
+    pub(super) async fn confirm_keep(&self, client: &ApiClient, output: &Printer) -> Result<()> {
         let (Some(name), Some(1..)) = (&self.name, self.keep) else { return Ok(()) };
         let preview = DropPreviewRequest { reference: name.clone(), keep: self.keep };
-        question::confirm_drop(preview, self.yes, client, global).await
+        question::confirm_drop(preview, self.yes, client, output).await
     }
 
     pub(super) fn options(self) -> AddOptions {
@@ -233,12 +233,7 @@ fn parse_chunker(text: &str) -> Result<ChunkerChoice, String> {
 }
 
 /// Adds each path and prints a line for it. A failure does not stop the other paths; the first sets the exit code.
-pub(super) async fn run(
-    args: AddArgs,
-    client: impl Fn() -> Result<ApiClient>,
-    global: &GlobalOptions,
-    output: &mut Printer,
-) -> Result<(), CliFailure> {
+pub(super) async fn run(args: AddArgs, global: &GlobalOptions, output: &mut Printer) -> Result<(), CliFailure> {
     let streams = args.paths.iter().filter(|path| is_stdin(path)).count();
     if streams > 1 {
         return Err(Error::usage("Standard input (-) can be added only once").into());
@@ -252,26 +247,26 @@ pub(super) async fn run(
     // `--only-hash` and `--dry-run` must skip the data directory, as a real add does.
     let own_data = daemon_dir(global).ok();
     if args.dry_run {
-        let keep_going = match client() {
+        let keep_going = match daemon_client(global) {
             Ok(client) => remote::keeps_going(client).await,
             Err(_) => false,
         };
-        return run_dry(&args, &read_options(&options, keep_going), own_data.as_deref(), global, output);
+        return run_dry(&args, &read_options(&options, keep_going), own_data.as_deref(), output);
     }
-    let client = if args.only_hash { None } else { Some(client()?) };
+    let client = if args.only_hash { None } else { Some(daemon_client(global)?) };
     let remote = match &client {
         Some(client) => client.is_remote().await?,
         None => false,
     };
     if let Some(client) = &client {
-        args.publish.confirm_keep(client, global).await?;
+        args.publish.confirm_keep(client, output).await?;
     }
     let (mut first_error, mut staged, mut unmatched) = (None, Vec::new(), Vec::new());
     for path in &args.paths {
         let shown = path.to_string_lossy();
         let failed = match &client {
             Some(client) => {
-                let meter = ProgressMeter::new("add", &shown, global);
+                let meter = ProgressMeter::new("add", &shown, output);
                 meter.measure(&absolute(path)?, read_options(&options, true), client.data_dir());
                 // Paths in the store's own mount are read by this process, because a daemon that read its own mount
                 // could deadlock.
@@ -290,7 +285,7 @@ pub(super) async fn run(
                         None
                     }
                     Ok(added) => {
-                        let failed = print_added(&added, global, output)?;
+                        let failed = print_added(&added, output)?;
                         if failed.is_none() && !added.skipped.is_empty() {
                             first_error.get_or_insert(Kind::Incomplete);
                         }
@@ -312,14 +307,14 @@ pub(super) async fn run(
     }
     if let Some(client) = &client
         && first_error.is_none()
-        && global.quiet == 0
+        && !output.is_quiet()
     {
         photo_dates::mention(&args, client).await;
     }
     warn_of_left_logs(&args.paths);
     warn_unmatched(&args.exclude, |pattern| is_in_all(&unmatched, pattern));
     if let Some(client) = client.filter(|_| !staged.is_empty()) {
-        first_error = first_error.or(put_staged(&client, &staged, options, global, output).await?);
+        first_error = first_error.or(put_staged(&client, &staged, options, output).await?);
     }
     first_error.map_or(Ok(()), |kind| Err(CliFailure::Reported(kind)))
 }
@@ -343,14 +338,13 @@ async fn put_staged(
     client: &ApiClient,
     staged: &[Added],
     options: AddOptions,
-    global: &GlobalOptions,
     output: &mut Printer,
 ) -> Result<Option<Kind>, CliFailure> {
     let body = futures::stream::iter([Ok(output.encode(&staged)?.into())]);
     let (mut lines, mut first_error) = (client.call_with(&PutStagedRequest { options }, body).await?, None);
     while let Some(outcome) = lines.next(|_| {}).await? {
         let (failed, is_incomplete) = match outcome {
-            Ok(added) => (print_added(&added, global, output)?, !added.skipped.is_empty()),
+            Ok(added) => (print_added(&added, output)?, !added.skipped.is_empty()),
             Err(error) => (Some(error), false),
         };
         failed.iter().try_for_each(|error| output.print_error(error))?;
@@ -383,36 +377,26 @@ async fn send_request(
 }
 
 /// Prints the result and its warnings. Returns the error to report if copies are missing; the content stays stored.
-pub(super) fn print_added(
-    added: &Added,
-    global: &GlobalOptions,
-    output: &mut Printer,
-) -> Result<Option<Error>, CliFailure> {
-    if output.is_json() {
-        output.json(added)?;
-    } else {
-        let reference = added.key.as_ref().map_or_else(|| added.cid.clone(), |key| format!("{}#{key}", added.cid));
-        output.line(&text::escape(&reference))?;
-    }
+pub(super) fn print_added(added: &Added, output: &mut Printer) -> Result<Option<Error>, CliFailure> {
+    let reference = added.key.as_ref().map_or_else(|| added.cid.clone(), |key| format!("{}#{key}", added.cid));
+    output.result(added, &text::escape(&reference))?;
     output.flush()?;
     for warning in &added.warnings {
         output::warn(warning);
     }
-    if global.quiet == 0 {
-        if let Some(reference) = added.stored_as.as_ref().filter(|_| !output.is_json()) {
-            output::note(&format!("Stored as {}", text::escape(reference)));
-        }
-        added.notes.iter().for_each(|note| output::note(note));
+    if let Some(reference) = &added.stored_as {
+        output.note_for_people(&format!("Stored as {}", text::escape(reference)));
     }
+    added.notes.iter().for_each(|note| output.note_unless_quiet(note));
     if !added.skipped.is_empty() {
-        output.print_error_to_stderr(&Error::new(Kind::Incomplete, skipped_message(&added.skipped, "was added")));
+        output::print_error_to_stderr(&Error::new(Kind::Incomplete, skipped_message(&added.skipped, "was added")));
     }
     Ok(added.short.as_ref().map(|why| Error::new(Kind::UnderReplicated, why.clone())))
 }
 
 /// Formats the message about unreadable paths.
 fn skipped_message(all: &[SkippedFile], outcome: &str) -> String {
-    let count = if all.len() == 1 { "1 item".to_owned() } else { format!("{} items", all.len()) };
+    let count = text::counted(all.len() as u64, "item");
     format!("{count} could not be read; the rest {outcome}:{}", format_skipped(all))
 }
 
@@ -448,7 +432,6 @@ fn run_dry(
     AddArgs { paths, exclude, .. }: &AddArgs,
     read: &ReadOptions,
     own_data: Option<&Path>,
-    global: &GlobalOptions,
     output: &mut Printer,
 ) -> Result<(), CliFailure> {
     let (mut first_error, mut all_unmatched) = (None, Vec::new());
@@ -479,16 +462,16 @@ fn run_dry(
         all_unmatched.push(unmatched);
         let missing: Vec<_> = missing.into_iter().map(SkippedFile::of).collect();
         if !missing.is_empty() {
-            output.print_error_to_stderr(&Error::new(Kind::Incomplete, skipped_message(&missing, "would be added")));
+            output::print_error_to_stderr(&Error::new(Kind::Incomplete, skipped_message(&missing, "would be added")));
             first_error.get_or_insert(Kind::Incomplete);
         }
         if output.is_json() {
             output.json(&DryRunReport { path: &shown, files, directories, size: bytes, skipped: missing, notes })?;
-        } else if global.quiet == 0 {
+        } else if !output.is_quiet() {
             notes.iter().for_each(|note| output::note(note));
             if !is_stdin(path) {
-                let noun = if files == 1 { "file" } else { "files" };
-                output::note(&format!("{files} {noun} with {} would be added", indicatif::BinaryBytes(bytes)));
+                let files = text::counted(files, "file");
+                output::note(&format!("{files} with {} would be added", indicatif::BinaryBytes(bytes)));
             }
         }
     }

@@ -26,8 +26,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use self::location::BackupLocationArgs;
 use super::{
-    global::GlobalOptions,
-    output::{self, CliFailure, Printer, single_result},
+    output::{self, CliFailure, Printer, fail_after_result},
     progress::ProgressMeter,
     question, text, typed,
 };
@@ -117,16 +116,10 @@ impl BackupCommand {
 
 struct BackupClient<'a> {
     client: &'a ApiClient,
-    global: &'a GlobalOptions,
     output: &'a mut Printer,
 }
 
-pub(super) async fn run(
-    args: BackupArgs,
-    client: &ApiClient,
-    global: &GlobalOptions,
-    output: &mut Printer,
-) -> Result<(), CliFailure> {
+pub(super) async fn run(args: BackupArgs, client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
     if let Some(verb) = args.command.as_ref().and_then(BackupCommand::owners_verb)
         && client.is_remote().await?
         && !p2p_node_platform::is_superuser()
@@ -136,7 +129,7 @@ pub(super) async fn run(
             .hint("run this command with sudo")
             .into());
     }
-    let mut backups = BackupClient { client, global, output };
+    let mut backups = BackupClient { client, output };
     match args.command {
         None => backups.list().await,
         Some(BackupCommand::Add { name, location, every, warn_after, only }) => {
@@ -154,7 +147,7 @@ pub(super) async fn run(
             backups.print(&verified, words::verified)
         }
         Some(BackupCommand::Prune { name, dry_run, yes }) => {
-            if !dry_run && !yes && !global.json && question::is_possible() {
+            if !dry_run && !yes && !backups.output.is_json() && question::is_possible() {
                 let preview = backups.call(&BackupPruneRequest { name: name.clone(), dry_run: true }, &name).await?;
                 if preview.snapshots > 0 || !preview.lost.is_empty() {
                     question::confirm(&words::pruned(&preview).join(" ")).await?;
@@ -176,28 +169,21 @@ pub(super) async fn run(
 
 impl BackupClient<'_> {
     /// Returns the one result of a request, and shows its progress.
-    async fn call<T: Serialize + DeserializeOwned + Send + 'static>(
-        &self,
-        request: &impl ApiCommand<Answer = T>,
-        subject: &str,
-    ) -> Result<T, CliFailure> {
+    async fn call<V: ApiCommand<Answer: DeserializeOwned>>(&self, request: &V, name: &str) -> Result<V::Answer, Error> {
         let answer = self.client.call(request).await?;
-        let meter = ProgressMeter::new("backup", subject, self.global);
-        let result = single_result(answer, |now| meter.show(now)).await;
-        meter.finish();
-        Ok(result?)
+        ProgressMeter::new("backup", name, self.output).follow(answer).await
     }
 
     /// Returns all results of a request, and shows its progress.
-    async fn call_for_all<T: Serialize + DeserializeOwned + Send + 'static>(
+    async fn call_for_all<V: ApiCommand<Answer: DeserializeOwned>>(
         &self,
-        request: &impl ApiCommand<Answer = T>,
-    ) -> Result<Vec<T>, CliFailure> {
+        request: &V,
+    ) -> Result<Vec<V::Answer>, Error> {
         let answer = self.client.call(request).await?;
-        let meter = ProgressMeter::new("backup", "restore", self.global);
+        let meter = ProgressMeter::new("backup", "restore", self.output);
         let results = output::all_results(answer, |now| meter.show(now)).await;
         meter.finish();
-        Ok(results?)
+        results
     }
 
     fn print<T: Serialize>(&mut self, result: &T, describe: fn(&T) -> Vec<String>) -> Result<(), CliFailure> {
@@ -210,14 +196,15 @@ impl BackupClient<'_> {
     /// Fails with an error whose details have already been printed to standard output.
     fn fail(&mut self, failure: &Error) -> Result<(), CliFailure> {
         self.output.flush()?;
-        self.output.print_error_to_stderr(failure);
-        Err(CliFailure::Reported(failure.kind))
+        fail_after_result(failure)
     }
 
     async fn list(&mut self) -> Result<(), CliFailure> {
         let lines = self.call_for_all(&BackupListRequest {}).await?;
-        if lines.is_empty() && !self.global.json && self.global.quiet == 0 {
-            output::note("there is no backup outside the network. Create one with `p2p-node backup add NAME TARGET`");
+        if lines.is_empty() {
+            self.output.note_for_people(
+                "there is no backup outside the network. Create one with `p2p-node backup add NAME TARGET`",
+            );
         }
         lines.iter().try_for_each(|line| self.print(line, |line| vec![words::standing(line)]))
     }

@@ -12,7 +12,7 @@ use p2p_node_daemon::{error::Result, settings::units::parse_size};
 
 use super::{
     help, others,
-    output::{self, CliFailure, raw_stdout, warn_version_mismatch},
+    output::{self, CliFailure, content_checked, raw_stdout},
     text,
 };
 
@@ -35,8 +35,7 @@ pub struct CatArgs {
 /// Streams the file to standard output without buffering.
 pub(super) async fn run(args: CatArgs, client: &ApiClient) -> Result<(), CliFailure> {
     let request = CatRequest { reference: args.reference, offset: args.offset, length: args.length, fresh: args.fresh };
-    let mut content = client.content(&request).await?;
-    warn_version_mismatch(content.version_difference());
+    let mut content = content_checked(client, &request).await?;
     let mut stdout = raw_stdout()?;
     while let Some(bytes) = content.next().await? {
         stdout.write_all(&bytes).map_err(CliFailure::stdout)?;

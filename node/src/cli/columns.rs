@@ -1,5 +1,7 @@
 //! Prints lists in aligned columns, optionally fitted to the terminal.
 
+use p2p_node_api::client::EventStream;
+use serde::{Serialize, de::DeserializeOwned};
 use unicode_width::UnicodeWidthStr as _;
 
 use super::{
@@ -45,6 +47,25 @@ impl Columns {
         let Some(buffered) = &mut self.buffered else { return output.line(&self.line(row)) };
         buffered.push(row);
         if buffered.len() >= ROWS_MEASURED { self.finish(output) } else { Ok(()) }
+    }
+
+    /// Adds a row for each of the `results`, or in JSON mode prints them instead. Returns their number.
+    pub(super) async fn add_results<T: Serialize + DeserializeOwned>(
+        &mut self,
+        mut results: EventStream<T>,
+        row: impl Fn(T) -> Vec<String>,
+        output: &mut Printer,
+    ) -> Result<usize, CliFailure> {
+        let mut count = 0;
+        while let Some(result) = results.next(|_| {}).await? {
+            count += 1;
+            if output.is_json() {
+                output.json(&result)?;
+            } else {
+                self.row(row(result), output)?;
+            }
+        }
+        Ok(count)
     }
 
     /// Writes the buffered rows.

@@ -11,8 +11,7 @@ use p2p_node_daemon::{
 };
 
 use super::{
-    global::GlobalOptions,
-    output::{self, CliFailure, Printer, single_result, warn_version_mismatch},
+    output::{self, CliFailure, Printer, call_checked, fail_after_result, single_result},
     text,
 };
 
@@ -31,18 +30,12 @@ pub struct ConflictsArgs {
 }
 
 /// Prints one line per conflicting file, or resolves one conflict.
-pub(super) async fn run(
-    ConflictsArgs { reference, keep, keep_both }: ConflictsArgs,
-    client: &ApiClient,
-    global: &GlobalOptions,
-    output: &mut Printer,
-) -> Result<(), CliFailure> {
+pub(super) async fn run(args: ConflictsArgs, client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
+    let ConflictsArgs { reference, keep, keep_both } = args;
     if let Some(reference) = reference.clone().filter(|_| keep.is_some() || keep_both) {
-        return resolve(&ResolveConflictRequest { reference, keep, keep_both, seen: None }, client, global, output)
-            .await;
+        return resolve(&ResolveConflictRequest { reference, keep, keep_both, seen: None }, client, output).await;
     }
-    let mut lines = client.call(&ConflictsRequest { reference }).await?;
-    warn_version_mismatch(lines.version_difference());
+    let mut lines = call_checked(client, &ConflictsRequest { reference }).await?;
     let mut note = "There are no conflicts.";
     let mut has_repository = false;
     while let Some(line) = lines.next(|_| {}).await? {
@@ -50,48 +43,30 @@ pub(super) async fn run(
             "To resolve a conflict on all machines, run `p2p-node conflicts PATH --keep MACHINE`, or use --keep-both.";
         has_repository |= line.path.rsplit('/').next() == Some(".git");
         let copies: Vec<_> = line.copies.iter().filter_map(|copy| copy.path.rsplit('/').next()).collect();
-        match output.is_json() {
-            true => output.json(&line)?,
-            false => output.line(&text::escape(&format!("{}/{}: {}", line.name, line.path, copies.join("; "))))?,
-        }
+        output.result(&line, &text::escape(&format!("{}/{}: {}", line.name, line.path, copies.join("; "))))?;
     }
     output.flush()?;
-    if !output.is_json() && global.quiet == 0 {
-        output::note(note);
-        if has_repository {
-            output::note(
-                "Before you delete a conflict copy of .git, save its commits with `git fetch ./COPY \
-                 'refs/heads/*:refs/remotes/copy/*'`.",
-            );
-        }
+    output.note_for_people(note);
+    if has_repository {
+        output.note_for_people(
+            "Before you delete a conflict copy of .git, save its commits with `git fetch ./COPY \
+             'refs/heads/*:refs/remotes/copy/*'`.",
+        );
     }
     Ok(())
 }
 
 /// Resolves a conflict and prints the CID of the new version, as other edits do.
-async fn resolve(
-    request: &ResolveConflictRequest,
-    client: &ApiClient,
-    global: &GlobalOptions,
-    output: &mut Printer,
-) -> Result<(), CliFailure> {
-    let answer = client.call(request).await?;
-    warn_version_mismatch(answer.version_difference());
+async fn resolve(request: &ResolveConflictRequest, client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
+    let answer = call_checked(client, request).await?;
     let resolved = single_result(answer, |_| {}).await?;
-    if output.is_json() {
-        output.json(&resolved)?;
-    } else {
-        output.line(&text::escape(&resolved.changed.cid))?;
-        if global.quiet == 0 {
-            output::note(&text::escape(&describe(&resolved)));
-        }
-    }
+    output.result(&resolved, &text::escape(&resolved.changed.cid))?;
+    output.note_for_people(&text::escape(&describe(&resolved)));
     for warning in &resolved.changed.warnings {
         output::warn(warning);
     }
     let Some(why) = resolved.changed.short else { return Ok(()) };
-    output.print_error_to_stderr(&Error::new(Kind::UnderReplicated, why));
-    Err(CliFailure::Reported(Kind::UnderReplicated))
+    fail_after_result(&Error::new(Kind::UnderReplicated, why))
 }
 
 fn describe(ConflictResolution { changed, path, label, beside, before }: &ConflictResolution) -> String {

@@ -6,7 +6,7 @@ use p2p_node_api::{client::ApiClient, commands::connect::ConnectRequest};
 use p2p_node_daemon::settings;
 use serde::Serialize;
 
-use super::output::{CliFailure, Printer, single_result};
+use super::output::{CliFailure, Printer, call_for_one};
 
 /// Arguments of `connect`.
 #[derive(Args, Clone, Debug)]
@@ -28,6 +28,6 @@ struct ConnectReport {
 pub(super) async fn run(args: &ConnectArgs, client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
     settings::check_dial(&args.address)?;
     let request = ConnectRequest { address: args.address.to_string() };
-    let peer_id: String = single_result(client.call(&request).await?, |_| {}).await?;
+    let peer_id: String = call_for_one(client, &request).await?;
     if output.is_json() { output.json(&ConnectReport { peer_id }) } else { output.line(&peer_id) }
 }

@@ -8,8 +8,7 @@ use p2p_node_daemon::{
 };
 
 use super::{
-    global::GlobalOptions,
-    output::{self, CliFailure, Printer, warn_version_mismatch},
+    output::{CliFailure, Printer, call_checked},
     text,
 };
 
@@ -28,44 +27,32 @@ pub struct CopiesArgs {
 }
 
 /// Prints one line per name.
-pub(super) async fn run(
-    args: CopiesArgs,
-    client: &ApiClient,
-    global: &GlobalOptions,
-    output: &mut Printer,
-) -> Result<(), CliFailure> {
+pub(super) async fn run(args: CopiesArgs, client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
     let request =
         CopiesRequest { reference: args.reference, all: args.all.is_some(), copies: args.all.unwrap_or(args.copies) };
-    let mut lines = client.call(&request).await?;
-    warn_version_mismatch(lines.version_difference());
+    let mut lines = call_checked(client, &request).await?;
     let mut is_lowered = false;
     let mut short = None;
     while let Some(line) = lines.next(|_| {}).await? {
         is_lowered |= line.lowered_from.is_some();
         short = short.or(line.short);
-        if output.is_json() {
-            output.json(&CopiesLine { lowered_from: None, short: None, ..line })?;
-        } else {
-            let unit = if line.copies == 1 { "copy" } else { "copies" };
-            output.line(&format!("{}: {} {unit}", text::escape(&line.name), line.copies))?;
-        }
+        let unit = if line.copies == 1 { "copy" } else { "copies" };
+        let shown = format!("{}: {} {unit}", text::escape(&line.name), line.copies);
+        output.result(&CopiesLine { lowered_from: None, short: None, ..line }, &shown)?;
     }
     output.flush()?;
-    if !output.is_json() && global.quiet == 0 {
-        match (request.copies, is_lowered) {
-            (Some(_), true) => output::note(
-                "other machines keep the higher number for their trash period, or until you repeat this command on \
-                 them",
-            ),
-            (Some(_), false) => {
-                output::note("missing copies are created in the background; `p2p-node status` shows the progress")
-            }
-            (None, true) => output::note(
-                "another machine has lowered the number; this machine applies it after its trash period, or when you \
-                 set it here",
-            ),
-            (None, false) => {}
+    match (request.copies, is_lowered) {
+        (Some(_), true) => output.note_for_people(
+            "other machines keep the higher number for their trash period, or until you repeat this command on them",
+        ),
+        (Some(_), false) => {
+            output.note_for_people("missing copies are created in the background; `p2p-node status` shows the progress")
         }
+        (None, true) => output.note_for_people(
+            "another machine has lowered the number; this machine applies it after its trash period, or when you \
+             set it here",
+        ),
+        (None, false) => {}
     }
     short.map_or(Ok(()), |why| Err(Error::new(Kind::UnderReplicated, why).into()))
 }

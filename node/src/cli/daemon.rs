@@ -12,6 +12,7 @@ use clap::{Args, builder::BoolishValueParser};
 use libp2p::Multiaddr;
 use p2p_node_api::{
     log_buffer::LogBuffer,
+    routes::ApiState,
     server::{ServerShutdown, serve},
 };
 use p2p_node_daemon::{
@@ -48,9 +49,7 @@ use super::{
     welcome::{announce_ready, note_other_networks, print_network_notes},
 };
 
-/// Time for running commands to finish at shutdown. With `NODE_GRACE`, it stays under the 10 s that a stop may take.
-const COMMANDS_GRACE: Duration = Duration::from_secs(3);
-/// Time for the node to stop.
+/// Time for the node to stop. With [`http::REQUEST_GRACE`], it stays under the 10 s that a stop may take.
 const NODE_GRACE: Duration = Duration::from_secs(5);
 /// How far each notification extends the service manager's start timeout.
 const START_EXTENSION: Duration = Duration::from_secs(60);
@@ -334,7 +333,8 @@ fn run_in_foreground(args: DaemonArgs, global: &GlobalOptions) -> Result<(), Cli
         .enable_all()
         .build()
         .map_err(|error| Error::failed(format!("Cannot start threads: {error}")))?;
-    let outcome = runtime.block_on(supervise(settings, options, interactive, global.json, recent));
+    let outcome =
+        runtime.block_on(supervise(DaemonSetup { settings, options, interactive, json: global.json, recent }));
     runtime.shutdown_timeout(TASKS_GRACE);
     outcome
 }
@@ -361,18 +361,22 @@ fn own_data_dir(global: &GlobalOptions, joins: bool) -> Result<PathBuf> {
     )))
 }
 
-/// Runs the daemon until the first signal; a second one ends it at once.
-async fn supervise(
+/// The state that outlives restarts of the node.
+struct DaemonSetup {
     settings: Settings,
     options: NodeOptions,
+    /// Which HTTP addresses were [given interactively](listeners::given_interactively).
     interactive: [bool; 4],
     json: bool,
     recent: LogBuffer,
-) -> Result<(), CliFailure> {
+}
+
+/// Runs the daemon until the first signal; a second one ends it at once.
+async fn supervise(setup: DaemonSetup) -> Result<(), CliFailure> {
     let cannot = |error: std::io::Error| Error::failed(format!("Cannot install signal handlers: {error}"));
     let mut signals = StopSignals::install().map_err(cannot)?;
     let stop = ServerShutdown::default();
-    let mut daemon = std::pin::pin!(daemon(settings, options, interactive, json, recent, stop.clone()));
+    let mut daemon = std::pin::pin!(daemon(setup, stop.clone()));
     tokio::select! {
         outcome = daemon.as_mut() => return outcome,
         () = signals.wait() => tracing::info!("p2p-node is stopping."),
@@ -400,30 +404,23 @@ enum StopReason {
 }
 
 /// Serves until `stop.stopping`, restarting the node when its network, identity or a setting changes.
-async fn daemon(
-    mut settings: Settings,
-    mut options: NodeOptions,
-    interactive: [bool; 4],
-    json: bool,
-    recent: LogBuffer,
-    stop: ServerShutdown,
-) -> Result<(), CliFailure> {
-    let (version, data_dir) = (env!("CARGO_PKG_VERSION"), settings.data_dir.display());
+async fn daemon(mut setup: DaemonSetup, stop: ServerShutdown) -> Result<(), CliFailure> {
+    let (version, data_dir) = (env!("CARGO_PKG_VERSION"), setup.settings.data_dir.display());
     tracing::info!("p2p-node {version} is starting. Its data is in {data_dir}");
     loop {
-        let network = match serve_node(&settings, &options, interactive, json, &recent, &stop).await? {
+        let network = match serve_node(&setup, &stop).await? {
             StopReason::Shutdown => return Ok(()),
             StopReason::JoinNetwork(network) => network,
             StopReason::RenewIdentity => continue,
             StopReason::ChangeSetting(changes) => {
                 for change in changes {
-                    change.apply(&mut settings, &mut options);
+                    change.apply(&mut setup.settings, &mut setup.options);
                 }
                 continue;
             }
         };
         let name = network.admission.name().to_owned();
-        match node::enter_network(&settings.data_dir, network).await {
+        match node::enter_network(&setup.settings.data_dir, network).await {
             Ok(()) => tracing::info!("this machine is joining the network \"{name}\""),
             Err(error) => tracing::warn!("this machine could not change networks: {}", Error::from(error)),
         }
@@ -431,35 +428,29 @@ async fn daemon(
 }
 
 /// Starts a node, serves until `stop.stopping` or a restart request, then stops the node.
-async fn serve_node(
-    settings: &Settings,
-    options: &NodeOptions,
-    interactive: [bool; 4],
-    json: bool,
-    recent: &LogBuffer,
-    stop: &ServerShutdown,
-) -> Result<StopReason, CliFailure> {
+async fn serve_node(setup: &DaemonSetup, stop: &ServerShutdown) -> Result<StopReason, CliFailure> {
+    let settings = &setup.settings;
     let data_dir = &settings.data_dir;
     let starting = super::starting::ProcessMark::of_start(data_dir);
     super::open::question::end(data_dir).await;
     let node = tokio::select! {
-        node = start(settings, options) => node.map_err(|error| with_ownership_hint(error.into(), data_dir))?,
+        node = start(settings, &setup.options) => node.map_err(|error| with_ownership_hint(error.into(), data_dir))?,
         // Nothing has been acknowledged yet, so exiting loses nothing.
         () = stop.stopping.cancelled() => return Ok(StopReason::Shutdown),
     };
     if let Some(Err(error)) = settings.mount_check.as_deref().map(mount_check::mark) {
         output::warn(&error.to_string());
     }
-    let outcome = match DaemonListeners::open(settings, interactive).await {
+    let outcome = match DaemonListeners::open(settings, setup.interactive).await {
         Ok(listeners) => {
             drop(starting);
             super::alerts::start(&node, settings);
             let ready = node.ready();
             print_network_notes(&node, &ready);
-            let _announcement = if !json && output::is_interactive() {
+            let _announcement = if !setup.json && output::is_interactive() {
                 Some(AbortOnDropHandle::new(tokio::spawn(announce_ready(node.clone()))))
             } else {
-                print_ready(&ready, data_dir, listeners.addresses(), json);
+                print_ready(&ready, data_dir, listeners.addresses(), setup.json);
                 None
             };
             report_state(ServiceState::Ready);
@@ -467,7 +458,7 @@ async fn serve_node(
             let watched = node.clone();
             let _alone = AbortOnDropHandle::new(tokio::spawn(async move { watched.status().log_problems().await }));
             let stop = stop.for_one_listener();
-            let mut serving = std::pin::pin!(serve_all(listeners, settings, &node, recent, &stop));
+            let mut serving = std::pin::pin!(serve_all(listeners, setup, &node, &stop));
             let renewing = node.is_renewing();
             let stopped = tokio::select! {
                 () = serving.as_mut() => None,
@@ -524,69 +515,44 @@ async fn start(settings: &Settings, options: &NodeOptions) -> Result<LocalNode, 
 }
 
 /// Serves all listeners until `stop.stopping`.
-async fn serve_all(
-    listeners: DaemonListeners,
-    settings: &Settings,
-    node: &LocalNode,
-    recent: &LogBuffer,
-    stop: &ServerShutdown,
-) {
+async fn serve_all(listeners: DaemonListeners, setup: &DaemonSetup, node: &LocalNode, stop: &ServerShutdown) {
     let DaemonListeners { socket, dashboard, gateway, metrics, shares } = listeners;
+    let settings = &setup.settings;
+    let api = || ApiState { node: node.clone(), stop: stop.for_one_listener() };
     let pages = async {
         let Some(dashboard) = wait_until_bound(dashboard, &stop.stopping).await else { return };
-        let web = match listeners::save_dashboard_address(
-            &settings.data_dir,
-            Some(dashboard.address()),
-            &settings.http_origin,
-        ) {
+        let address = Some(dashboard.address());
+        let web = match listeners::save_dashboard_address(&settings.data_dir, address, &settings.http_origin) {
             Ok(web) => web,
             Err(error) => return tracing::warn!("the dashboard is unavailable: {error}"),
         };
         let names = DashboardNames::new([host_name().as_str(), settings.label.as_str()], settings.http_origin.clone());
         let machine = MachineInfo {
             settings: [settings.shown(), node.options().shown()].concat(),
-            log: recent.clone(),
+            log: setup.recent.clone(),
             append_only: settings.append_only,
             has_other_users: settings.group.is_some(),
         };
-        http::serve(dashboard, (&web, names), node.clone(), machine, stop.for_one_listener(), COMMANDS_GRACE).await;
+        http::serve(dashboard, (&web, names), api(), machine).await;
     };
     let reading = async {
         if let Some(gateway) = wait_until_bound(gateway, &stop.stopping).await {
-            http::serve_gateway(
-                gateway,
-                node.clone(),
-                settings.gateway_timeout,
-                stop.for_one_listener(),
-                COMMANDS_GRACE,
-            )
-            .await;
+            http::serve_gateway(gateway, api(), settings.gateway_timeout).await;
         }
     };
     let watching = async {
         if let Some(metrics) = wait_until_bound(metrics, &stop.stopping).await {
-            http::serve_metrics(metrics, node.clone(), stop.for_one_listener(), COMMANDS_GRACE).await;
+            http::serve_metrics(metrics, api()).await;
         }
     };
     let sharing = async {
         if let Some(shares) = wait_until_bound(shares, &stop.stopping).await {
-            http::serve_shares(
-                shares,
-                node.clone(),
-                settings.share_origin.clone(),
-                stop.for_one_listener(),
-                COMMANDS_GRACE,
-            )
-            .await;
+            http::serve_shares(shares, api(), settings.share_origin.clone()).await;
         }
     };
-    tokio::join!(
-        serve(socket, node.clone(), MountServer::new(node.clone()).router(), stop.for_one_listener(), COMMANDS_GRACE),
-        pages,
-        reading,
-        watching,
-        sharing
-    );
+    let mounts = MountServer::new(node.clone()).router();
+    let commands = serve(socket, node.clone(), mounts, stop.for_one_listener(), http::REQUEST_GRACE);
+    tokio::join!(commands, pages, reading, watching, sharing);
 }
 
 /// Adds a `chown` hint to a failed start if the data directory contains another user's files, typically root's.

@@ -5,8 +5,7 @@ use p2p_node_api::{client::ApiClient, commands::diff::DiffRequest};
 use p2p_node_daemon::report::PathEvent;
 
 use super::{
-    global::GlobalOptions,
-    output::{self, CliFailure, Printer, warn_version_mismatch},
+    output::{CliFailure, Printer, call_checked},
     text,
 };
 
@@ -22,15 +21,10 @@ pub struct DiffArgs {
 }
 
 /// Prints one line per file that differs.
-pub(super) async fn run(
-    DiffArgs { old, new }: DiffArgs,
-    client: &ApiClient,
-    global: &GlobalOptions,
-    output: &mut Printer,
-) -> Result<(), CliFailure> {
+pub(super) async fn run(args: DiffArgs, client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
+    let DiffArgs { old, new } = args;
     let is_current = new.is_none() && !old.contains('@');
-    let mut lines = client.call(&DiffRequest { old, new }).await?;
-    warn_version_mismatch(lines.version_difference());
+    let mut lines = call_checked(client, &DiffRequest { old, new }).await?;
     let mut is_empty = true;
     while let Some(line) = lines.next(|_| {}).await? {
         is_empty = false;
@@ -41,8 +35,8 @@ pub(super) async fn run(
             output.line(&text::escape(&format!("{:8} {from}{}", event_name(line.change), line.path)))?;
         }
     }
-    if is_empty && !output.is_json() && global.quiet == 0 {
-        output::note(if is_current {
+    if is_empty {
+        output.note_for_people(if is_current {
             "that is the current version; use NAME@VERSION to select an earlier one"
         } else {
             "no files differ"

@@ -14,9 +14,8 @@ use p2p_node_daemon::{
 };
 
 use super::{
-    global::GlobalOptions,
     local_time,
-    output::{CliFailure, Printer, single_result, warn, warn_version_mismatch},
+    output::{CliFailure, Printer, call_checked, call_for_one, warn},
     progress::ProgressMeter,
     text,
 };
@@ -30,21 +29,13 @@ pub struct DrainArgs {
 }
 
 /// Drains the node, or cancels draining, and prints a summary.
-pub(super) async fn run(
-    args: DrainArgs,
-    client: &ApiClient,
-    global: &GlobalOptions,
-    output: &mut Printer,
-) -> Result<(), CliFailure> {
-    let answer = client.call(&DrainRequest { cancel: args.cancel }).await?;
-    warn_version_mismatch(answer.version_difference());
-    let meter = ProgressMeter::new("drain", "this machine", global);
-    let drained: Result<DrainReport, _> = tokio::select! {
-        drained = single_result(answer, |now| meter.show(now)) => drained,
+pub(super) async fn run(args: DrainArgs, client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
+    let answer = call_checked(client, &DrainRequest { cancel: args.cancel }).await?;
+    let meter = ProgressMeter::new("drain", "this machine", output);
+    let drained = tokio::select! {
+        drained = meter.follow(answer) => drained?,
         never = explain_wait(client) => match never {},
     };
-    meter.finish();
-    let drained = drained?;
     if !drained.awaited.is_empty() {
         let names = Vec::from_iter(drained.awaited.iter().map(|of| text::machine(&of.peer_id, of.label.as_deref())));
         warn(&format!(
@@ -86,8 +77,8 @@ pub(super) async fn run(
         return Ok(());
     }
     // The number of machines only explains missing copies, so failing to get it does not fail the drain.
-    let network = async { single_result(client.call(&ShowRequest {}).await?, |_| {}).await };
-    let others = network.await.ok().map(|network| network.members.iter().filter(|member| !member.this).count());
+    let network = call_for_one(client, &ShowRequest {}).await;
+    let others = network.ok().map(|network| network.members.iter().filter(|member| !member.this).count());
     output.line(&summary(&drained, others))
 }
 
@@ -95,9 +86,8 @@ pub(super) async fn run(
 /// it.
 async fn explain_wait(client: &ApiClient) -> Infallible {
     tokio::time::sleep(Duration::from_secs(10)).await;
-    let status =
-        async { single_result(client.call(&StatusRequest { check: true, probe_disk: false }).await?, |_| {}).await };
-    let machines = status.await.map(|status| status.machines).unwrap_or_default();
+    let status = call_for_one(client, &StatusRequest { check: true, probe_disk: false }).await;
+    let machines = status.map(|status| status.machines).unwrap_or_default();
     for machine in machines.iter().filter(|machine| machine.state == MachineState::Away) {
         if let Some(time) = machine.repair_at.as_deref().map(local_time::format) {
             let name = text::machine(&machine.peer_id, machine.label.as_deref());

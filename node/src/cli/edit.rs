@@ -11,7 +11,6 @@ use p2p_node_api::{
 use p2p_node_daemon::report::Changed;
 
 use super::{
-    global::GlobalOptions,
     output::{CliFailure, Printer},
     rm::apply_change,
 };
@@ -50,34 +49,20 @@ pub struct ReleaseArgs {
 }
 
 /// Releases the name and prints its CID.
-pub(super) async fn release(
-    ReleaseArgs { reference }: ReleaseArgs,
-    client: &ApiClient,
-    global: &GlobalOptions,
-    output: &mut Printer,
-) -> Result<(), CliFailure> {
+pub(super) async fn release(args: ReleaseArgs, client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
     let describe = |changed: Changed| (format!("Any machine can now change {}.", changed.name), changed);
-    apply_change(&ReleaseRequest { reference }, describe, client, global, output).await
+    apply_change(&ReleaseRequest { reference: args.reference }, describe, client, output).await
 }
 
 /// Makes the folders and prints a line for each name.
-pub(super) async fn mkdir(
-    MkdirArgs { references, parents }: MkdirArgs,
-    client: &ApiClient,
-    global: &GlobalOptions,
-    output: &mut Printer,
-) -> Result<(), CliFailure> {
-    apply_change(&MkdirRequest { references, parents }, describe, client, global, output).await
+pub(super) async fn mkdir(args: MkdirArgs, client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
+    apply_change(&MkdirRequest { references: args.references, parents: args.parents }, describe, client, output).await
 }
 
 /// Moves the sources and prints a line for each name.
-pub(super) async fn mv(
-    MvArgs { sources, destination, force }: MvArgs,
-    client: &ApiClient,
-    global: &GlobalOptions,
-    output: &mut Printer,
-) -> Result<(), CliFailure> {
-    apply_change(&MvRequest { sources, destination, force }, describe, client, global, output).await
+pub(super) async fn mv(args: MvArgs, client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
+    let MvArgs { sources, destination, force } = args;
+    apply_change(&MvRequest { sources, destination, force }, describe, client, output).await
 }
 
 fn describe(changed: Changed) -> (String, Changed) {

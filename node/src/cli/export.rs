@@ -8,7 +8,7 @@ use std::{
 
 use clap::Args;
 use p2p_node_api::{
-    client::{ApiClient, ContentStream},
+    client::ApiClient,
     commands::{export::ExportRequest, import::ImportRequest},
 };
 use p2p_node_content::export::sync_file;
@@ -18,9 +18,9 @@ use tokio_util::io::ReaderStream;
 
 use super::{
     add::{PIECE_BYTES, PublishArgs, is_stdin, print_added},
-    global::{GlobalOptions, absolute},
+    global::absolute,
     help,
-    output::{CliFailure, Printer, warn_version_mismatch},
+    output::{CliFailure, Printer, content_checked, warn_version_mismatch},
     progress::ProgressMeter,
     special_file,
 };
@@ -61,7 +61,7 @@ pub(super) async fn run(args: ExportArgs, client: &ApiClient) -> Result<(), CliF
                 .hint("use -o FILE, or redirect the output")
                 .into());
         }
-        into.write(send_request(client, &request).await?).await?;
+        into.write(content_checked(client, &request).await?).await?;
         return Ok(());
     }
     let path = absolute(path)?;
@@ -73,7 +73,7 @@ pub(super) async fn run(args: ExportArgs, client: &ApiClient) -> Result<(), CliF
     let directory = path.parent().unwrap_or(Path::new("/"));
     // Send the request before creating the temporary file, because an interrupt during the peer lookup would leave the
     // file behind.
-    let mut content = send_request(client, &request).await?;
+    let mut content = content_checked(client, &request).await?;
     // The umask decides the permissions, as for any new file.
     let created = tempfile::Builder::new().prefix(".export").make_in(directory, |path| File::create_new(path));
     let mut file = created.map_err(cannot)?;
@@ -98,19 +98,8 @@ pub(super) async fn run(args: ExportArgs, client: &ApiClient) -> Result<(), CliF
     Ok(())
 }
 
-async fn send_request(client: &ApiClient, request: &ExportRequest) -> Result<ContentStream, CliFailure> {
-    let content = client.content(request).await?;
-    warn_version_mismatch(content.version_difference());
-    Ok(content)
-}
-
 /// Sends the archive and prints one line per root.
-pub(super) async fn import(
-    args: ImportArgs,
-    client: &ApiClient,
-    global: &GlobalOptions,
-    output: &mut Printer,
-) -> Result<(), CliFailure> {
+pub(super) async fn import(args: ImportArgs, client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
     let shown = args.file.to_string_lossy().into_owned();
     let content: Box<dyn AsyncRead + Send + Unpin> = if is_stdin(&args.file) {
         Box::new(tokio::io::stdin())
@@ -118,16 +107,16 @@ pub(super) async fn import(
         let opened = tokio::fs::File::open(&args.file).await;
         Box::new(opened.map_err(|why| Error::failed(format!("cannot read {shown}: {why}")))?)
     };
-    args.publish.confirm_keep(client, global).await?;
+    args.publish.confirm_keep(client, output).await?;
     let request = ImportRequest { shown: shown.clone(), options: args.publish.options() };
     let content = ReaderStream::with_capacity(content, PIECE_BYTES);
     let mut answer = client.call_with(&request, content).await?;
     warn_version_mismatch(answer.version_difference());
-    let (meter, mut short) = (ProgressMeter::new("import", &shown, global), false);
+    let (meter, mut short) = (ProgressMeter::new("import", &shown, output), false);
     loop {
         let next = answer.next(|now| meter.show(now)).await;
         let Some(added) = next.inspect_err(|_| meter.finish())? else { break };
-        if let Some(error) = print_added(&added, global, output)? {
+        if let Some(error) = print_added(&added, output)? {
             short = true;
             output.print_error(&error)?;
         }

@@ -12,8 +12,7 @@ use p2p_node_daemon::{
 
 use super::{
     add::format_skipped,
-    global::GlobalOptions,
-    output::{self, CliFailure, Printer, warn_version_mismatch},
+    output::{self, CliFailure, Printer, call_checked, fail_after_result},
 };
 
 /// Arguments of `find`.
@@ -35,15 +34,10 @@ pub struct FindArgs {
 }
 
 /// Prints one line per match, and names what could not be searched.
-pub(super) async fn run(
-    FindArgs { text, reference, removed, limit }: FindArgs,
-    client: &ApiClient,
-    global: &GlobalOptions,
-    output: &mut Printer,
-) -> Result<(), CliFailure> {
+pub(super) async fn run(args: FindArgs, client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
+    let FindArgs { text, reference, removed, limit } = args;
     let has_wildcard = text.contains(['*', '?']);
-    let mut lines = client.call(&FindRequest { text, reference, limit: Some(limit), removed }).await?;
-    warn_version_mismatch(lines.version_difference());
+    let mut lines = call_checked(client, &FindRequest { text, reference, limit: Some(limit), removed }).await?;
     let (mut matches, mut skipped) = (0, Vec::new());
     while let Some(line) = lines.next(|_| {}).await? {
         if output.is_json() {
@@ -59,13 +53,13 @@ pub(super) async fn run(
     output.flush()?;
     if matches == limit {
         output::warn(&format!("The search stopped at --limit {limit}; there may be more."));
-    } else if matches == 0 && global.quiet == 0 && !output.is_json() {
-        output::note(if has_wildcard { "nothing was found; * and ? are not wildcards" } else { "nothing was found" });
+    } else if matches == 0 {
+        let note = if has_wildcard { "nothing was found; * and ? are not wildcards" } else { "nothing was found" };
+        output.note_for_people(note);
     }
     if skipped.is_empty() {
         return Ok(());
     }
     let message = format!("Some folders could not be searched:{}", format_skipped(&skipped));
-    output.print_error_to_stderr(&Error::new(Kind::Incomplete, message));
-    Err(CliFailure::Reported(Kind::Incomplete))
+    fail_after_result(&Error::new(Kind::Incomplete, message))
 }

@@ -7,9 +7,8 @@ use p2p_node_api::{
 use p2p_node_daemon::{health::GcResponse, settings::units::human_size};
 
 use super::{
-    global::GlobalOptions,
     local_time,
-    output::{CliFailure, Printer, note, single_result, warn_version_mismatch},
+    output::{CliFailure, Printer, call_checked, note},
     progress::ProgressMeter,
 };
 
@@ -22,19 +21,10 @@ pub struct GcArgs {
 }
 
 /// Runs garbage collection and prints how much was freed.
-pub(super) async fn run(
-    arguments: GcArgs,
-    client: &ApiClient,
-    global: &GlobalOptions,
-    output: &mut Printer,
-) -> Result<(), CliFailure> {
-    let answer = client.call(&GcRequest { give_up: arguments.give_up }).await?;
-    warn_version_mismatch(answer.version_difference());
-    let meter = ProgressMeter::new("gc", "this machine", global);
-    let freed: Result<GcResponse, _> = single_result(answer, |now| meter.show(now)).await;
-    meter.finish();
-    let freed = freed?;
-    if global.quiet == 0
+pub(super) async fn run(arguments: GcArgs, client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
+    let answer = call_checked(client, &GcRequest { give_up: arguments.give_up }).await?;
+    let freed = ProgressMeter::new("gc", "this machine", output).follow(answer).await?;
+    if !output.is_quiet()
         && let Ok(mut trash) = client.call(&LsRemovedRequest::default()).await
         && let Ok(Some(_)) = trash.next(|_| {}).await
     {
@@ -43,7 +33,7 @@ pub(super) async fn run(
              `p2p-node rm --now NAME`",
         );
     }
-    if output.is_json() { output.json(&freed.report) } else { output.line(&summary(&freed)) }
+    output.result(&freed.report, &summary(&freed))
 }
 
 fn summary(GcResponse { report, bytes_in_grace, next_expiry, bytes_overdue, held }: &GcResponse) -> String {

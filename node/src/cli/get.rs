@@ -22,9 +22,9 @@ use serde::Serialize;
 
 use super::{
     add::format_skipped,
-    global::{GlobalOptions, absolute},
+    global::absolute,
     help, others,
-    output::{self, CliFailure, Printer, single_result, warn_version_mismatch},
+    output::{self, CliFailure, Printer, call_checked, content_checked, fail_after_result},
     progress::ProgressMeter,
     remote,
     special_file::{self, SpecialOutput},
@@ -63,12 +63,7 @@ pub struct GetArgs {
 }
 
 /// Fetches, and prints the path that was written.
-pub(super) async fn run(
-    args: GetArgs,
-    client: &ApiClient,
-    global: &GlobalOptions,
-    output: &mut Printer,
-) -> Result<(), CliFailure> {
+pub(super) async fn run(args: GetArgs, client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
     let directory = std::env::current_dir()
         .map_err(|error| Error::failed(format!("The current directory cannot be used: {error}")))?;
     let GetArgs { reference, destination, output: named, force, merge, keep_going, parents, fresh, .. } = args;
@@ -78,7 +73,7 @@ pub(super) async fn run(
     {
         return stream_to_special(client, reference, fresh, special, output).await;
     }
-    let meter = ProgressMeter::new("get", &reference, global);
+    let meter = ProgressMeter::new("get", &reference, output);
     let output_path = named.as_deref().map(absolute).transpose()?;
     if let Some(path) = named.as_deref().filter(|_| parents) {
         let folder = if path.to_string_lossy().ends_with(std::path::is_separator) {
@@ -120,11 +115,8 @@ pub(super) async fn run(
         umask,
         fresh,
     };
-    let answer = client.call(&request).await?;
-    warn_version_mismatch(answer.version_difference());
-    let got: Result<Got, _> = single_result(answer, |now| meter.show(now)).await;
-    meter.finish();
-    print_result(&got?, keep_going, output)
+    let answer = call_checked(client, &request).await?;
+    print_result(&meter.follow(answer).await?, keep_going, output)
 }
 
 /// Streams a file to standard output, a pipe or a device.
@@ -137,8 +129,7 @@ async fn stream_to_special(
 ) -> Result<(), CliFailure> {
     let began = Instant::now();
     let request = CatRequest { reference: reference.clone(), offset: 0, length: None, fresh };
-    let content = client.content(&request).await?;
-    warn_version_mismatch(content.version_difference());
+    let content = content_checked(client, &request).await?;
     let size = special.write(content).await?;
     super::cat::warn_of_logs(client, &reference).await;
     others::warn(&others::query(client, &reference).await);
@@ -187,6 +178,5 @@ fn print_result(got: &Got, keep_going: bool, output: &mut Printer) -> Result<(),
     } else {
         format!("Some files could not be written unchanged; the rest was written:{}", format_skipped(&got.skipped))
     };
-    output.print_error_to_stderr(&Error::new(Kind::Incomplete, message));
-    Err(CliFailure::Reported(Kind::Incomplete))
+    fail_after_result(&Error::new(Kind::Incomplete, message))
 }

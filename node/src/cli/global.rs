@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use p2p_node_api::client::ApiClient;
 use p2p_node_daemon::{
     error::{Error, Kind, Result},
     settings::DATA_DIR_VARIABLE,
@@ -31,11 +32,7 @@ pub struct GlobalOptions {
 
 /// Returns the absolute data directory, from the option, the environment or the platform default.
 pub(super) fn data_dir(global: &GlobalOptions) -> Result<PathBuf> {
-    let named = global
-        .data_dir
-        .clone()
-        .or_else(|| std::env::var_os(DATA_DIR_VARIABLE).filter(|value| !value.is_empty()).map(PathBuf::from));
-    let dir = match named {
+    let dir = match named_data_dir(global) {
         Some(dir) => dir,
         None => system_service::default_data_dir().ok_or_else(|| {
             Error::usage("This user has no home directory, so there is no default data directory")
@@ -49,16 +46,22 @@ pub(super) fn data_dir(global: &GlobalOptions) -> Result<PathBuf> {
 /// exists.
 pub(super) fn daemon_dir(global: &GlobalOptions) -> Result<PathBuf> {
     let (own, service) = (data_dir(global)?, PathBuf::from(system_service::DATA_DIR));
-    Ok(if !is_data_dir_explicit(global) && !system_service::has_node(&own) && system_service::exists() {
+    Ok(if named_data_dir(global).is_none() && !system_service::has_node(&own) && system_service::exists() {
         service
     } else {
         own
     })
 }
 
-/// Whether an option or the environment names the data directory.
-pub(super) fn is_data_dir_explicit(global: &GlobalOptions) -> bool {
-    global.data_dir.is_some() || std::env::var_os(DATA_DIR_VARIABLE).is_some_and(|value| !value.is_empty())
+/// Returns a client for the daemon in [`daemon_dir`].
+pub(super) fn daemon_client(global: &GlobalOptions) -> Result<ApiClient> {
+    Ok(ApiClient::new(&daemon_dir(global)?))
+}
+
+/// Returns the data directory that an option or the environment names.
+pub(super) fn named_data_dir(global: &GlobalOptions) -> Option<PathBuf> {
+    let variable = std::env::var_os(DATA_DIR_VARIABLE).filter(|value| !value.is_empty());
+    global.data_dir.clone().or(variable.map(PathBuf::from))
 }
 
 /// Makes `path` absolute, because the daemon has its own working directory. Does not resolve symlinks.

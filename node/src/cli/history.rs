@@ -11,7 +11,7 @@ use super::{
     columns::Columns,
     diff::event_name,
     local_time, ls,
-    output::{CliFailure, Printer, warn_version_mismatch},
+    output::{CliFailure, Printer, call_checked},
     text,
 };
 
@@ -28,44 +28,34 @@ pub struct HistoryArgs {
 
 /// Prints one line per version, newest first.
 pub(super) async fn run(args: HistoryArgs, client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
-    let mut versions = client.call(&HistoryRequest { reference: args.reference, brief: false }).await?;
-    warn_version_mismatch(versions.version_difference());
+    let versions = call_checked(client, &HistoryRequest { reference: args.reference, brief: false }).await?;
     let mut columns =
         Columns::new(if args.long { &['>', '>', '<', '<', '<', '<', '<'] } else { &['>', '>', '>', '<', '<'] });
-    while let Some(version) = versions.next(|_| {}).await? {
-        if output.is_json() {
-            output.json(&version)?;
-        } else if args.long {
-            let row = vec![
-                format!("v{}", version.version),
-                human_size(version.size),
-                if version.removed { "removed" } else { ls::kind_name(version.kind) }.to_owned(),
-                text::escape(&version.cid),
-                text::escape(&version.time),
-                author(&version, text::peer(&version.publisher, version.publisher_label.as_deref())),
-                text::escape(&version.name),
-            ];
-            columns.row(row, output)?;
-        } else {
-            let row = vec![
-                format!("v{}", version.version),
-                if version.path.is_some() && version.removed {
-                    "-".to_owned()
-                } else if version.removed {
-                    "removed".to_owned()
-                } else if version.path.is_some() {
-                    ls::size_of_path(version.size, version.kind)
-                } else {
-                    human_size(version.size)
-                },
-                local_time::format(&version.time),
-                author(&version, text::machine(&version.publisher, version.publisher_label.as_deref())),
-                summary(&version),
-            ];
-            columns.row(row, output)?;
-        }
-    }
+    columns.add_results(versions, if args.long { long_row } else { short_row }, output).await?;
     columns.finish(output)
+}
+
+fn long_row(version: VersionLine) -> Vec<String> {
+    vec![
+        format!("v{}", version.version),
+        human_size(version.size),
+        if version.removed { "removed" } else { ls::kind_name(version.kind) }.to_owned(),
+        text::escape(&version.cid),
+        text::escape(&version.time),
+        author(&version, text::peer(&version.publisher, version.publisher_label.as_deref())),
+        text::escape(&version.name),
+    ]
+}
+
+fn short_row(version: VersionLine) -> Vec<String> {
+    let size = match (&version.path, version.removed) {
+        (Some(_), true) => "-".to_owned(),
+        (None, true) => "removed".to_owned(),
+        (Some(_), false) => ls::size_of_path(version.size, version.kind),
+        (None, false) => human_size(version.size),
+    };
+    let author = author(&version, text::machine(&version.publisher, version.publisher_label.as_deref()));
+    vec![format!("v{}", version.version), size, local_time::format(&version.time), author, summary(&version)]
 }
 
 fn author(version: &VersionLine, machine: String) -> String {

@@ -25,9 +25,9 @@ use p2p_node_platform::users::HAS_SYSTEM_SERVICE;
 use p2p_protocol::admission::{Admission, JoinCode};
 
 use super::{
-    global::{GlobalOptions, daemon_dir, data_dir, is_data_dir_explicit},
+    global::{GlobalOptions, daemon_dir, data_dir, named_data_dir},
     mount_check,
-    output::{self, single_result},
+    output::{self, call_for_one},
     restart, text,
 };
 
@@ -81,7 +81,7 @@ impl JoinTarget {
     pub(super) async fn find(global: &GlobalOptions, command: &str, content: ContentArgs) -> Result<Self> {
         let command = &format!("{command}{}", content.to_flags());
         // The service may never have run, so its data directory may not exist yet.
-        if !is_data_dir_explicit(global) && !system_service::has_node(&data_dir(global)?) {
+        if named_data_dir(global).is_none() && !system_service::has_node(&data_dir(global)?) {
             system_service::prepare_data_dir()?;
         }
         let directory = daemon_dir(global)?;
@@ -145,7 +145,7 @@ impl JoinTarget {
 
 fn print_migrated(content: &MigratedContent) {
     let entries = |count: u64| format!("{count} {}", if count == 1 { "entry" } else { "entries" });
-    let versions = |count: u64| format!("{count} {}", if count == 1 { "version" } else { "versions" });
+    let versions = |count: u64| text::counted(count, "version");
     output::note(&format!("migrated {} with {}", entries(content.entries), versions(content.versions)));
     if content.adopted > 0 {
         output::note(&format!(
@@ -198,7 +198,7 @@ async fn join_through_daemon(
     };
     let ContentArgs { keep_content, allow_incomplete } = content;
     let request = JoinRequest { code: code.to_text().to_string(), founded, keep_content, allow_incomplete };
-    let joined = single_result(client.call(&request).await?, |_| {}).await?;
+    let joined = call_for_one(client, &request).await?;
     if joined.restarts {
         let is_in = |now: JoinCodeReport| JoinCode::parse(&now.code).is_ok_and(|code| code.membership().id() == id);
         restart::wait(client, &CodeRequest {}, "in the other network", is_in).await?;

@@ -2,7 +2,7 @@
 
 use std::{
     collections::HashMap,
-    sync::{Mutex, PoisonError},
+    sync::Mutex,
     time::{Duration, Instant},
 };
 
@@ -24,7 +24,7 @@ pub(super) struct LogRateLimit {
 
 impl LogRateLimit {
     fn allows(&self, callsite: Identifier, now: Instant) -> bool {
-        let mut written = self.written.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut written = p2p_node_util::lock(&self.written);
         let (began, lines) = written.entry(callsite).or_insert((now, 0));
         if now.saturating_duration_since(*began) >= DAY {
             (*began, *lines) = (now, 0);

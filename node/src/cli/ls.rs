@@ -14,15 +14,14 @@ use p2p_node_api::{
     },
 };
 use p2p_node_daemon::{
-    report::{CatalogueLine, EntryKind, RemovalScope, RemovedLine},
+    report::{CatalogueLine, DirectoryLine, EntryKind, RemovalScope, RemovedLine},
     settings::units::human_size,
 };
 
 use super::{
     columns::Columns,
-    global::GlobalOptions,
     help, local_time, others,
-    output::{CliFailure, Printer, all_results, note, warn_version_mismatch},
+    output::{CliFailure, Printer, all_results, call_checked, note},
     text,
 };
 
@@ -51,39 +50,30 @@ pub struct LsArgs {
 }
 
 /// Prints one line per entry.
-pub(super) async fn run(
-    args: LsArgs,
-    client: &ApiClient,
-    global: &GlobalOptions,
-    output: &mut Printer,
-) -> Result<(), CliFailure> {
+pub(super) async fn run(args: LsArgs, client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
     let LsArgs { reference, fresh, pinned, removed, long, .. } = args;
     let mut columns = match reference {
         None if removed => list_removed(long, client, output).await?,
         None if pinned => list_catalogue(&LsPinnedRequest {}, long, client, output).await?,
         None => list_catalogue(&LsRequest {}, long, client, output).await?,
-        Some(reference) if removed => list_removed_inside(reference, client, global, output).await?,
+        Some(reference) if removed => list_removed_inside(reference, client, output).await?,
         Some(reference) => list_directory(LsInsideRequest { reference, fresh }, long, client, output).await?,
     };
     columns.finish(output)?;
-    if columns.has_shortened() && global.quiet == 0 {
+    if columns.has_shortened() && !output.is_quiet() {
         output.flush()?;
         note("long names are shortened; -l shows them in full");
     }
     Ok(())
 }
 
-async fn list_catalogue<V>(
-    request: &V,
+async fn list_catalogue(
+    request: &impl ApiCommand<Answer = CatalogueLine>,
     long: bool,
     client: &ApiClient,
     output: &mut Printer,
-) -> Result<Columns, CliFailure>
-where
-    V: ApiCommand<Answer = CatalogueLine>,
-{
-    let mut lines = client.call(request).await?;
-    warn_version_mismatch(lines.version_difference());
+) -> Result<Columns, CliFailure> {
+    let mut lines = call_checked(client, request).await?;
     let mut columns = Columns::new(if long { &['>', '<', '<', '>', '<', '<', '<'] } else { &['~', '>', '>', '<'] });
     while let Some(line) = lines.next(|_| {}).await? {
         others::warn(&line.others);
@@ -114,8 +104,7 @@ where
 }
 
 async fn list_removed(long: bool, client: &ApiClient, output: &mut Printer) -> Result<Columns, CliFailure> {
-    let mut lines = client.call(&LsRemovedRequest { versions: true, paths: true }).await?;
-    warn_version_mismatch(lines.version_difference());
+    let mut lines = call_checked(client, &LsRemovedRequest { versions: true, paths: true }).await?;
     // Do not shorten names to fit the line, because the three timestamps of a version could leave no space for them.
     let mut columns = Columns::new(&['<', '>', '<', '<', '<']);
     // What was found is printed even if a folder cannot be read.
@@ -170,7 +159,6 @@ fn fate(until: &str) -> String {
 async fn list_removed_inside(
     reference: String,
     client: &ApiClient,
-    global: &GlobalOptions,
     output: &mut Printer,
 ) -> Result<Columns, CliFailure> {
     let mut columns = Columns::new(&['>', '>', '<', '<']);
@@ -191,8 +179,7 @@ async fn list_removed_inside(
             }
         }
     }
-    let mut lines = client.call(&LsRemovedInsideRequest { reference }).await?;
-    warn_version_mismatch(lines.version_difference());
+    let mut lines = call_checked(client, &LsRemovedInsideRequest { reference }).await?;
     // What was found is printed even if a version cannot be read.
     while let Some(line) = lines.next(|_| {}).await.inspect_err(|_| drop(columns.finish(output)))? {
         is_empty = false;
@@ -208,8 +195,8 @@ async fn list_removed_inside(
             columns.row(row, output)?;
         }
     }
-    if is_empty && !output.is_json() && global.quiet == 0 {
-        note("no deleted files were found in the stored versions");
+    if is_empty {
+        output.note_for_people("no deleted files were found in the stored versions");
     }
     Ok(columns)
 }
@@ -220,24 +207,17 @@ async fn list_directory(
     client: &ApiClient,
     output: &mut Printer,
 ) -> Result<Columns, CliFailure> {
-    let mut lines = client.call(&request).await?;
-    warn_version_mismatch(lines.version_difference());
+    let lines = call_checked(client, &request).await?;
     let mut columns = Columns::new(if long { &['>', '<', '<', '<'] } else { &['~', '>'] });
-    while let Some(line) = lines.next(|_| {}).await? {
-        if output.is_json() {
-            output.json(&line)?;
-        } else if long {
-            let row = vec![
-                human_size(line.size),
-                kind_name(line.kind).to_owned(),
-                text::escape(&line.cid),
-                text::escape(&line.name),
-            ];
-            columns.row(row, output)?;
+    let row = |line: DirectoryLine| {
+        let size = human_size(line.size);
+        if long {
+            vec![size, kind_name(line.kind).to_owned(), text::escape(&line.cid), text::escape(&line.name)]
         } else {
-            columns.row(vec![marked_name(&line.name, line.kind), human_size(line.size)], output)?;
+            vec![marked_name(&line.name, line.kind), size]
         }
-    }
+    };
+    columns.add_results(lines, row, output).await?;
     others::warn(&others::query(client, &request.reference).await);
     Ok(columns)
 }

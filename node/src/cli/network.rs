@@ -19,9 +19,7 @@ use p2p_node_daemon::{
     identity::network::{self, FIRST_NAME, SavedNetwork},
     messages::machines,
     node,
-    report::{
-        ForgottenMachines, JoinCodeReport, MigratedContent, NetworkReport, NewIdentity, RotatedKey, StatusReport,
-    },
+    report::{MigratedContent, NetworkReport, NewIdentity, RotatedKey, StatusReport},
     settings,
     settings::{MAX_CODE_INPUT, read_code},
     system_service,
@@ -32,10 +30,10 @@ use serde::Serialize;
 use zeroize::Zeroizing;
 
 use super::{
-    global::{GlobalOptions, daemon_dir},
+    global::{GlobalOptions, daemon_client, daemon_dir},
     joining::{ContentArgs, JoinTarget},
     local_time,
-    output::{self, CliFailure, Printer, is_interactive, single_result},
+    output::{self, CliFailure, Printer, call_for_one, is_interactive, single_result},
     progress::ProgressMeter,
     restart, text,
 };
@@ -130,37 +128,33 @@ struct JoinReport<'a> {
 }
 
 /// Runs a `network` subcommand.
-pub(super) async fn run(
-    args: NetworkArgs,
-    client: impl FnOnce() -> Result<ApiClient>,
-    global: &GlobalOptions,
-    output: &mut Printer,
-) -> Result<(), CliFailure> {
+pub(super) async fn run(args: NetworkArgs, global: &GlobalOptions, output: &mut Printer) -> Result<(), CliFailure> {
+    let client = || daemon_client(global);
     match args.command {
         NetworkCommand::Create { name, content } => create(&name, content, global, output).await,
         NetworkCommand::Join { code, content } => join(code, content, global, output).await,
         NetworkCommand::Show { long } => {
-            let client = client()?;
-            let page: NetworkReport = single_result(client.call(&ShowRequest {}).await?, |_| {}).await?;
-            let recovery = page.recovery_file.as_deref().map(recovery_note);
+            let page = call_for_one(&client()?, &ShowRequest {}).await?;
             if output.is_json() {
                 return output.json(&page);
             }
             output.text(&format_network(&page, long))?;
             output.flush()?;
-            let invitation = "to add a machine, get the join code with: p2p-node network code";
-            print_hint(global, (page.private && is_interactive()).then(|| invitation.to_owned()));
-            print_hint(global, recovery);
+            if page.private && is_interactive() {
+                output.note_unless_quiet("to add a machine, get the join code with: p2p-node network code");
+            }
+            remind_of_recovery_code(page.recovery_file.as_deref(), output);
             Ok(())
         }
         NetworkCommand::Code => {
-            let line: JoinCodeReport = single_result(client()?.call(&CodeRequest {}).await?, |_| {}).await?;
+            let line = call_for_one(&client()?, &CodeRequest {}).await?;
             if output.is_json() {
                 return output.json(&line);
             }
             output.line(&line.code)?;
-            print_qr_code(&line.code);
-            print_hint(global, line.recovery_file.as_deref().map(recovery_note));
+            // Upper case encodes more densely (ISO/IEC 18004, alphanumeric mode).
+            super::qr_code::print(&line.code.to_ascii_uppercase());
+            remind_of_recovery_code(line.recovery_file.as_deref(), output);
             Ok(())
         }
         NetworkCommand::NewIdentity => {
@@ -175,13 +169,13 @@ pub(super) async fn run(
         NetworkCommand::Forget { machines, recovery_file } => {
             let client = client()?;
             let recovery = read_recovery_code(recovery_file.as_deref())?.trim().to_owned();
-            forget(&ForgetMachinesRequest { recovery, machines }, &client, global, output).await
+            forget(&ForgetMachinesRequest { recovery, machines }, &client, output).await
         }
         NetworkCommand::Rotate(RotateArgs { without, recovery_file }) => {
             let client = client()?;
             let recovery = read_recovery_code(recovery_file.as_deref())?;
             let request = RotateRequest { recovery: recovery.trim().to_owned(), without };
-            let rotated: RotatedKey = single_result(client.call(&request).await?, |_| {}).await?;
+            let rotated = call_for_one(&client, &request).await?;
             if output.is_json() {
                 return output.json(&rotated);
             }
@@ -199,17 +193,9 @@ pub(super) async fn run(
     }
 }
 
-async fn forget(
-    request: &ForgetMachinesRequest,
-    client: &ApiClient,
-    global: &GlobalOptions,
-    output: &mut Printer,
-) -> Result<(), CliFailure> {
+async fn forget(request: &ForgetMachinesRequest, client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
     let answer = client.call(request).await?;
-    let meter = ProgressMeter::new("check", "the copies", global);
-    let report: Result<ForgottenMachines> = single_result(answer, |now| meter.show(now)).await;
-    meter.finish();
-    let report = report?;
+    let report = ProgressMeter::new("check", "the copies", output).follow(answer).await?;
     if output.is_json() {
         return output.json(&report);
     }
@@ -222,7 +208,7 @@ async fn forget(
     }
     let hint =
         "a forgotten machine keeps its key and can come back; lock out a stolen one with `network rotate --without`";
-    print_hint(global, Some(hint.to_owned()));
+    output.note_unless_quiet(hint);
     Ok(())
 }
 
@@ -275,7 +261,7 @@ async fn join(
     let admission = admission.ok_or_else(|| Error::usage("No join code was provided"))?;
     let name = admission.name().to_owned();
     let content = target.join(SavedNetwork { admission, founded: false }, content).await?;
-    if output.is_json() { output.json(&JoinReport { name: &name, content }) } else { output.line(&name) }
+    output.result(&JoinReport { name: &name, content }, &name)
 }
 
 /// Renews the identity through the daemon, which restarts its node, or directly in the data directory if none runs.
@@ -313,9 +299,9 @@ pub(super) fn recovery_note(path: &str) -> String {
     )
 }
 
-fn print_hint(global: &GlobalOptions, text: Option<String>) {
-    if let Some(text) = text.filter(|_| global.quiet == 0) {
-        output::note(&text);
+fn remind_of_recovery_code(file: Option<&str>, output: &Printer) {
+    if let Some(path) = file {
+        output.note_unless_quiet(&recovery_note(path));
     }
 }
 
@@ -350,12 +336,6 @@ fn read_recovery_code(file: Option<&Path>) -> Result<Zeroizing<String>> {
     Ok(code)
 }
 
-/// Prints the join code as a QR code if the output is a terminal.
-fn print_qr_code(code: &str) {
-    // Upper case encodes more densely (ISO/IEC 18004, alphanumeric mode).
-    super::qr_code::print(&code.to_ascii_uppercase());
-}
-
 fn format_network(page: &NetworkReport, long: bool) -> String {
     let name =
         |id: &str, label: Option<&str>| if long { text::peer(id, label) } else { text::escape(label.unwrap_or(id)) };
@@ -371,9 +351,8 @@ fn format_network(page: &NetworkReport, long: bool) -> String {
         rows.push((if index == 0 { "Machines" } else { "" }, line));
     }
     for (title, machines) in [("Left", &page.left), ("Locked out", &page.shut_out)] {
-        for (index, machine) in machines.iter().enumerate() {
-            rows.push((if index == 0 { title } else { "" }, name(&machine.peer_id, machine.label.as_deref())));
-        }
+        let names = machines.iter().map(|machine| name(&machine.peer_id, machine.label.as_deref()));
+        rows.extend(text::rows_under(title, names));
     }
     text::table(&rows)
 }

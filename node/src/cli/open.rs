@@ -25,7 +25,7 @@ use serde::Serialize;
 use self::launch::DaemonLauncher;
 use super::{
     daemon::make_private,
-    global::{GlobalOptions, data_dir},
+    global::{GlobalOptions, daemon_client, data_dir},
     output::{self, CliFailure, Printer},
     starting,
     web::DashboardLinks,
@@ -53,16 +53,12 @@ struct OpenedPage {
     new: bool,
 }
 
-pub(super) async fn run(
-    args: OpenArgs,
-    client: &ApiClient,
-    global: &GlobalOptions,
-    output: &mut Printer,
-) -> Result<(), CliFailure> {
+pub(super) async fn run(args: OpenArgs, global: &GlobalOptions, output: &mut Printer) -> Result<(), CliFailure> {
+    let client = daemon_client(global)?;
     if args.serve_question {
         return Ok(question::serve(&load_settings(client.data_dir())?).await?);
     }
-    let page = match prepare(client, global).await {
+    let page = match prepare(&client, global).await {
         Ok(page) => page,
         Err(error) => {
             tell_desktop(error.to_string()).await;
@@ -70,11 +66,9 @@ pub(super) async fn run(
         }
     };
     if !desktop::has_display() {
-        if global.quiet == 0 && !output.is_json() {
-            output::note(
-                "Open this link in a browser on this machine. From another machine, forward the port with ssh -L.",
-            );
-        }
+        output.note_for_people(
+            "Open this link in a browser on this machine. From another machine, forward the port with ssh -L.",
+        );
     } else if let Err(why) = desktop::open_browser(&page.for_browser) {
         let message = format!("Cannot open a browser: {why}");
         output::warn(&message);
@@ -83,7 +77,7 @@ pub(super) async fn run(
         // Do not print the secret link, because desktops write the output of a menu entry to a log.
         return Ok(());
     }
-    if output.is_json() { output.json(&page) } else { output.line(&page.url) }
+    output.result(&page, &page.url)
 }
 
 /// Shows `message` as a desktop notification if there is no terminal, as when the program was started from a menu

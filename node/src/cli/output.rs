@@ -2,16 +2,21 @@
 
 use std::io::{self, BufWriter, IsTerminal as _, Write};
 
-use p2p_node_api::client::EventStream;
+use p2p_node_api::{
+    client::{ApiClient, ContentStream, EventStream},
+    commands::ApiCommand,
+    encoding::ContentPiece,
+};
 use p2p_node_daemon::{
     error::{Error, Kind, Result},
     report::ProgressReport,
 };
 use p2p_node_platform::console;
 use serde::{Serialize, de::DeserializeOwned};
+use serde_json::{Value, json};
 use tracing::Level;
 
-use super::{colour::Tone, journald, text};
+use super::{colour::Tone, global::GlobalOptions, journald, text};
 
 /// The reason why a command ended early.
 #[derive(Debug)]
@@ -53,6 +58,7 @@ pub(super) fn is_interactive() -> bool {
 /// Writes command results to standard output.
 pub(super) struct Printer {
     json: bool,
+    quiet: bool,
     terminal: bool,
     /// `None` if standard output is closed, which the first write reports.
     stdout: Option<BufWriter<Box<dyn Write + Send + Sync>>>,
@@ -62,17 +68,46 @@ impl Printer {
     /// Creates a printer for JSON or human-readable results.
     pub(super) fn new(json: bool) -> Self {
         let stdout = raw_stdout().ok().map(BufWriter::new);
-        Self { json, terminal: io::stdout().is_terminal(), stdout }
+        Self { json, quiet: false, terminal: io::stdout().is_terminal(), stdout }
+    }
+
+    /// Creates a printer that follows `--json` and `--quiet`.
+    pub(super) fn for_command(global: &GlobalOptions) -> Self {
+        Self { quiet: global.quiet > 0, ..Self::new(global.json) }
     }
 
     #[cfg(feature = "simulated")]
-    pub(super) fn to_file(json: bool, file: std::fs::File) -> Self {
-        Self { json, terminal: false, stdout: Some(BufWriter::new(Box::new(file))) }
+    pub(super) fn to_file(global: &GlobalOptions, file: std::fs::File) -> Self {
+        Self {
+            json: global.json,
+            quiet: global.quiet > 0,
+            terminal: false,
+            stdout: Some(BufWriter::new(Box::new(file))),
+        }
     }
 
     /// Whether results are JSON.
     pub(super) fn is_json(&self) -> bool {
         self.json
+    }
+
+    /// Whether progress and optional notes are hidden.
+    pub(super) fn is_quiet(&self) -> bool {
+        self.quiet
+    }
+
+    /// Prints a note to stderr, except with `--quiet`.
+    pub(super) fn note_unless_quiet(&self, message: &str) {
+        if !self.quiet {
+            note(message);
+        }
+    }
+
+    /// Prints a note that accompanies the human-readable results, and so is also omitted with `--json`.
+    pub(super) fn note_for_people(&self, message: &str) {
+        if !self.json {
+            self.note_unless_quiet(message);
+        }
     }
 
     /// Writes raw bytes.
@@ -114,24 +149,52 @@ impl Printer {
         self.line(&line)
     }
 
-    /// Reports an error in the middle of a command: on stderr, and in JSON mode also after the results so far.
-    pub(super) fn print_error(&mut self, error: &Error) -> Result<(), CliFailure> {
-        print_error(error);
-        if self.json {
-            self.json(&JsonError::of(error))?;
-        }
-        self.flush()
+    /// Writes a result: `value` in JSON mode, and otherwise `line`.
+    pub(super) fn result(&mut self, value: &impl Serialize, line: &str) -> Result<(), CliFailure> {
+        if self.json { self.json(value) } else { self.line(line) }
     }
 
-    /// Reports an error on stderr only, because the printed result already includes it.
-    pub(super) fn print_error_to_stderr(&self, error: &Error) {
-        print_error(error);
+    /// Reports an error on stderr, and in JSON mode also after the results so far.
+    pub(super) fn print_error(&mut self, error: &Error) -> Result<(), CliFailure> {
+        print_error_to_stderr(error);
+        if self.json {
+            self.json(&error_as_json(error))?;
+        }
+        self.flush()
     }
 
     /// Flushes standard output.
     pub(super) fn flush(&mut self) -> Result<(), CliFailure> {
         self.stdout.as_mut().map_or(Ok(()), BufWriter::flush).map_err(CliFailure::stdout)
     }
+}
+
+/// Sends a request, and warns if the daemon's version differs from this program's.
+pub(super) async fn call_checked<V: ApiCommand<Answer: DeserializeOwned>>(
+    client: &ApiClient,
+    request: &V,
+) -> Result<EventStream<V::Answer>> {
+    let answer = client.call(request).await?;
+    warn_version_mismatch(answer.version_difference());
+    Ok(answer)
+}
+
+/// Like [`call_checked`], for a request with a binary response.
+pub(super) async fn content_checked(
+    client: &ApiClient,
+    request: &impl ApiCommand<Answer = ContentPiece>,
+) -> Result<ContentStream> {
+    let content = client.content(request).await?;
+    warn_version_mismatch(content.version_difference());
+    Ok(content)
+}
+
+/// Sends a request and returns its only result, without showing progress or checking the daemon's version.
+pub(super) async fn call_for_one<V: ApiCommand<Answer: DeserializeOwned>>(
+    client: &ApiClient,
+    request: &V,
+) -> Result<V::Answer> {
+    single_result(client.call(request).await?, |_| {}).await
 }
 
 /// Reads a response that must contain exactly one result.
@@ -159,38 +222,26 @@ pub(super) async fn all_results<T: DeserializeOwned>(
     Ok(results)
 }
 
-/// The JSON form of an error.
-#[derive(Serialize)]
-struct JsonError {
-    error: JsonErrorBody,
+/// Returns the JSON form of an error. The message is escaped as it is on stderr.
+fn error_as_json(error: &Error) -> Value {
+    json_error(error.kind, &text::escape_lines(&error.to_string()))
 }
 
-#[derive(Serialize)]
-struct JsonErrorBody {
-    kind: Kind,
-    message: String,
-}
-
-impl JsonError {
-    fn new(kind: Kind, message: String) -> Self {
-        Self { error: JsonErrorBody { kind, message } }
-    }
-
-    /// The message is escaped as it is on stderr.
-    fn of(error: &Error) -> Self {
-        Self::new(error.kind, text::escape_lines(&error.to_string()))
-    }
+fn json_error(kind: Kind, message: &str) -> Value {
+    json!({ "error": { "kind": kind, "message": message } })
 }
 
 /// Prints the error that ends the program and returns its exit code.
 pub(super) fn report(json: bool, error: &Error) -> u8 {
-    print_error(error);
-    if json {
-        let mut output = Printer::new(true);
-        // A write error cannot be reported anywhere.
-        let _unread = output.json(&JsonError::of(error)).and_then(|()| output.flush());
-    }
+    // A write error cannot be reported anywhere.
+    let _unread = Printer::new(json).print_error(error);
     error.kind.exit_code()
+}
+
+/// Ends a command with an error that is printed to stderr only, because the printed result already includes it.
+pub(super) fn fail_after_result(error: &Error) -> Result<(), CliFailure> {
+    print_error_to_stderr(error);
+    Err(CliFailure::Reported(error.kind))
 }
 
 /// Prints clap's usage error or help text and returns the exit code.
@@ -209,19 +260,19 @@ pub(super) fn usage(error: &clap::Error, json: bool) -> u8 {
         let message = message.strip_prefix("error: ").unwrap_or(&message).trim();
         let message = message.lines().map(text::escape).collect::<Vec<_>>().join("\n");
         let mut output = Printer::new(true);
-        let _unread = output.json(&JsonError::new(Kind::Usage, message)).and_then(|()| output.flush());
+        let _unread = output.json(&json_error(Kind::Usage, &message)).and_then(|()| output.flush());
     }
     Kind::Usage.exit_code()
 }
 
 /// Prints a warning to stderr.
 pub(super) fn warn(message: &str) {
-    print_to_stderr(MessageLevel::Warning, message);
+    print_to_stderr("warning:", Tone::Warning, Level::WARN, message);
 }
 
 /// Prints an informational note to stderr.
 pub(super) fn note(message: &str) {
-    print_to_stderr(MessageLevel::Note, message);
+    print_to_stderr("note:", Tone::Neutral, Level::INFO, message);
 }
 
 /// Prints the version mismatch warning, if there is one.
@@ -233,31 +284,17 @@ pub(super) fn warn_version_mismatch(difference: Option<String>) {
 
 /// Prints an error to stderr. On a terminal, the hint gets its own line. In a log, each error stays on one line, except
 /// for the common "no daemon" error, whose hint is a command to copy.
-fn print_error(error: &Error) {
+pub(super) fn print_error_to_stderr(error: &Error) {
     match &error.hint {
         Some(hint) if io::stderr().is_terminal() || error.kind == Kind::NoDaemon => {
-            print_to_stderr(MessageLevel::Error, &error.message);
-            print_to_stderr(MessageLevel::Hint, hint);
+            print_to_stderr("error:", Tone::Bad, Level::ERROR, &error.message);
+            print_to_stderr("hint:", Tone::Neutral, Level::ERROR, hint);
         }
-        _ => print_to_stderr(MessageLevel::Error, &error.to_string()),
+        _ => print_to_stderr("error:", Tone::Bad, Level::ERROR, &error.to_string()),
     }
 }
 
-#[derive(Clone, Copy)]
-enum MessageLevel {
-    Error,
-    Hint,
-    Warning,
-    Note,
-}
-
-fn print_to_stderr(level: MessageLevel, message: &str) {
-    let (label, tone, priority) = match level {
-        MessageLevel::Error => ("error:", Tone::Bad, Level::ERROR),
-        MessageLevel::Hint => ("hint:", Tone::Neutral, Level::ERROR),
-        MessageLevel::Warning => ("warning:", Tone::Warning, Level::WARN),
-        MessageLevel::Note => ("note:", Tone::Neutral, Level::INFO),
-    };
+fn print_to_stderr(label: &str, tone: Tone, priority: Level, message: &str) {
     let mut text = format!("{} {}\n", tone.on_stderr(label), text::escape_lines(message));
     if console::is_journal() {
         text = journald::with_priority(priority, &text);
@@ -273,7 +310,7 @@ mod tests {
     #[test]
     fn a_failure_is_one_object_with_kind_and_message() {
         let error = Error::not_found("nobody has it").hint("wait");
-        let json = serde_json::to_string(&JsonError::of(&error)).expect("it encodes");
+        let json = serde_json::to_string(&error_as_json(&error)).expect("it encodes");
         assert_eq!(json, r#"{"error":{"kind":"not_found","message":"nobody has it; wait"}}"#);
     }
 }

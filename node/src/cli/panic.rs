@@ -3,21 +3,12 @@
 //! The store deliberately catches panics of its index and silences them with its own hook, which forwards all other
 //! panics to this hook.
 
-use std::panic::{PanicHookInfo, set_hook};
+use std::panic::set_hook;
 
 /// Installs the panic hook.
 pub(super) fn install() {
     set_hook(Box::new(|panic| {
         let place = panic.location().map(ToString::to_string).unwrap_or_default();
-        tracing::error!(location = place, "internal error: {}", panic_message(panic));
+        tracing::error!(location = place, "internal error: {}", panic.payload_as_str().unwrap_or("unknown cause"));
     }));
-}
-
-fn panic_message<'a>(panic: &'a PanicHookInfo<'_>) -> &'a str {
-    let payload = panic.payload();
-    payload
-        .downcast_ref::<&'static str>()
-        .copied()
-        .or_else(|| payload.downcast_ref::<String>().map(String::as_str))
-        .unwrap_or("unknown cause")
 }

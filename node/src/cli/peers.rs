@@ -5,11 +5,11 @@ use p2p_node_api::{
     client::ApiClient,
     commands::{peers::PeersRequest, status::StatusRequest},
 };
-use p2p_node_daemon::report::{PeerLine, StatusReport};
+use p2p_node_daemon::report::PeerLine;
 
 use super::{
     columns::Columns,
-    output::{CliFailure, Printer, note, single_result, warn_version_mismatch},
+    output::{CliFailure, Printer, call_checked, call_for_one, note},
     text,
     welcome::other_network_hint,
 };
@@ -24,22 +24,13 @@ pub struct PeersArgs {
 
 /// Prints one line per connected machine.
 pub(super) async fn run(args: PeersArgs, client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
-    let mut peers = client.call(&PeersRequest {}).await?;
-    warn_version_mismatch(peers.version_difference());
+    let peers = call_checked(client, &PeersRequest {}).await?;
     let mut columns = Columns::new(if args.long { &['<', '<', '>', '<', '<', '<', '<'] } else { &['~', '>', '<'] });
-    let mut alone = true;
-    while let Some(peer) = peers.next(|_| {}).await? {
-        alone = false;
-        if output.is_json() {
-            output.json(&peer)?;
-        } else {
-            columns.row(if args.long { long_row(&peer) } else { short_row(&peer) }, output)?;
-        }
-    }
+    let count = columns.add_results(peers, if args.long { long_row } else { short_row }, output).await?;
     columns.finish(output)?;
     // A node without peers may have been meant to join another network nearby.
-    if alone {
-        let status: StatusReport = single_result(client.call(&StatusRequest::default()).await?, |_| {}).await?;
+    if count == 0 {
+        let status = call_for_one(client, &StatusRequest::default()).await?;
         if status.strangers > 0 && status.alone.is_none() {
             note(&other_network_hint());
         }
@@ -51,15 +42,15 @@ fn latency(peer: &PeerLine) -> String {
     peer.latency.map_or_else(|| "-".to_owned(), |seconds| format!("{:.1} ms", seconds * 1000.0))
 }
 
-fn short_row(peer: &PeerLine) -> Vec<String> {
-    vec![text::escape(peer.label.as_ref().unwrap_or(&peer.peer_id)), latency(peer), text::escape(&peer.path)]
+fn short_row(peer: PeerLine) -> Vec<String> {
+    vec![text::escape(peer.label.as_ref().unwrap_or(&peer.peer_id)), latency(&peer), text::escape(&peer.path)]
 }
 
-fn long_row(peer: &PeerLine) -> Vec<String> {
+fn long_row(peer: PeerLine) -> Vec<String> {
     vec![
         text::escape(&peer.peer_id),
         peer.label.as_deref().map_or_else(|| "-".to_owned(), text::escape),
-        latency(peer),
+        latency(&peer),
         text::escape(&peer.source),
         text::escape(&peer.path),
         peer.agent.as_deref().map_or_else(|| "-".to_owned(), text::escape),

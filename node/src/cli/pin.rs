@@ -5,11 +5,9 @@ use p2p_node_api::{
     client::ApiClient,
     commands::pin::{PinRequest, UnpinRequest},
 };
-use p2p_node_daemon::report::{PinReport, UnpinReport};
 
 use super::{
-    global::GlobalOptions,
-    output::{CliFailure, Printer, single_result, warn_version_mismatch},
+    output::{CliFailure, Printer, call_checked, single_result},
     progress::ProgressMeter,
     text,
 };
@@ -37,26 +35,16 @@ pub struct UnpinArgs {
 }
 
 /// Pins the content, waits until it is stored locally, and prints its CID.
-pub(super) async fn run(
-    args: PinArgs,
-    client: &ApiClient,
-    global: &GlobalOptions,
-    output: &mut Printer,
-) -> Result<(), CliFailure> {
+pub(super) async fn run(args: PinArgs, client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
     let request = PinRequest { reference: args.reference };
-    let answer = client.call(&request).await?;
-    warn_version_mismatch(answer.version_difference());
-    let meter = ProgressMeter::new("pin", &request.reference, global);
-    let pinned: Result<PinReport, _> = single_result(answer, |now| meter.show(now)).await;
-    meter.finish();
-    let pinned = pinned?;
-    if output.is_json() { output.json(&pinned) } else { output.line(&text::escape(&pinned.cid)) }
+    let answer = call_checked(client, &request).await?;
+    let pinned = ProgressMeter::new("pin", &request.reference, output).follow(answer).await?;
+    output.result(&pinned, &text::escape(&pinned.cid))
 }
 
 /// Unpins, and prints the CID.
 pub(super) async fn unpin(args: UnpinArgs, client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
-    let answer = client.call(&UnpinRequest { reference: args.reference }).await?;
-    warn_version_mismatch(answer.version_difference());
-    let unpinned: UnpinReport = single_result(answer, |_| {}).await?;
-    if output.is_json() { output.json(&unpinned) } else { output.line(&text::escape(&unpinned.cid)) }
+    let answer = call_checked(client, &UnpinRequest { reference: args.reference }).await?;
+    let unpinned = single_result(answer, |_| {}).await?;
+    output.result(&unpinned, &text::escape(&unpinned.cid))
 }

@@ -9,10 +9,15 @@ use std::{
 };
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use p2p_node_api::client::EventStream;
 use p2p_node_content::ingest::{ReadOptions, dry_run_add};
-use p2p_node_daemon::{report::ProgressReport, settings::units::human_size};
+use p2p_node_daemon::{error::Error, report::ProgressReport, settings::units::human_size};
+use serde::de::DeserializeOwned;
 
-use super::{global::GlobalOptions, text};
+use super::{
+    output::{Printer, single_result},
+    text,
+};
 
 /// Interval between progress lines when stderr is not a terminal.
 const LINE_INTERVAL: Duration = Duration::from_secs(10);
@@ -40,8 +45,8 @@ enum MeterMode {
 
 impl ProgressMeter {
     /// Creates a meter for `command` on `subject`. Draws nothing yet.
-    pub(super) fn new(command: &'static str, subject: &str, global: &GlobalOptions) -> Self {
-        let mode = if global.quiet > 0 {
+    pub(super) fn new(command: &'static str, subject: &str, output: &Printer) -> Self {
+        let mode = if output.is_quiet() {
             MeterMode::Silent
         } else if io::stderr().is_terminal() {
             let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr_with_hz(DRAWS_PER_SECOND));
@@ -96,6 +101,13 @@ impl ProgressMeter {
                 }
             }
         }
+    }
+
+    /// Shows the progress of a response, and returns its only result once the bar is cleared.
+    pub(super) async fn follow<T: DeserializeOwned>(self, answer: EventStream<T>) -> Result<T, Error> {
+        let result = single_result(answer, |now| self.show(now)).await;
+        self.finish();
+        result
     }
 
     /// Clears the bar.

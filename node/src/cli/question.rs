@@ -6,8 +6,7 @@ use p2p_node_api::{client::ApiClient, commands::space::DropPreviewRequest};
 use p2p_node_daemon::error::{Error, Result};
 
 use super::{
-    global::GlobalOptions,
-    output::{self, single_result},
+    output::{self, Printer, call_for_one},
     space, text,
 };
 
@@ -36,23 +35,22 @@ pub(super) async fn confirm_drop(
     request: DropPreviewRequest,
     yes: bool,
     client: &ApiClient,
-    global: &GlobalOptions,
+    output: &Printer,
 ) -> Result<()> {
     let asks = !yes && is_possible();
-    if global.json || !asks && global.quiet > 0 {
+    if output.is_json() || !asks && output.is_quiet() {
         return Ok(());
     }
     // Ignore a failed preview. The command itself reports an invalid reference, and still works with an older daemon
     // that has no preview.
-    let preview = async { single_result(client.call(&request).await?, |_| {}).await }.await;
-    let Ok(preview) = preview else { return Ok(()) };
+    let Ok(preview) = call_for_one(client, &request).await else { return Ok(()) };
     if preview.versions == 0 {
         return Ok(());
     }
     let option = request.keep.map_or_else(|| "--now".to_owned(), |keep| format!("--keep {keep}"));
     let effect = format!(
         "{option} deletes {} of {}, which can then be restored here only until --gc-grace has passed.{}",
-        text::versions(preview.versions),
+        text::counted(preview.versions, "version"),
         request.reference,
         space::archive_sentences(&preview.archives)
     );

@@ -4,7 +4,7 @@
 use std::{
     collections::{BTreeMap, HashMap},
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
 
@@ -35,7 +35,7 @@ use p2p_node_daemon::{
     report,
     report::{AddOptions, Added, Encryption, Got},
 };
-use p2p_node_util::{blocking::BlockingPool, progress::JobProgress, worker::Workers};
+use p2p_node_util::{blocking::BlockingPool, lock, progress::JobProgress, worker::Workers};
 use p2p_node_vfs::{ChunkSource, FetchError, folder_base::identify_async};
 use p2p_protocol::{Chunk, Cid, PeerId, seal::ContentKey};
 use tokio::{
@@ -46,7 +46,7 @@ use tokio::{
 use super::{
     global::absolute,
     others,
-    output::{single_result, warn_version_mismatch},
+    output::{call_for_one, single_result, warn_version_mismatch},
     progress::ProgressMeter,
 };
 
@@ -160,7 +160,7 @@ struct RemotePreviousVersion {
 
 impl RemotePreviousVersion {
     async fn query(&self, path: Vec<String>) -> Result<PreviousVersionResponse> {
-        single_result(self.client.call(&PreviousVersionRequest { path, ..self.request.clone() }).await?, |_| {}).await
+        call_for_one(&self.client, &PreviousVersionRequest { path, ..self.request.clone() }).await
     }
 }
 
@@ -241,7 +241,7 @@ async fn write(
     };
     answers.abort();
     // The daemon's error, if any, explains why the chunks stopped arriving.
-    let written = written.map_err(|why| shared.state().failed.take().unwrap_or_else(|| why.into()))?;
+    let written = written.map_err(|why| lock(&shared.state).failed.take().unwrap_or_else(|| why.into()))?;
     if let Some((name, base)) = opened.base.filter(|_| written.skipped.is_empty())
         && let Some(folder) = identify_async(&written.path).await
         && let Ok(mut answer) = client.call(&RememberRequest { name, base, folder }).await
@@ -291,12 +291,6 @@ struct DaemonSessionState {
     failed: Option<Error>,
 }
 
-impl DaemonSession {
-    fn state(&self) -> MutexGuard<'_, DaemonSessionState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 /// Delivers each chunk to its pending request until the response ends.
 async fn dispatch_responses(mut records: DaemonRecordReader, shared: Arc<DaemonSession>) {
     let failed = loop {
@@ -309,7 +303,7 @@ async fn dispatch_responses(mut records: DaemonRecordReader, shared: Arc<DaemonS
                 } else {
                     continue;
                 };
-                if let Some(waiter) = shared.state().pending.remove(&number) {
+                if let Some(waiter) = lock(&shared.state).pending.remove(&number) {
                     // The request may have been cancelled.
                     let _ = waiter.send(response);
                 }
@@ -318,7 +312,7 @@ async fn dispatch_responses(mut records: DaemonRecordReader, shared: Arc<DaemonS
             Err(why) => break Some(why),
         }
     };
-    let mut state = shared.state();
+    let mut state = lock(&shared.state);
     (state.ended, state.failed) = (true, failed);
     state.pending.clear();
 }
@@ -344,7 +338,7 @@ impl ChunkSource for DaemonChunkSource {
     async fn chunk(&self, cid: Cid, bytes: u64) -> Result<(Chunk, PeerId), FetchError> {
         let permit = self.shared.requests.reserve().await.map_err(|_| FetchError::Stopped)?;
         let response = {
-            let mut state = self.shared.state();
+            let mut state = lock(&self.shared.state);
             if state.ended {
                 return Err(FetchError::Stopped);
             }

@@ -7,7 +7,7 @@ use p2p_node_daemon::error::{Error, Result};
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep};
 
-use super::output::single_result;
+use super::output::call_for_one;
 
 /// Timeout for a restart. With a large index, a restart takes almost a minute, and twice as long under load.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(120);
@@ -27,9 +27,7 @@ pub(super) async fn wait<V: ApiCommand<Answer: DeserializeOwned>>(
 ) -> Result<()> {
     let deadline = Instant::now() + RESTART_TIMEOUT;
     while Instant::now() < deadline {
-        if let Ok(events) = client.call(request).await
-            && single_result(events, |_| {}).await.is_ok_and(&is_changed)
-        {
+        if call_for_one(client, request).await.is_ok_and(&is_changed) {
             return Ok(());
         }
         sleep(POLL_INTERVAL).await;

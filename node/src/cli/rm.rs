@@ -17,9 +17,8 @@ use p2p_node_daemon::{
 use serde::de::DeserializeOwned;
 
 use super::{
-    global::GlobalOptions,
     local_time,
-    output::{self, CliFailure, Printer, warn_version_mismatch},
+    output::{self, CliFailure, Printer, call_checked},
     question, text,
 };
 
@@ -52,36 +51,26 @@ pub struct RestoreArgs {
 }
 
 /// Removes the entries and prints a line for each.
-pub(super) async fn run(
-    args: RmArgs,
-    client: &ApiClient,
-    global: &GlobalOptions,
-    output: &mut Printer,
-) -> Result<(), CliFailure> {
+pub(super) async fn run(args: RmArgs, client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
     if args.now {
         for reference in &args.references {
             let preview = DropPreviewRequest { reference: reference.clone(), keep: None };
-            question::confirm_drop(preview, args.yes || args.force, client, global).await?;
+            question::confirm_drop(preview, args.yes || args.force, client, output).await?;
         }
     }
     let describe = |removed: RmResponse| (removal_note(&removed), removed.changed);
-    apply_change(&RmRequest { references: args.references, now: args.now }, describe, client, global, output).await
+    apply_change(&RmRequest { references: args.references, now: args.now }, describe, client, output).await
 }
 
 /// Restores the entries and prints a line for each.
-pub(super) async fn restore(
-    args: RestoreArgs,
-    client: &ApiClient,
-    global: &GlobalOptions,
-    output: &mut Printer,
-) -> Result<(), CliFailure> {
+pub(super) async fn restore(args: RestoreArgs, client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
     let describe = |changed: Changed| {
         (
             format!("Restored {} as version {}.", changed.restored.as_ref().unwrap_or(&changed.name), changed.version),
             changed,
         )
     };
-    apply_change(&RestoreRequest { reference: args.reference }, describe, client, global, output).await
+    apply_change(&RestoreRequest { reference: args.reference }, describe, client, output).await
 }
 
 fn removal_note(RmResponse { changed, all_connected, undo, paths }: &RmResponse) -> String {
@@ -109,28 +98,17 @@ fn removal_note(RmResponse { changed, all_connected, undo, paths }: &RmResponse)
 
 /// Sends `request` and prints each change with the note from `describe`. Too few confirmations are reported as an error
 /// and set the exit code.
-pub(super) async fn apply_change<V>(
+pub(super) async fn apply_change<V: ApiCommand<Answer: DeserializeOwned>>(
     request: &V,
     describe: impl Fn(V::Answer) -> (String, Changed),
     client: &ApiClient,
-    global: &GlobalOptions,
     output: &mut Printer,
-) -> Result<(), CliFailure>
-where
-    V: ApiCommand<Answer: DeserializeOwned>,
-{
-    let mut lines = client.call(request).await?;
-    warn_version_mismatch(lines.version_difference());
+) -> Result<(), CliFailure> {
+    let mut lines = call_checked(client, request).await?;
     let mut short = false;
     while let Some((note, changed)) = lines.next(|_| {}).await?.map(&describe) {
-        if output.is_json() {
-            output.json(&changed)?;
-        } else {
-            output.line(&text::escape(&changed.cid))?;
-            if global.quiet == 0 {
-                output::note(&text::escape(&note));
-            }
-        }
+        output.result(&changed, &text::escape(&changed.cid))?;
+        output.note_for_people(&text::escape(&note));
         for warning in &changed.warnings {
             output::warn(warning);
         }

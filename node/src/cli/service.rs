@@ -1,7 +1,7 @@
 //! `service install` and `service uninstall`: manage the service that starts the user's own daemon at login.
 
 use std::{
-    io::{self, IsTerminal as _},
+    io,
     path::{Path, PathBuf},
 };
 
@@ -26,8 +26,8 @@ use super::{
     daemon::make_private,
     global::{GlobalOptions, daemon_dir, data_dir},
     mount_check,
-    output::{CliFailure, Printer, note, single_result},
-    restart, status, stop, text,
+    output::{CliFailure, Printer, call_for_one, note},
+    question, restart, status, stop, text,
 };
 
 /// Arguments of `service`.
@@ -82,7 +82,7 @@ pub(super) async fn run(args: ServiceArgs, global: &GlobalOptions, output: &mut 
         }
     };
     let line = ServiceLine { installed, file: manager.location() };
-    if output.is_json() { output.json(&line) } else { output.line(&sentence) }
+    output.result(&line, &sentence)
 }
 
 pub(super) fn user_manager() -> Result<ServiceManager> {
@@ -108,7 +108,7 @@ async fn install(
     let is_new = !manager.is_installed();
     let before = running.as_ref().map_or(saved.role, |running| running.role);
     let is_asked = role.is_none() && is_new && before == MachineRole::Full;
-    if is_asked && !global.json && io::stdin().is_terminal() && io::stderr().is_terminal() {
+    if is_asked && !global.json && question::is_possible() {
         role = Some(ask_role(&effect(&client, MachineRole::Light).await));
     }
     let mut options = if running.is_some() { running_options(&client).await? } else { Vec::new() };
@@ -179,9 +179,8 @@ async fn running_options(client: &ApiClient) -> Result<Vec<(String, Vec<String>)
 
 /// Describes the effect of a role, including the number of copies if a daemon is running to provide it.
 async fn effect(client: &ApiClient, role: MachineRole) -> String {
-    let answer =
-        async { single_result(client.call(&RoleRequest { role, apply: false }).await.ok()?, |_| {}).await.ok() };
-    answer.await.map_or_else(|| role.explanation().to_owned(), |answer| answer.effect)
+    let answer = call_for_one(client, &RoleRequest { role, apply: false }).await;
+    answer.map_or_else(|_| role.explanation().to_owned(), |answer| answer.effect)
 }
 
 fn ask_role(effect: &str) -> MachineRole {

@@ -7,11 +7,10 @@ use p2p_node_api::{
     client::ApiClient,
     commands::share::{ShareListRequest, ShareRequest, ShareStopRequest},
 };
-use p2p_node_daemon::settings::units::parse_duration;
+use p2p_node_daemon::{report::ShareLine, settings::units::parse_duration};
 
 use super::{
     columns::Columns,
-    global::GlobalOptions,
     local_time,
     output::{self, CliFailure, Printer, single_result},
     text,
@@ -32,18 +31,13 @@ pub struct ShareArgs {
 }
 
 /// Creates or revokes a share link, or lists the links.
-pub(super) async fn run(
-    args: ShareArgs,
-    client: &ApiClient,
-    global: &GlobalOptions,
-    output: &mut Printer,
-) -> Result<(), CliFailure> {
+pub(super) async fn run(args: ShareArgs, client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
     let is_stop = args.stop.is_some();
     let seconds = args.lifetime.map(|lifetime| lifetime.as_secs());
     let answer = match (args.reference, args.stop) {
         (Some(reference), _) => client.call(&ShareRequest { reference, seconds }).await?,
         (None, Some(id)) => client.call(&ShareStopRequest { id }).await?,
-        (None, None) => return list(client, global, output).await,
+        (None, None) => return list(client, output).await,
     };
     let line = single_result(answer, |_| {}).await?;
     if output.is_json() {
@@ -58,29 +52,21 @@ pub(super) async fn run(
         let until = local_time::format(&line.until);
         format!("The link opens {reference} until {until}. To revoke it: p2p-node share --stop {}", line.id)
     };
-    if global.quiet == 0 {
-        output::note(&note);
-    }
+    output.note_unless_quiet(&note);
     line.warnings.iter().for_each(|warning| output::warn(warning));
     Ok(())
 }
 
-async fn list(client: &ApiClient, global: &GlobalOptions, output: &mut Printer) -> Result<(), CliFailure> {
-    let mut lines = client.call(&ShareListRequest {}).await?;
+async fn list(client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
+    let lines = client.call(&ShareListRequest {}).await?;
     let mut columns = Columns::new(&['<'; 4]);
-    let mut is_empty = true;
-    while let Some(line) = lines.next(|_| {}).await? {
-        is_empty = false;
-        if output.is_json() {
-            output.json(&line)?;
-        } else {
-            line.warnings.iter().for_each(|warning| output::warn(&text::escape(warning)));
-            let row = [line.id, line.reference, format!("until {}", local_time::format(&line.until)), line.url];
-            columns.row(row.iter().map(|cell| text::escape(cell).to_string()).collect(), output)?;
-        }
-    }
-    if is_empty && !output.is_json() && global.quiet == 0 {
-        output::note("There are no links. Create one with `p2p-node share NAME/path`.");
+    let row = |line: ShareLine| {
+        line.warnings.iter().for_each(|warning| output::warn(&text::escape(warning)));
+        let row = [line.id, line.reference, format!("until {}", local_time::format(&line.until)), line.url];
+        row.iter().map(|cell| text::escape(cell)).collect()
+    };
+    if columns.add_results(lines, row, output).await? == 0 {
+        output.note_for_people("There are no links. Create one with `p2p-node share NAME/path`.");
     }
     columns.finish(output)
 }

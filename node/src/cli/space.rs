@@ -13,9 +13,8 @@ use p2p_node_daemon::{
 
 use super::{
     columns::Columns,
-    global::GlobalOptions,
     local_time,
-    output::{self, CliFailure, Printer, single_result, warn_version_mismatch},
+    output::{self, CliFailure, Printer, call_checked, call_for_one, single_result},
     question, text, typed,
 };
 
@@ -48,19 +47,13 @@ pub struct ForgetArgs {
 }
 
 /// Prints one line per name, and their sum.
-pub(super) async fn du(
-    DuArgs { reference, disk }: DuArgs,
-    client: &ApiClient,
-    global: &GlobalOptions,
-    output: &mut Printer,
-) -> Result<(), CliFailure> {
-    if disk {
-        let usage = disk_usage(client).await?;
+pub(super) async fn du(args: DuArgs, client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
+    if args.disk {
+        let usage = call_for_one(client, &DiskUsageRequest {}).await?;
         return if output.is_json() { output.json(&usage) } else { output.text(&disk_lines(&usage)) };
     }
-    let shows_all = reference.is_none();
-    let mut lines = client.call(&UsageRequest { reference }).await?;
-    warn_version_mismatch(lines.version_difference());
+    let shows_all = args.reference.is_none();
+    let mut lines = call_checked(client, &UsageRequest { reference: args.reference }).await?;
     let row = |name: &str, sizes: [u64; 3]| {
         let sizes = sizes.into_iter().chain([sizes.iter().sum()]).map(human_size);
         sizes.chain([text::escape(name)]).collect()
@@ -87,7 +80,7 @@ pub(super) async fn du(
     }
     columns.finish(output)?;
     output.flush()?;
-    if !output.is_json() && global.quiet == 0 {
+    if !output.is_json() && !output.is_quiet() {
         output::note(match names {
             0 => "nothing is stored",
             _ => {
@@ -98,17 +91,13 @@ pub(super) async fn du(
         // Print the disk usage as notes, so that standard output remains a single table. Errors are ignored, because an
         // older daemon does not support the request.
         if shows_all
-            && let Ok(usage) = disk_usage(client).await
+            && let Ok(usage) = call_for_one(client, &DiskUsageRequest {}).await
             && usage.disk_bytes > 0
         {
             disk_lines(&usage).lines().for_each(output::note);
         }
     }
     Ok(())
-}
-
-pub(super) async fn disk_usage(client: &ApiClient) -> Result<DiskUsageReport, CliFailure> {
-    Ok(single_result(client.call(&DiskUsageRequest {}).await?, |_| {}).await?)
 }
 
 /// Returns the rows that `du` and `status` share, without the figures that are zero.
@@ -138,19 +127,18 @@ pub(super) async fn forget(args: ForgetArgs, client: &ApiClient, output: &mut Pr
     let date = local_time::in_full(before);
     let preview = ForgetPreviewRequest { request: ForgetRequest { reference: args.reference, before } };
     if !args.dry_run && !args.yes && !output.is_json() && question::is_possible() {
-        let report = single_result(client.call(&preview).await?, |_| {}).await?;
+        let report = call_for_one(client, &preview).await?;
         if report.versions > 0 || report.bytes > 0 {
             question::confirm(&describe(&report, &date)).await?;
         }
     }
-    let answer = if args.dry_run { client.call(&preview).await? } else { client.call(&preview.request).await? };
-    warn_version_mismatch(answer.version_difference());
-    let report = single_result(answer, |_| {}).await?;
-    if output.is_json() {
-        output.json(&report)?;
+    let answer = if args.dry_run {
+        call_checked(client, &preview).await?
     } else {
-        output.line(&text::escape(&describe(&report, &date)))?;
-    }
+        call_checked(client, &preview.request).await?
+    };
+    let report = single_result(answer, |_| {}).await?;
+    output.result(&report, &text::escape(&describe(&report, &date)))?;
     report.short.map_or(Ok(()), |why| Err(Error::new(Kind::UnderReplicated, why).into()))
 }
 
@@ -162,7 +150,7 @@ fn describe(
         return format!("{name} has no earlier version from before {date}, so nothing is freed.");
     }
     let verb = if *dry_run { "Would forget" } else { "Forgot" };
-    let versions = text::versions(*versions);
+    let versions = text::counted(*versions, "version");
     let (size, freed) = (human_size(*bytes), local_time::format(freed));
     let mut text = format!(
         "{verb} {versions} of {name} from before {date}. This frees {size} per copy after {freed}, unless a pin or \

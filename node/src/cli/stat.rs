@@ -1,6 +1,6 @@
 //! `stat REF` and `stat --local`: show where the copies of content are, or list the chunks on this machine.
 
-use std::{collections::BTreeMap, iter};
+use std::collections::BTreeMap;
 
 use clap::Args;
 use p2p_node_api::{
@@ -17,7 +17,7 @@ use p2p_node_daemon::{
 use super::{
     columns::Columns,
     help, ls, others,
-    output::{CliFailure, Printer, warn_version_mismatch},
+    output::{CliFailure, Printer, call_checked},
     text,
 };
 
@@ -45,8 +45,7 @@ pub(super) async fn run(args: StatArgs, client: &ApiClient, output: &mut Printer
     let Some(reference) = args.reference else { return list_local(client, output).await };
     let placement = args.chunks || output.is_json() && !args.no_placement;
     let request = StatRequest { reference, placement, fresh: args.fresh };
-    let mut parts = client.call(&request).await?;
-    warn_version_mismatch(parts.version_difference());
+    let mut parts = call_checked(client, &request).await?;
     let Some(StatPart::Stat(stat)) = parts.next(|_| {}).await? else {
         return Err(Error::failed("The daemon's response cannot be read: the summary is missing").into());
     };
@@ -118,7 +117,7 @@ pub(super) fn machine_rows(
     };
     let mut names: Vec<_> = holders.iter().map(describe).collect();
     names.sort();
-    iter::once("Machines").chain(iter::repeat("")).zip(names)
+    text::rows_under("Machines", names)
 }
 
 async fn print_chunks(
@@ -168,19 +167,12 @@ async fn next_placement(parts: &mut EventStream<StatPart>) -> Result<Option<Plac
 }
 
 async fn list_local(client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
-    let mut chunks = client.call(&StatLocalRequest {}).await?;
-    warn_version_mismatch(chunks.version_difference());
+    let chunks = call_checked(client, &StatLocalRequest {}).await?;
     let mut columns = Columns::new(&['<', '>', '<', '<']);
-    while let Some(chunk) = chunks.next(|_| {}).await? {
-        if output.is_json() {
-            output.json(&chunk)?;
-        } else {
-            let wanted = format!("{} wanted", chunk.wanted);
-            columns.row(
-                vec![text::escape(&chunk.cid), human_size(chunk.size), text::escape(&chunk.role), wanted],
-                output,
-            )?;
-        }
-    }
+    let row = |chunk: report::LocalChunk| {
+        let wanted = format!("{} wanted", chunk.wanted);
+        vec![text::escape(&chunk.cid), human_size(chunk.size), text::escape(&chunk.role), wanted]
+    };
+    columns.add_results(chunks, row, output).await?;
     columns.finish(output)
 }

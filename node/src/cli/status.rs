@@ -10,7 +10,10 @@ use std::{
 use clap::Args;
 use p2p_node_api::{
     client::ApiClient,
-    commands::status::{DismissRequest, SetAsideRequest, StatusRequest, TestAlertRequest},
+    commands::{
+        space::DiskUsageRequest,
+        status::{DismissRequest, SetAsideRequest, StatusRequest, TestAlertRequest},
+    },
 };
 use p2p_node_daemon::{
     error::{Error, Kind},
@@ -19,8 +22,8 @@ use p2p_node_daemon::{
 
 use self::page::{brief_page, full_page, receiver_line};
 use super::{
-    output::{CliFailure, Printer, single_result, warn, warn_version_mismatch},
-    space, text,
+    output::{CliFailure, Printer, call_checked, call_for_one, single_result, warn},
+    text,
 };
 
 /// How many times `--exit-code` requests the status while the copies are still being checked, and the pause between
@@ -67,14 +70,13 @@ pub(super) async fn run(args: StatusArgs, client: &ApiClient, output: &mut Print
     // Scripts poll the JSON, so by default it causes no traffic and waits for no peer.
     let check = args.check || args.exit_code || !output.is_json();
     let request = StatusRequest { check, probe_disk: !output.is_json() && io::stdout().is_terminal() };
-    let answer = client.call(&request).await?;
-    warn_version_mismatch(answer.version_difference());
+    let answer = call_checked(client, &request).await?;
     let mut status: StatusReport = single_result(answer, |_| {}).await?;
     let level = |status: &StatusReport| status.safety.as_ref().map_or(SafetyLevel::Unknown, |safety| safety.level);
     for _ in 1..CHECKS {
         if args.exit_code && level(&status) == SafetyLevel::Unknown {
             tokio::time::sleep(CHECK_PAUSE).await;
-            status = single_result(client.call(&request).await?, |_| {}).await?;
+            status = call_for_one(client, &request).await?;
         }
     }
     let printed = if output.is_json() {
@@ -82,7 +84,7 @@ pub(super) async fn run(args: StatusArgs, client: &ApiClient, output: &mut Print
     } else if let Some(page) = brief_page(&status).filter(|_| !args.all) {
         output.text(&page)
     } else {
-        let usage = tokio::time::timeout(SHARES_TIMEOUT, space::disk_usage(client)).await;
+        let usage = tokio::time::timeout(SHARES_TIMEOUT, call_for_one(client, &DiskUsageRequest {})).await;
         output.text(&full_page(&status, usage.ok().and_then(Result::ok).as_ref()))
     };
     let is_well = level(&status) <= SafetyLevel::Empty && status.alerts.is_empty();
@@ -93,7 +95,7 @@ async fn test_alert(client: &ApiClient, output: &mut Printer) -> Result<(), CliF
     let mut lines = client.call(&TestAlertRequest {}).await?;
     let mut errors = Vec::new();
     while let Some(line) = lines.next(|_| {}).await? {
-        if output.is_json() { output.json(&line) } else { output.line(&receiver_line(&line, "sent")) }?;
+        output.result(&line, &receiver_line(&line, "sent"))?;
         errors.push(line.error);
     }
     if errors.is_empty() {
@@ -108,13 +110,9 @@ async fn test_alert(client: &ApiClient, output: &mut Printer) -> Result<(), CliF
 async fn set_aside(client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
     let mut lines = client.call(&SetAsideRequest {}).await?;
     while let Some(line) = lines.next(|_| {}).await? {
-        if output.is_json() {
-            output.json(&line)?;
-        } else {
-            let file = line.moved_to.unwrap_or_default();
-            output
-                .line(&text::escape(&format!("The record of {} is now in {file}, which {}.", line.what, line.loss)))?;
-        }
+        let file = line.moved_to.as_deref().unwrap_or_default();
+        let sentence = format!("The record of {} is now in {file}, which {}.", line.what, line.loss);
+        output.result(&line, &text::escape(&sentence))?;
     }
     Ok(())
 }
@@ -123,18 +121,14 @@ async fn set_aside(client: &ApiClient, output: &mut Printer) -> Result<(), CliFa
 async fn dismiss(client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
     let mut notices = client.call(&DismissRequest {}).await?;
     while let Some(notice) = notices.next(|_| {}).await? {
-        if output.is_json() {
-            output.json(&notice)
-        } else {
-            output.text(&format!("{}\n", text::escape(&notice.message)))
-        }?;
+        output.result(&notice, &text::escape(&notice.message))?;
     }
     Ok(())
 }
 
 /// Returns this machine's status without querying other machines. It is used for the warnings printed after a command.
 pub(super) async fn query(client: &ApiClient) -> Option<StatusReport> {
-    single_result(client.call(&StatusRequest::default()).await.ok()?, |_| {}).await.ok()
+    call_for_one(client, &StatusRequest::default()).await.ok()
 }
 
 /// Warns about each name with unpublished writes, which the command could not see.

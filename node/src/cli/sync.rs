@@ -21,9 +21,9 @@ use p2p_node_util::{plain_text::composed, similar::most_similar};
 
 use super::{
     add::{SKIPPED_SHOWN, copies_parser, exclude_patterns},
-    global::{GlobalOptions, absolute},
+    global::absolute,
     local_time,
-    output::{self, CliFailure, Printer, all_results, single_result, warn_version_mismatch},
+    output::{self, CliFailure, Printer, all_results, call_checked, call_for_one},
     progress::ProgressMeter,
     question, text,
 };
@@ -93,23 +93,17 @@ pub struct SyncArgs {
 }
 
 /// Runs `sync`, and prints the state of the given folder or of all synced folders.
-pub(super) async fn run(
-    args: SyncArgs,
-    client: &ApiClient,
-    global: &GlobalOptions,
-    output: &mut Printer,
-) -> Result<(), CliFailure> {
+pub(super) async fn run(args: SyncArgs, client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
     let Some(shown) = &args.path else {
-        let mut lines = client.call(&SyncListRequest {}).await?;
-        warn_version_mismatch(lines.version_difference());
+        let mut lines = call_checked(client, &SyncListRequest {}).await?;
         let mut is_empty = true;
         while let Some(line) = lines.next(|_| {}).await? {
             is_empty = false;
-            print(&line, global, output)?;
+            print(&line, output)?;
             line.warnings.iter().for_each(|warning| output::warn(warning));
         }
-        if is_empty && !output.is_json() && global.quiet == 0 {
-            output::note("No folder is synced on this machine. Add one with `p2p-node sync DIR`.");
+        if is_empty {
+            output.note_for_people("No folder is synced on this machine. Add one with `p2p-node sync DIR`.");
         }
         return Ok(());
     };
@@ -120,16 +114,14 @@ pub(super) async fn run(
     }
     let (path, typed) = (WirePath(absolute(shown)?), shown.to_str().map(str::to_owned));
     if args.stop {
-        let line = single_result(client.call(&SyncStopRequest { path, typed }).await?, |_| {}).await?;
+        let line = call_for_one(client, &SyncStopRequest { path, typed }).await?;
         line.warnings.iter().for_each(|warning| output::warn(warning));
-        return print(&line, global, output);
+        return print(&line, output);
     }
     if args.verify {
-        let meter = ProgressMeter::new("verify", &shown.to_string_lossy(), global);
+        let meter = ProgressMeter::new("verify", &shown.to_string_lossy(), output);
         let answer = client.call(&SyncVerifyRequest { path, typed }).await?;
-        let report = single_result(answer, |progress| meter.show(progress)).await;
-        meter.finish();
-        return print_verified(&report?, output);
+        return print_verified(&meter.follow(answer).await?, output);
     }
     let SyncArgs { name, confirm, replace, allow_empty, preserve, encrypt, replicas, two_way, yes, undo, .. } =
         args.clone();
@@ -162,15 +154,14 @@ pub(super) async fn run(
         paused,
     };
     let line = loop {
-        let meter = ProgressMeter::new("sync", &shown.to_string_lossy(), global);
+        let meter = ProgressMeter::new("sync", &shown.to_string_lossy(), output);
         // Measure only a new one-way folder for the progress bar. A two-way folder reports its own total.
         if !request.two_way && !is_synced(&request.path.0, client).await {
             let options =
                 ReadOptions { exclude: request.options.exclude.clone(), keep_going: true, ..ReadOptions::default() };
             meter.measure(&request.path.0, options, client.data_dir());
         }
-        let line = async { single_result(client.call(&request).await?, |progress| meter.show(progress)).await }.await;
-        meter.finish();
+        let line = async { meter.follow(client.call(&request).await?).await }.await;
         match line {
             Err(refusal) if !request.yes && !output.is_json() && is_question(&refusal) => {
                 if !consents(&refusal).await {
@@ -190,7 +181,7 @@ pub(super) async fn run(
             .hint("restart the daemon, and run this command again")
             .into());
     }
-    print(&line, global, output)?;
+    print(&line, output)?;
     super::add::warn_unmatched(&args.exclude, |pattern| line.unmatched.contains(pattern));
     line.warnings.iter().for_each(|warning| output::warn(warning));
     if let Some(why) = line.short {
@@ -302,18 +293,11 @@ async fn consents(refusal: &Error) -> bool {
     question::ask("Nothing is deleted, and local files that differ become conflict copies. Merge them?").await
 }
 
-fn print(line: &SyncLine, global: &GlobalOptions, output: &mut Printer) -> Result<(), CliFailure> {
-    if output.is_json() {
-        output.json(line)?;
-    } else {
-        output.line(&describe(line))?;
-    }
+fn print(line: &SyncLine, output: &mut Printer) -> Result<(), CliFailure> {
+    output.result(line, &describe(line))?;
     output.flush()?;
-    line.notes.iter().filter(|_| global.quiet == 0).for_each(|note| output::note(note));
-    for skipped in line.skipped.iter().take(SKIPPED_SHOWN) {
-        output::warn(&format!("{}: {}", skipped.path, skipped.reason));
-    }
-    for file in line.differing.iter().take(SKIPPED_SHOWN) {
+    line.notes.iter().for_each(|note| output.note_unless_quiet(note));
+    for file in line.skipped.iter().take(SKIPPED_SHOWN).chain(line.differing.iter().take(SKIPPED_SHOWN)) {
         output::warn(&format!("{}: {}", file.path, file.reason));
     }
     if !line.differing.is_empty() {

@@ -1,6 +1,6 @@
 //! Terminal formatting: escapes untrusted text and formats small tables.
 
-use std::{fmt::Write as _, path::Path};
+use std::{fmt::Write as _, iter, path::Path};
 
 use p2p_protocol::label::classify_chars;
 use unicode_width::UnicodeWidthStr as _;
@@ -55,14 +55,14 @@ pub(super) fn shorten(text: &str, width: usize) -> String {
     format!("{head}…{tail}")
 }
 
-/// Formats a count as "1 chunk" or "N chunks".
-pub(super) fn chunks(count: u64) -> String {
-    if count == 1 { "1 chunk".to_owned() } else { format!("{count} chunks") }
+/// Formats a count with a regular noun, such as "1 version" or "3 versions".
+pub(super) fn counted(count: u64, thing: &str) -> String {
+    format!("{count} {thing}{}", if count == 1 { "" } else { "s" })
 }
 
-/// Returns "1 version" or "3 versions".
-pub(super) fn versions(count: u64) -> String {
-    if count == 1 { "1 version".to_owned() } else { format!("{count} versions") }
+/// Formats a count as "1 chunk" or "N chunks".
+pub(super) fn chunks(count: u64) -> String {
+    counted(count, "chunk")
 }
 
 /// Escapes a path for display.
@@ -86,6 +86,11 @@ pub(super) fn escape_json(json: &str) -> String {
         }
     }
     out
+}
+
+/// Returns a table row for each value. Only the first row has `key`.
+pub(super) fn rows_under(key: &str, values: impl IntoIterator<Item = String>) -> impl Iterator<Item = (&str, String)> {
+    iter::once(key).chain(iter::repeat("")).zip(values)
 }
 
 /// Formats keys and values as two aligned columns.

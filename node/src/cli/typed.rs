@@ -7,7 +7,11 @@ use p2p_node_content::inspect::{DATE_FORMS, Moment};
 use p2p_node_daemon::error::{Error, Kind, Result};
 use p2p_node_vfs::TypedReference;
 
-use super::{args::CliCommand, output::single_result};
+use super::{
+    args::CliCommand,
+    global::{GlobalOptions, daemon_client},
+    output::call_for_one,
+};
 
 /// Reads a date or time in this process's zone.
 pub(super) fn moment(text: &str) -> Result<Moment> {
@@ -16,13 +20,13 @@ pub(super) fn moment(text: &str) -> Result<Moment> {
 }
 
 /// Rewrites the references that `command` reads or removes.
-pub(super) async fn rewrite(command: &mut CliCommand, client: impl Fn() -> Result<ApiClient>) -> Result<()> {
+pub(super) async fn rewrite(command: &mut CliCommand, global: &GlobalOptions) -> Result<()> {
     let is_removal = matches!(command, CliCommand::Rm(_));
     let must_be_plain = matches!(command, CliCommand::Share(_)) || is_removal && super::question::is_possible();
     edited_references(command).into_iter().for_each(use_slashes);
     for reference in references(command) {
         use_slashes(reference);
-        let client = client()?;
+        let client = daemon_client(global)?;
         let typed = match interpret(&client, reference).await {
             Err(why) if why.kind == Kind::NoDaemon => return Err(why),
             // A daemon of version 0.1 cannot interpret references, so they are passed on unchanged.
@@ -44,7 +48,7 @@ pub(super) async fn rewrite(command: &mut CliCommand, client: impl Fn() -> Resul
 async fn interpret(client: &ApiClient, reference: &str) -> Result<TypedReference> {
     let directory = WirePath(std::env::current_dir().unwrap_or_default());
     let request = InterpretRequest { reference: reference.to_owned(), directory };
-    single_result(client.call(&request).await?, |_| {}).await
+    call_for_one(client, &request).await
 }
 
 /// Fails if `word` is ambiguous: it is a stored name, and also a different entry in the synced folder where the command

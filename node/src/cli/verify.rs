@@ -12,9 +12,8 @@ use p2p_node_daemon::{
 };
 
 use super::{
-    global::GlobalOptions,
     local_time,
-    output::{CliFailure, Printer, single_result, warn_version_mismatch},
+    output::{CliFailure, Printer, call_checked, fail_after_result},
     progress::ProgressMeter,
     stat, text,
 };
@@ -32,24 +31,16 @@ pub struct VerifyArgs {
 }
 
 /// Prints a summary, and fails if chunks remain damaged or missing.
-pub(super) async fn run(
-    args: VerifyArgs,
-    client: &ApiClient,
-    global: &GlobalOptions,
-    output: &mut Printer,
-) -> Result<(), CliFailure> {
+pub(super) async fn run(args: VerifyArgs, client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
     if args.drill {
-        return test_restore(client, global, output).await;
+        return test_restore(client, output).await;
     }
-    let meter = ProgressMeter::new("verify", args.reference.as_deref().unwrap_or("this machine"), global);
+    let meter = ProgressMeter::new("verify", args.reference.as_deref().unwrap_or("this machine"), output);
     let answer = match args.reference.clone() {
-        Some(reference) => client.call(&VerifyReferenceRequest { reference }).await?,
-        None => client.call(&VerifyRequest {}).await?,
+        Some(reference) => call_checked(client, &VerifyReferenceRequest { reference }).await?,
+        None => call_checked(client, &VerifyRequest {}).await?,
     };
-    warn_version_mismatch(answer.version_difference());
-    let found: Result<VerifyReport, _> = single_result(answer, |now| meter.show(now)).await;
-    meter.finish();
-    let found = found?;
+    let found = meter.follow(answer).await?;
     if output.is_json() {
         output.json(&found)?
     } else {
@@ -59,18 +50,12 @@ pub(super) async fn run(
         }
     }
     output.flush()?;
-    let Some(failure) = verification_error(&found) else { return Ok(()) };
-    // The result is already on stdout.
-    output.print_error_to_stderr(&failure);
-    Err(CliFailure::Reported(failure.kind))
+    verification_error(&found).as_ref().map_or(Ok(()), fail_after_result)
 }
 
-async fn test_restore(client: &ApiClient, global: &GlobalOptions, output: &mut Printer) -> Result<(), CliFailure> {
+async fn test_restore(client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
     let answer = client.call(&RestoreTestRequest {}).await?;
-    let meter = ProgressMeter::new("test", "the other machines", global);
-    let report = single_result(answer, |now| meter.show(now)).await;
-    meter.finish();
-    let report = report?;
+    let report = ProgressMeter::new("test", "the other machines", output).follow(answer).await?;
     if output.is_json() {
         output.json(&report)?;
     } else {
@@ -83,17 +68,13 @@ async fn test_restore(client: &ApiClient, global: &GlobalOptions, output: &mut P
     }
     let failure = Error::failed("Some files cannot be rebuilt without this machine")
         .hint("start the offline machines and try again; `p2p-node verify REF` shows where a file's copies are");
-    output.print_error_to_stderr(&failure);
-    Err(CliFailure::Reported(failure.kind))
+    fail_after_result(&failure)
 }
 
 pub(super) fn describe_restore_test(RestoreTestReport { files, failed, time, .. }: &RestoreTestReport) -> String {
     let day = local_time::day(time);
     match failed.len() {
-        0 => format!(
-            "Restore test passed on {day}: {files} file{} rebuilt without this machine",
-            if *files == 1 { "" } else { "s" }
-        ),
+        0 => format!("Restore test passed on {day}: {} rebuilt without this machine", text::counted(*files, "file")),
         failed => format!("Restore test failed on {day}: {failed} not rebuilt without this machine, {files} rebuilt"),
     }
 }

@@ -7,7 +7,7 @@ use p2p_node_daemon::{report::Update, settings::units::human_size};
 use super::{
     columns::Columns,
     local_time,
-    output::{CliFailure, Printer, warn_version_mismatch},
+    output::{CliFailure, Printer, call_checked},
     text,
 };
 
@@ -24,8 +24,7 @@ pub struct WatchArgs {
 
 /// Prints one line per update until the command or the daemon is stopped.
 pub(super) async fn run(args: &WatchArgs, client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
-    let mut updates = client.call(&WatchRequest { since: args.since }).await?;
-    warn_version_mismatch(updates.version_difference());
+    let mut updates = call_checked(client, &WatchRequest { since: args.since }).await?;
     let mut columns = Columns::new(&['>', '<', '~', '>', '<']).unbuffered();
     while let Some(update) = updates.next(|_| {}).await? {
         if output.is_json() {

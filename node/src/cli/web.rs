@@ -13,14 +13,14 @@ use p2p_node_api::{
 use p2p_node_daemon::{
     error::Error,
     identity::{browser_code::single_use_link, scope::LoginScope},
-    report::{DashboardLink, LoginKind},
+    report::{DashboardLink, LoginKind, LoginLine},
     settings::units::{human_duration, human_size, parse_duration, parse_size},
 };
 
 use super::{
     columns::Columns,
     local_time,
-    output::{self, CliFailure, Printer, single_result},
+    output::{self, CliFailure, Printer, call_for_one, single_result},
     qr_code, text,
 };
 
@@ -135,12 +135,12 @@ pub(super) async fn run(args: &WebArgs, client: &ApiClient, output: &mut Printer
         return list_logins(client, output).await;
     }
     if let Some(id) = args.end_login.clone() {
-        let ended = single_result(client.call(&LoginEndRequest { id }).await?, |_| {}).await?;
+        let ended = call_for_one(client, &LoginEndRequest { id }).await?;
         output::note(&format!("{} was logged out.", ended.label));
         return if output.is_json() { output.json(&ended) } else { Ok(()) };
     }
     if args.new_token {
-        let replaced = single_result(client.call(&NewTokenRequest {}).await?, |_| {}).await?;
+        let replaced = call_for_one(client, &NewTokenRequest {}).await?;
         output::note(
             "The token and all passwords were replaced. Browsers, drives and restic clients need the new ones.",
         );
@@ -171,7 +171,7 @@ pub(super) async fn run(args: &WebArgs, client: &ApiClient, output: &mut Printer
 }
 
 async fn invite_phone(request: &LoginCodeRequest, client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
-    let code = single_result(client.call(request).await?, |_| {}).await?;
+    let code = call_for_one(client, request).await?;
     check_limits(&request.scope, &code.scope)?;
     if output.is_json() {
         return output.json(&code);
@@ -193,7 +193,7 @@ async fn make_password(
     client: &ApiClient,
     output: &mut Printer,
 ) -> Result<(), CliFailure> {
-    let made = single_result(client.call(request).await?, |_| {}).await?;
+    let made = call_for_one(client, request).await?;
     check_limits(&request.scope, &made.login.scope)?;
     if output.is_json() {
         return output.json(&made);
@@ -235,7 +235,7 @@ async fn show_certificate(
     client: &ApiClient,
     output: &mut Printer,
 ) -> Result<(), CliFailure> {
-    let report = single_result(client.call(&request).await?, |_| {}).await?;
+    let report = call_for_one(client, &request).await?;
     if output.is_json() {
         return output.json(&report);
     }
@@ -264,22 +264,16 @@ fn rights(scope: &LoginScope) -> String {
 }
 
 async fn list_logins(client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
-    let mut lines = client.call(&LoginListRequest {}).await?;
+    let lines = client.call(&LoginListRequest {}).await?;
     let mut columns = Columns::new(&['<'; 6]);
-    while let Some(line) = lines.next(|_| {}).await? {
-        if output.is_json() {
-            output.json(&line)?;
-        } else {
-            let [created, seen] = [line.created, line.last_seen].map(|time| local_time::format(&time));
-            let way = if line.kind == LoginKind::Drive { " over WebDAV" } else { "" };
-            let rights = rights(&line.scope) + way;
-            let sent = line.last_sent.map(|time| format!("last sent {}", local_time::format(&time)));
-            let sent = sent.unwrap_or_else(|| "nothing sent".to_owned());
-            columns.row(
-                vec![line.id, line.label, format!("since {created}"), format!("last seen {seen}"), sent, rights],
-                output,
-            )?;
-        }
-    }
+    let row = |line: LoginLine| {
+        let [created, seen] = [line.created, line.last_seen].map(|time| local_time::format(&time));
+        let way = if line.kind == LoginKind::Drive { " over WebDAV" } else { "" };
+        let rights = rights(&line.scope) + way;
+        let sent = line.last_sent.map(|time| format!("last sent {}", local_time::format(&time)));
+        let sent = sent.unwrap_or_else(|| "nothing sent".to_owned());
+        vec![line.id, line.label, format!("since {created}"), format!("last seen {seen}"), sent, rights]
+    };
+    columns.add_results(lines, row, output).await?;
     columns.finish(output)
 }

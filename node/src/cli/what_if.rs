@@ -5,8 +5,7 @@ use p2p_node_api::{client::ApiClient, commands::what_if::WhatIfRequest};
 use p2p_node_daemon::report::WhatIfReport;
 
 use super::{
-    global::GlobalOptions,
-    output::{CliFailure, Printer, single_result},
+    output::{CliFailure, Printer},
     progress::ProgressMeter,
     text,
 };
@@ -22,18 +21,10 @@ pub struct WhatIfArgs {
     pub machines: Vec<String>,
 }
 
-pub(super) async fn run(
-    args: WhatIfArgs,
-    client: &ApiClient,
-    global: &GlobalOptions,
-    output: &mut Printer,
-) -> Result<(), CliFailure> {
+pub(super) async fn run(args: WhatIfArgs, client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
     let answer = client.call(&WhatIfRequest { machines: args.machines }).await?;
-    let meter = ProgressMeter::new("what-if", "all files", global);
-    let report = single_result(answer, |now| meter.show(now)).await;
-    meter.finish();
-    let report = report?;
-    if output.is_json() { output.json(&report) } else { output.line(&describe(&report).join("\n")) }
+    let report = ProgressMeter::new("what-if", "all files", output).follow(answer).await?;
+    output.result(&report, &describe(&report).join("\n"))
 }
 
 fn describe(report: &WhatIfReport) -> Vec<String> {

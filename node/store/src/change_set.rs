@@ -11,7 +11,7 @@ use super::{
         IndexWrite, MAX_BATCH,
         table::{self, IndexTable, IndexedChunk, IndexedValue, LogPosition, ValueInfo},
     },
-    record::HEADER_BYTES,
+    record::{DeletionReason, HEADER_BYTES, LogRecord},
     segment::LogLocation,
 };
 
@@ -141,6 +141,16 @@ impl<'a> IndexChangeSet<'a> {
         Ok(indexed.map(PlannedChunk::from))
     }
 
+    /// Applies the effect of the new `record`, which is written `at`.
+    pub(super) fn add(&mut self, record: &LogRecord, at: RecordRef) -> Result<(), StoreError> {
+        match record {
+            LogRecord::Chunk(entry, payload) => self.put_chunk(entry.key(), *entry, payload.len() as u32, at),
+            LogRecord::Deletion(entry, reason, _) => self.drop_chunk(*entry, *reason),
+            LogRecord::Value(key, value) => self.put_value(key.clone(), ValueInfo::of(key, value), at),
+            LogRecord::Unset(key, _) => self.drop_value(key.clone()),
+        }
+    }
+
     /// Adds or moves a chunk.
     pub(super) fn put_chunk(
         &mut self,
@@ -152,9 +162,9 @@ impl<'a> IndexChangeSet<'a> {
         self.set(key, Some(PlannedChunk { entry, payload_bytes, at }), None)
     }
 
-    /// Removes a chunk. `damaged` marks it for fetching again.
-    pub(super) fn drop_chunk(&mut self, key: Key, damaged: Option<ChunkRef>) -> Result<(), StoreError> {
-        self.set(key, None, damaged)
+    /// Removes a chunk. A damaged one is marked for fetching again.
+    pub(super) fn drop_chunk(&mut self, entry: ChunkRef, reason: DeletionReason) -> Result<(), StoreError> {
+        self.set(entry.key(), None, (reason == DeletionReason::Damaged).then_some(entry))
     }
 
     /// Returns the chunk's damage mark, taking pending changes into account.
@@ -253,14 +263,10 @@ impl<'a> IndexChangeSet<'a> {
                 sum ^= table::chunk_fingerprint(&key, &indexed);
             }
             push(&mut batches, writes, sum);
-            let locations = (change.before.map(|indexed| indexed.location), after.map(|indexed| indexed.location));
-            if locations.0 != locations.1 {
+            if change.before.map(|indexed| indexed.location) != after.map(|indexed| indexed.location) {
                 for (indexed, live) in [(change.before, false), (after, true)] {
-                    deltas.extend(indexed.map(|h| LiveDelta {
-                        location: h.location,
-                        bytes: stored_bytes(h.payload_bytes),
-                        live,
-                    }));
+                    let Some(IndexedChunk { location, payload_bytes, .. }) = indexed else { continue };
+                    deltas.push(LiveDelta { location, bytes: stored_bytes(payload_bytes), live });
                 }
             }
         }

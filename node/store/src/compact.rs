@@ -4,23 +4,27 @@
 //! No test checks that compaction stops dropping deletion records while a chunk is marked as damaged (`reclaim.rs`).
 
 use std::{
-    sync::{Arc, Condvar, Mutex, PoisonError, mpsc::Receiver},
+    sync::{
+        Arc, Mutex,
+        mpsc::{Receiver, RecvTimeoutError},
+    },
     thread,
     time::{Duration, Instant},
 };
 
 use bytes::Bytes;
+use p2p_node_util::lock;
 use p2p_protocol::{Chunk, Multihash};
 
 use super::{
     StoreError,
     disk::Disk,
-    index::table::IndexTable,
+    index::{paged, table::IndexTable},
     log::{SealedSegment, io_error},
     read::BlockingMode,
     record::{HEADER_BYTES, LogRecord, RecordHeader, body_checksum},
     segment::{self, LogLocation, SEGMENT_HEADER_BYTES, SegmentItem, SegmentReader},
-    shared::{ChunkRead, StoreState, ValueRead},
+    shared::{StoreState, StoredRead},
     writer::WriteRequest,
 };
 
@@ -49,28 +53,6 @@ pub(super) enum CompactionJob {
     Trim,
 }
 
-/// Stop signal for the compaction thread. It also interrupts a pause.
-#[derive(Debug, Default)]
-pub(super) struct CompactionStop {
-    stopped: Mutex<bool>,
-    changed: Condvar,
-}
-
-impl CompactionStop {
-    /// Signals the thread to stop.
-    pub(super) fn stop(&self) {
-        *self.stopped.lock().unwrap_or_else(PoisonError::into_inner) = true;
-        self.changed.notify_all();
-    }
-
-    /// Sleeps for up to `time`. Returns `true` if the thread should stop.
-    fn pause(&self, time: Duration) -> bool {
-        let stopped = self.stopped.lock().unwrap_or_else(PoisonError::into_inner);
-        let waited = self.changed.wait_timeout_while(stopped, time, |stopped| !*stopped);
-        *waited.unwrap_or_else(PoisonError::into_inner).0
-    }
-}
-
 /// Runs `job` on a short-lived thread, because mimalloc does not release a sleeping thread's free pages (8 MiB after an
 /// index trim).
 fn on_own_thread<T: Send>(job: &(impl Fn() -> T + Sync)) -> T {
@@ -87,7 +69,8 @@ pub(super) struct Compactor {
     pub(super) disk: Arc<dyn Disk>,
     /// Sends a request to the writer and waits for the reply.
     pub(super) submit: Box<dyn Fn(WriteRequest) -> Result<(), StoreError> + Send + Sync>,
-    pub(super) stop: Arc<CompactionStop>,
+    /// The compactor stops when this channel's sender is dropped.
+    pub(super) stop: Mutex<Receiver<()>>,
 }
 
 impl Compactor {
@@ -126,9 +109,7 @@ impl Compactor {
                 Ok(false) | Err(StoreError::Index(_)) => break,
                 Err(error) => return Err(error),
             }
-            if self.stop.pause(started.elapsed().min(MAX_PAUSE)) {
-                return Err(StoreError::Closed);
-            }
+            self.pause(started)?;
         }
         Ok(())
     }
@@ -225,45 +206,47 @@ impl Compactor {
         if !moved.is_empty() {
             (self.submit)(WriteRequest::Relocate(std::mem::take(moved)))?;
         }
+        self.pause(started)
+    }
+
+    /// Pauses after the step that began at `started`. Fails at once if the thread should stop.
+    fn pause(&self, started: Instant) -> Result<(), StoreError> {
         // The pause is as long as the step, so compaction takes at most half of the disk's time.
-        if self.stop.pause(started.elapsed().min(MAX_PAUSE)) { Err(StoreError::Closed) } else { Ok(()) }
+        let waited = lock(&self.stop).recv_timeout(started.elapsed().min(MAX_PAUSE));
+        if waited == Err(RecvTimeoutError::Disconnected) { Err(StoreError::Closed) } else { Ok(()) }
     }
 
     /// Relocates the records of a damaged segment that only the index can still locate.
     fn rescue(&self, number: u32) -> Result<(), StoreError> {
-        let mut after = None;
-        loop {
-            let page = self.shared.with_index(|table| table.chunks(after, PAGE))?;
-            let Some((last, _)) = page.last() else { break };
-            after = Some(*last);
-            for (_, indexed) in page.iter().filter(|(_, indexed)| indexed.location.segment == number) {
+        for chunk in paged(PAGE, |after| self.shared.with_index(|table| table.chunks(after, PAGE))) {
+            let (_, indexed) = chunk?;
+            if indexed.location.segment == number {
                 self.rescue_chunk(&indexed.entry.cid.hash, indexed.location)?;
             }
         }
-        let mut after: Option<Bytes> = None;
-        loop {
-            let page = self.shared.with_index(|table| table.values(&[], after.as_deref(), PAGE))?;
-            let Some((last, ..)) = page.last() else { return Ok(()) };
-            after = Some(last.clone());
-            for (key, indexed) in page.into_iter().filter(|(_, indexed)| indexed.location.segment == number) {
+        let values = |after: Option<Bytes>| self.shared.with_index(|table| table.values(&[], after.as_deref(), PAGE));
+        for value in paged(PAGE, values) {
+            let (key, indexed) = value?;
+            if indexed.location.segment == number {
                 match self.shared.read_value(&key, indexed)? {
-                    ValueRead::Value(value) => {
+                    StoredRead::Found(value) => {
                         (self.submit)(WriteRequest::Relocate(vec![(indexed.location, LogRecord::Value(key, value))]))?;
                     }
-                    ValueRead::Missing => {}
-                    ValueRead::Damaged(indexed) => (self.submit)(WriteRequest::DamagedValue(key, indexed.location))?,
+                    StoredRead::Missing => {}
+                    StoredRead::Damaged(indexed) => (self.submit)(WriteRequest::DamagedValue(key, indexed.location))?,
                 }
             }
         }
+        Ok(())
     }
 
     fn rescue_chunk(&self, hash: &Multihash, location: LogLocation) -> Result<(), StoreError> {
         match self.shared.read(hash, BlockingMode::Blocking)? {
-            ChunkRead::Found(chunk) => {
+            StoredRead::Found(chunk) => {
                 (self.submit)(WriteRequest::Relocate(vec![(location, LogRecord::compressing(chunk))]))
             }
-            ChunkRead::Missing => Ok(()),
-            ChunkRead::Damaged(indexed) => {
+            StoredRead::Missing => Ok(()),
+            StoredRead::Damaged(indexed) => {
                 self.shared.quarantine(&indexed);
                 (self.submit)(WriteRequest::Damaged(*hash, indexed.location))
             }

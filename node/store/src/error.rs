@@ -56,6 +56,13 @@ pub enum StoreError {
     Closed,
 }
 
+impl StoreError {
+    /// Wraps the I/O error of the operation `doing`.
+    pub(crate) fn io(doing: impl Into<String>, source: impl Into<std::io::Error>) -> Self {
+        Self::Io { doing: doing.into(), source: Arc::new(source.into()) }
+    }
+}
+
 fn no_space(needed: u64, reason: &str) -> String {
     if needed == 0 { reason.to_owned() } else { format!("no space for {needed} bytes: {reason}") }
 }

@@ -4,7 +4,6 @@
 
 use std::{
     io,
-    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -124,10 +123,7 @@ impl WriteFault {
         match self {
             Self::ReadOnly => StoreError::ReadOnly,
             Self::Full => StoreError::NoSpace { needed, reason: "the disk is full".into() },
-            Self::Failing(reason) => StoreError::Io {
-                doing: "writing to the disk".into(),
-                source: Arc::new(io::Error::other(reason.clone())),
-            },
+            Self::Failing(reason) => StoreError::io("writing to the disk", io::Error::other(reason.clone())),
         }
     }
 }

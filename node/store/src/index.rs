@@ -66,6 +66,29 @@ pub(super) trait PredecessorIndex: Index {
     fn last_in(&self, start: &[u8], key: &[u8]) -> Result<Option<IndexPair>, StoreError>;
 }
 
+/// Iterates over key-value pairs, holding one page of them at a time, and stops after an error. `read` returns up to
+/// `page_len` pairs strictly after the given key.
+pub(super) fn paged<K: Clone, V>(
+    page_len: usize,
+    mut read: impl FnMut(Option<K>) -> Result<Vec<(K, V)>, StoreError>,
+) -> impl Iterator<Item = Result<(K, V), StoreError>> {
+    let mut after = None::<K>;
+    let mut more = true;
+    let mut page = Vec::new().into_iter();
+    std::iter::from_fn(move || {
+        if page.len() == 0 && std::mem::take(&mut more) {
+            let pairs = match read(after.take()) {
+                Ok(pairs) => pairs,
+                Err(error) => return Some(Err(error)),
+            };
+            after = pairs.last().map(|(key, _)| key.clone());
+            more = pairs.len() == page_len;
+            page = pairs.into_iter();
+        }
+        page.next().map(Ok)
+    })
+}
+
 /// Implements a walk by paging through [`Index::range`].
 fn walk_pages(
     index: &(impl Index + ?Sized),

@@ -3,7 +3,7 @@
 //! It lives only in the index, so its owner must rebuild it when the index is lost. Each [`TableRebuild`] creates a new
 //! *generation*; a lost table has none. A change applies only to the generation that it names.
 
-use std::{io, ops::RangeBounds, sync::Arc};
+use std::{io, ops::RangeBounds};
 
 use bytes::Bytes;
 use p2p_protocol::Key;
@@ -68,7 +68,7 @@ fn note_fits(name: &[u8], value: &[u8]) -> bool {
 
 fn too_long() -> StoreError {
     let source = io::Error::new(io::ErrorKind::InvalidInput, "a change, a value or a note is too long");
-    StoreError::Io { doing: "changing the key table".into(), source: Arc::new(source) }
+    StoreError::io("changing the key table", source)
 }
 
 /// Handle to the key table. Cheap to clone.
@@ -184,7 +184,7 @@ impl TableRebuild {
         }
         if self.last.is_some_and(|last| last >= key) {
             let source = io::Error::new(io::ErrorKind::InvalidInput, "the keys are not in ascending order");
-            return Err(StoreError::Io { doing: "rebuilding the key table".into(), source: Arc::new(source) });
+            return Err(StoreError::io("rebuilding the key table", source));
         }
         self.last = Some(key);
         self.waiting.push((key, value));

@@ -60,7 +60,7 @@ impl StoreLayout {
             Self { root: root.to_owned(), segments: root.join("segments"), is_format_1, is_raised: false, lock };
         match layout.prepare() {
             // An unwritable disk can still serve reads.
-            Err(error) if is_disk_fault(&error) && layout.segments.is_dir() => {
+            Err(error) if WriteFault::from_store_error(&error).is_some() && layout.segments.is_dir() => {
                 tracing::debug!(%error, "cannot clean up the data directory");
                 Ok(layout)
             }
@@ -132,11 +132,6 @@ fn write_newest_format(root: &Path) -> Result<(), StoreError> {
             None => error,
         }
     })
-}
-
-/// Returns whether a disk fault caused `error`.
-fn is_disk_fault(error: &StoreError) -> bool {
-    WriteFault::from_store_error(error).is_some()
 }
 
 /// Returns the directory's format. A new directory is marked with [`BASE_FORMAT`].

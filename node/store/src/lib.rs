@@ -64,14 +64,14 @@ use tokio::{
 };
 
 use self::{
-    compact::{CompactionStop, Compactor},
+    compact::Compactor,
     disk::{Disk, SystemDisk},
     index::table::{IndexTable, IndexedValue},
     layout::StoreLayout,
     local_records::UnreadableValue,
     read::BlockingMode,
     record::{MAX_KEY_BYTES, MAX_VALUE_BYTES},
-    shared::{ChunkRead, StoreState, ValueRead},
+    shared::{StoreState, StoredRead},
     writer::{StoreWriter, WriteOp, WriteReply, WriteRequest, WriteResult},
     writer_thread::WriterThread,
 };
@@ -168,6 +168,17 @@ enum WriterAccess {
     Inline(Box<Mutex<Option<StoreWriter>>>, tokio::sync::watch::Sender<bool>),
 }
 
+impl WriterAccess {
+    /// Sends `request` to the writer's thread without waiting for the reply. Does nothing if the store has no such
+    /// thread, or is closed.
+    fn notify(&self, request: WriteRequest) {
+        if let Self::Thread { sender, .. } = self {
+            let (reply, _) = oneshot::channel();
+            let _ = sender.send(WriteOp { request, reply, permit: None });
+        }
+    }
+}
+
 impl fmt::Debug for Store {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Store").field("usage", &self.usage()).finish_non_exhaustive()
@@ -176,11 +187,7 @@ impl fmt::Debug for Store {
 
 impl Drop for StoreInner {
     fn drop(&mut self) {
-        if let WriterAccess::Thread { sender, .. } = &self.writer {
-            let (reply, _) = oneshot::channel();
-            // The send fails only if the store is already closed.
-            let _ = sender.send(WriteOp { request: WriteRequest::Close, reply, permit: None });
-        }
+        self.writer.notify(WriteRequest::Close);
     }
 }
 
@@ -208,7 +215,7 @@ impl Store {
         let (sender, receiver) = mpsc::channel();
         // The next segment is chosen only after the previous job has finished.
         let (jobs, job_queue) = mpsc::sync_channel(1);
-        let stop = Arc::new(CompactionStop::default());
+        let (stop, stopped) = mpsc::channel();
         let requests = sender.clone();
         let ask = move |request| {
             let (reply, answer) = oneshot::channel();
@@ -216,8 +223,8 @@ impl Store {
             answer.blocking_recv().map_err(|_| StoreError::Closed)?.map(drop)
         };
         let (state, directory) = (Arc::clone(&shared), layout.segments.clone());
-        let compaction = Compactor { shared: state, disk, directory, submit: Box::new(ask), stop: Arc::clone(&stop) };
-        let spawning = |source| StoreError::Io { doing: "starting a thread".into(), source: Arc::new(source) };
+        let compaction = Compactor { shared: state, disk, directory, submit: Box::new(ask), stop: Mutex::new(stopped) };
+        let spawning = |source: std::io::Error| StoreError::io("starting a thread", source);
         let builder = thread::Builder::new().name("store-compaction".into());
         let compaction = builder.spawn(move || compaction.run(&job_queue)).map_err(spawning)?;
         let thread = WriterThread {
@@ -273,7 +280,7 @@ impl Store {
     async fn read<T: Send + 'static>(
         &self,
         hash: Multihash,
-        read: impl Fn(&StoreState, &Multihash, BlockingMode) -> Result<ChunkRead<T>, StoreError> + Send + 'static,
+        read: impl Fn(&StoreState, &Multihash, BlockingMode) -> Result<StoredRead<T>, StoreError> + Send + 'static,
     ) -> Result<Option<T>, StoreError> {
         if let WriterAccess::Thread { .. } = &self.inner.writer {
             // Reads from the page cache never suspend, so yield now and then to keep a long series of them from
@@ -281,15 +288,15 @@ impl Store {
             task::coop::consume_budget().await;
         }
         match read(&self.inner.shared, &hash, BlockingMode::NonBlocking) {
-            Ok(ChunkRead::Found(found)) => return Ok(Some(found)),
-            Ok(ChunkRead::Missing) => return Ok(None),
+            Ok(StoredRead::Found(found)) => return Ok(Some(found)),
+            Ok(StoredRead::Missing) => return Ok(None),
             // The blocking read below meets the same problem and handles it.
-            Ok(ChunkRead::Damaged(_)) | Err(_) => {}
+            Ok(StoredRead::Damaged(_)) | Err(_) => {}
         }
         let shared = Arc::clone(&self.inner.shared);
         let read = move || {
             let read = read(&shared, &hash, BlockingMode::Blocking);
-            if let Ok(ChunkRead::Damaged(indexed)) = &read {
+            if let Ok(StoredRead::Damaged(indexed)) = &read {
                 shared.quarantine(indexed);
             }
             read
@@ -299,9 +306,9 @@ impl Store {
             WriterAccess::Thread { .. } => task::spawn_blocking(read).await.map_err(|_| StoreError::Closed)?,
         };
         match self.handle_error(read)? {
-            ChunkRead::Found(found) => Ok(Some(found)),
-            ChunkRead::Missing => Ok(None),
-            ChunkRead::Damaged(indexed) => {
+            StoredRead::Found(found) => Ok(Some(found)),
+            StoredRead::Missing => Ok(None),
+            StoredRead::Damaged(indexed) => {
                 self.submit(WriteRequest::Damaged(hash, indexed.location), 0).await?;
                 Ok(None)
             }
@@ -334,7 +341,7 @@ impl Store {
     /// Removes chunks durably and returns what was freed. Also clears their [damage marks](Self::damaged). Other
     /// requests are served during a large removal. A cancelled call may be partly applied.
     pub async fn remove(&self, hashes: Vec<Multihash>) -> Result<RemovedChunks, StoreError> {
-        self.submit_split(&hashes, REMOVALS_IN_FLIGHT, |part| (WriteRequest::Remove(part), 0)).await
+        self.submit_split(&hashes, REMOVALS_IN_FLIGHT, WriteRequest::Remove).await
     }
 
     /// Returns which of the ascending `keys` have a stored chunk. Faster than individual lookups if most of the keys
@@ -395,11 +402,8 @@ impl Store {
     /// Fails if the disk is not writable, with the error that a write would return.
     pub fn check_writable(&self) -> Result<(), StoreError> {
         self.disk();
-        self.inner
-            .shared
-            .health()
-            .obstacle(std::time::Instant::now())
-            .map_or(Ok(()), |blocked| Err(blocked.to_error(0)))
+        let obstacle = self.inner.shared.health().obstacle(std::time::Instant::now());
+        obstacle.map_or(Ok(()), |fault| Err(fault.to_error(0)))
     }
 
     /// Returns the current space usage. Cheap.
@@ -449,14 +453,9 @@ impl Store {
         };
         if changes.iter().any(long) {
             let source = std::io::Error::new(std::io::ErrorKind::InvalidInput, "the key or the value is too long");
-            return Err(StoreError::Io { doing: "storing a record".into(), source: Arc::new(source) });
+            return Err(StoreError::io("storing a record", source));
         }
-        let request = |part: Vec<(Bytes, Option<Bytes>)>| {
-            let bytes = part.iter().map(|(key, value)| key.len() + value.as_ref().map_or(0, Bytes::len)).sum::<usize>();
-            // The cast is safe: at most 64 records of 65 KiB.
-            (kind(part), bytes as u32)
-        };
-        self.submit_split(&changes, RECORD_OPS_IN_FLIGHT, request).await.map(drop)
+        self.submit_split(&changes, RECORD_OPS_IN_FLIGHT, kind).await.map(drop)
     }
 
     /// Like `change_records`, but succeeds without effect if the disk is not writable. Intended for clean-ups that the
@@ -480,9 +479,9 @@ impl Store {
     /// Reads the value of `key` at its indexed location, and drops the record if it is damaged.
     fn read_value(&self, key: &[u8], indexed: IndexedValue) -> Result<Option<Bytes>, StoreError> {
         match self.handle_error(self.inner.shared.read_value(key, indexed))? {
-            ValueRead::Value(value) => Ok(Some(value)),
-            ValueRead::Missing => Ok(None),
-            ValueRead::Damaged(IndexedValue { location, .. }) => {
+            StoredRead::Found(value) => Ok(Some(value)),
+            StoredRead::Missing => Ok(None),
+            StoredRead::Damaged(IndexedValue { location, .. }) => {
                 tracing::warn!(
                     segment = location.segment,
                     offset = location.offset,
@@ -493,12 +492,8 @@ impl Store {
                 if let Some(lost) = UnreadableValue::lost(key) {
                     self.unreadable().add_value(lost);
                 }
-                if let WriterAccess::Thread { sender, .. } = &self.inner.writer {
-                    let (reply, _) = oneshot::channel();
-                    let request = WriteRequest::DamagedValue(Bytes::copy_from_slice(key), location);
-                    // If the store is closed, the next read finds the damage again.
-                    let _ = sender.send(WriteOp { request, reply, permit: None });
-                }
+                // If the store is closed, the next read finds the damage again.
+                self.inner.writer.notify(WriteRequest::DamagedValue(Bytes::copy_from_slice(key), location));
                 Ok(None)
             }
         }
@@ -537,13 +532,13 @@ impl Store {
         }
     }
 
-    /// Splits `items` into operations, submits `in_flight` at a time, and sums what they removed. `request` builds each
-    /// request and returns its payload size.
+    /// Splits `items` into operations, submits `in_flight` at a time, and sums what they removed. `request` builds the
+    /// request for each part.
     async fn submit_split<T: Clone>(
         &self,
         items: &[T],
         in_flight: usize,
-        request: impl Fn(Vec<T>) -> (WriteRequest, u32),
+        request: impl Fn(Vec<T>) -> WriteRequest,
     ) -> Result<RemovedChunks, StoreError> {
         let mut total = RemovedChunks::default();
         let mut pending = FuturesUnordered::new();
@@ -552,7 +547,9 @@ impl Store {
             while pending.len() < in_flight
                 && let Some(part) = parts.next()
             {
-                let (request, bytes) = request(part.to_vec());
+                let request = request(part.to_vec());
+                // The cast is safe: at most 64 records of 65 KiB.
+                let bytes = request.bytes() as u32;
                 pending.push(self.submit(request, bytes));
             }
             match pending.next().await {
@@ -604,11 +601,8 @@ impl Store {
     /// Deletes stale key table generations, in the background if the store has threads.
     fn sweep(&self) {
         match &self.inner.writer {
-            WriterAccess::Thread { sender, .. } => {
-                let (reply, _) = oneshot::channel();
-                // Even an empty commit makes the writer schedule jobs. A closed store sweeps at its next start.
-                let _ = sender.send(WriteOp { request: WriteRequest::Recover, reply, permit: None });
-            }
+            // Even an empty commit makes the writer schedule jobs. A closed store sweeps at its next start.
+            WriterAccess::Thread { .. } => self.inner.writer.notify(WriteRequest::Recover),
             // The next sweep retries after an error.
             WriterAccess::Inline(..) => {
                 while let Ok(true) = self.with_index(|table| table.keys().sweep(OPERATION_ITEMS)) {}
@@ -618,12 +612,8 @@ impl Store {
 
     /// Requests an index rebuild after an index error, and attributes the error to the disk if that is the cause.
     fn handle_error<T>(&self, outcome: Result<T, StoreError>) -> Result<T, StoreError> {
-        if let (Err(StoreError::Index(_)), WriterAccess::Thread { sender, .. }) = (&outcome, &self.inner.writer)
-            && !self.inner.shared.recovering.swap(true, Ordering::SeqCst)
-        {
-            let (reply, _) = oneshot::channel();
-            // A closed store needs no rebuild.
-            let _ = sender.send(WriteOp { request: WriteRequest::Recover, reply, permit: None });
+        if matches!(outcome, Err(StoreError::Index(_))) && !self.inner.shared.recovering.swap(true, Ordering::SeqCst) {
+            self.inner.writer.notify(WriteRequest::Recover);
         }
         outcome.map_err(|error| self.inner.shared.map_disk_error(error, 0))
     }

@@ -31,20 +31,12 @@ pub(super) trait RecordLog: Send {
     fn ensure_ready(&mut self) -> Result<(), StoreError>;
     /// Appends all of `records` or none. They are not durable before [`RecordLog::sync`].
     fn append(&mut self, records: &[LogRecord]) -> Result<Vec<LogLocation>, StoreError>;
-    /// Makes all appended records durable.
+    /// Makes all appended records durable. On failure, the records appended since the last sync are discarded.
     fn sync(&mut self) -> Result<(), StoreError>;
-    /// Discards the records appended since the last successful [`RecordLog::sync`].
-    fn roll_back(&mut self);
     /// Returns the end of the log.
     fn position(&self) -> LogPosition;
     /// Marks the record at `location` as dead.
     fn release(&mut self, location: LogLocation);
-    /// Returns the free disk space above the reserve.
-    fn free_bytes(&self) -> u64;
-    /// Returns the free disk space above half of the reserve. The other half is for records, index and compaction.
-    fn free_bytes_for_removals(&self) -> u64 {
-        self.free_bytes()
-    }
     /// Returns the on-disk log, or `None` in memory.
     fn segments(&mut self) -> Option<&mut SegmentLog>;
 }
@@ -65,7 +57,6 @@ pub(super) struct SegmentLog {
     sealed: BTreeMap<u32, SealedSegment>,
     active: ActiveSegment,
     segment_bytes: u64,
-    reserve_bytes: u64,
 }
 
 #[derive(Debug)]
@@ -84,12 +75,7 @@ struct ActiveSegment {
 
 impl SegmentLog {
     /// Opens the segments in `directory` without reading their records. Creates an active segment if needed.
-    pub(super) fn open(
-        disk: &Arc<dyn Disk>,
-        directory: &Path,
-        segment_bytes: u64,
-        reserve_bytes: u64,
-    ) -> Result<Self, StoreError> {
+    pub(super) fn open(disk: &Arc<dyn Disk>, directory: &Path, segment_bytes: u64) -> Result<Self, StoreError> {
         let names = disk.list(directory).map_err(|e| io_error("listing", directory, e))?;
         let numbered = |extension| names.iter().filter_map(move |name| segment::number(name, extension));
         let numbers: BTreeSet<u32> = numbered(".seg").collect();
@@ -116,7 +102,7 @@ impl SegmentLog {
             Some(active) => active,
             None => files.create(newest.map_or(1, |newest| newest + 1))?,
         };
-        Ok(Self { files, sealed, active, segment_bytes, reserve_bytes })
+        Ok(Self { files, sealed, active, segment_bytes })
     }
 
     /// Returns the sealed segments by number.
@@ -211,6 +197,20 @@ impl SegmentLog {
             self.files.remove(number)?;
         }
         Ok(())
+    }
+
+    /// Discards the records appended since the last successful sync.
+    fn roll_back(&mut self) {
+        if self.active.poisoned {
+            return;
+        }
+        // The truncation is synced, so that a failed record cannot reappear after a later acknowledgement.
+        let truncated = self.active.file.set_length(self.active.synced).and_then(|()| self.active.file.sync());
+        self.active.end = self.active.synced;
+        if let Err(error) = truncated {
+            tracing::warn!(%error, "cannot undo a partial write; starting a new data file");
+            self.active.poisoned = true;
+        }
     }
 
     /// Seals the active segment and starts the next.
@@ -368,36 +368,11 @@ impl RecordLog for SegmentLog {
         Ok(())
     }
 
-    fn roll_back(&mut self) {
-        if self.active.poisoned {
-            return;
-        }
-        // The truncation is synced, so that a failed record cannot reappear after a later acknowledgement.
-        let truncated = self.active.file.set_length(self.active.synced).and_then(|()| self.active.file.sync());
-        self.active.end = self.active.synced;
-        if let Err(error) = truncated {
-            tracing::warn!(%error, "cannot undo a partial write; starting a new data file");
-            self.active.poisoned = true;
-        }
-    }
-
     fn position(&self) -> LogPosition {
         LogPosition { segment: self.active.number, salt: self.active.salt, offset: self.active.end }
     }
 
     fn release(&mut self, _: LogLocation) {}
-
-    fn free_bytes(&self) -> u64 {
-        self.files
-            .disk
-            .space(&self.files.directory)
-            .map_or(u64::MAX, |space| space.free_bytes.saturating_sub(self.reserve_bytes))
-    }
-
-    fn free_bytes_for_removals(&self) -> u64 {
-        let space = self.files.disk.space(&self.files.directory);
-        space.map_or(u64::MAX, |space| space.free_bytes.saturating_sub(self.reserve_bytes / 2))
-    }
 
     fn segments(&mut self) -> Option<&mut SegmentLog> {
         Some(self)
@@ -408,18 +383,11 @@ impl RecordLog for SegmentLog {
 pub(super) type MemoryPayloads = Arc<Mutex<BTreeMap<u64, Bytes>>>;
 
 /// In-memory log, which frees dead records immediately.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct MemoryLog {
-    payloads: MemoryPayloads,
-    end: u64,
-    synced: u64,
-}
-
-impl MemoryLog {
-    /// Creates a log of `end` bytes whose contents are readable through `payloads`.
-    pub(super) fn new(payloads: MemoryPayloads, end: u64) -> Self {
-        Self { payloads, end, synced: end }
-    }
+    pub(super) payloads: MemoryPayloads,
+    /// Length of the log in bytes.
+    pub(super) end: u64,
 }
 
 impl RecordLog for MemoryLog {
@@ -441,13 +409,7 @@ impl RecordLog for MemoryLog {
     }
 
     fn sync(&mut self) -> Result<(), StoreError> {
-        self.synced = self.end;
         Ok(())
-    }
-
-    fn roll_back(&mut self) {
-        self.payloads.lock().unwrap_or_else(PoisonError::into_inner).split_off(&self.synced);
-        self.end = self.synced;
     }
 
     fn position(&self) -> LogPosition {
@@ -456,10 +418,6 @@ impl RecordLog for MemoryLog {
 
     fn release(&mut self, location: LogLocation) {
         self.payloads.lock().unwrap_or_else(PoisonError::into_inner).remove(&location.offset);
-    }
-
-    fn free_bytes(&self) -> u64 {
-        u64::MAX
     }
 
     fn segments(&mut self) -> Option<&mut SegmentLog> {
@@ -472,7 +430,7 @@ pub(super) fn io_error(doing: &str, path: &Path, source: io::Error) -> StoreErro
     if source.kind() == io::ErrorKind::ReadOnlyFilesystem {
         return StoreError::ReadOnly;
     }
-    StoreError::Io { doing: format!("{doing} {}", path.display()), source: Arc::new(source) }
+    StoreError::io(format!("{doing} {}", path.display()), source)
 }
 
 pub(super) fn write_error(needed: u64, doing: &str, path: &Path, error: io::Error) -> StoreError {

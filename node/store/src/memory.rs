@@ -2,10 +2,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{
-        Arc, Mutex, RwLock,
-        atomic::{AtomicBool, AtomicU64},
-    },
+    sync::{Arc, Mutex, atomic::Ordering},
     time::Instant,
 };
 
@@ -13,14 +10,13 @@ use p2p_node_util::lock;
 use tokio::sync::watch;
 
 use super::{
-    Store, StoreError, StoreInner, UnreadableRecords, WriterAccess,
+    Store, StoreError, StoreInner, WriterAccess,
     change_set::ChunkCounters,
     health::{DiskHealth, WRITE_TIMEOUT, WriteFault},
     index::{Index as _, memory::MemoryIndex, table::IndexTable},
     log::{MemoryLog, MemoryPayloads},
-    range_read::OutboardCache,
     read::PayloadSource,
-    shared::{IndexState, StoreState, StoreTimings},
+    shared::StoreState,
     writer::StoreWriter,
 };
 
@@ -44,26 +40,14 @@ impl Store {
     pub fn from_image(image: StoreImage, capacity_bytes: u64) -> Self {
         let (index, payloads) = (MemoryIndex::default(), MemoryPayloads::new(image.payloads.into()));
         let table = index.apply(image.index).and_then(|()| IndexTable::new(Arc::new(index)));
-        let shared = Arc::new(StoreState {
-            index: RwLock::new(IndexState::Open(table.expect("an in-memory index cannot fail"))),
-            source: PayloadSource::Memory(Arc::clone(&payloads)),
-            outboards: OutboardCache::default(),
-            counters: Mutex::new(image.counters),
-            recovering: AtomicBool::new(false),
-            batches: AtomicU64::new(0),
-            timings: StoreTimings::default(),
-            capacity_bytes: AtomicU64::new(capacity_bytes),
-            is_light: AtomicBool::new(false),
-            is_ephemeral: AtomicBool::new(false),
-            health: Mutex::new(DiskHealth::new(Instant::now(), 0)),
-            full: AtomicBool::new(false),
-            volume: None,
-            unreadable: UnreadableRecords::default(),
-        });
-        shared.report_unreadable();
+        let table = table.expect("an in-memory index cannot fail");
+        let source = PayloadSource::Memory(Arc::clone(&payloads));
+        let health = Mutex::new(DiskHealth::new(Instant::now(), 0));
+        let shared = StoreState::new(table, image.counters, source, health, None);
+        shared.capacity_bytes.store(capacity_bytes, Ordering::Relaxed);
         let writer = StoreWriter {
             shared: Arc::clone(&shared),
-            log: Box::new(MemoryLog::new(payloads, image.log_end)),
+            log: Box::new(MemoryLog { payloads, end: image.log_end }),
             live: BTreeMap::new(),
             deletions: BTreeMap::new(),
             backend: None,

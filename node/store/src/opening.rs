@@ -102,8 +102,7 @@ impl StoreDisk {
     }
 
     fn open_on(&self, disk: &Arc<dyn Disk>) -> Result<(SegmentLog, RecoveredIndex), StoreError> {
-        let StoreTuning { segment_bytes, reserve_bytes, .. } = self.tuning;
-        let mut log = SegmentLog::open(disk, &self.root.join("segments"), segment_bytes, reserve_bytes)?;
+        let mut log = SegmentLog::open(disk, &self.root.join("segments"), self.tuning.segment_bytes)?;
         let recovered = recover::open_index(&IndexPaths::new(&self.root), &mut log, None)?;
         Ok((log, recovered))
     }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{Store, StoreError};
+use super::{Store, StoreError, index::paged};
 
 /// Records per page: about 200 KiB of publications.
 const PAGE: usize = 256;
@@ -33,19 +33,7 @@ impl Store {
 
     /// Iterates over the records under `prefix` in key order, and stops after an error. Blocks on disk I/O.
     pub fn each_record<'a>(&'a self, prefix: &'a [u8]) -> impl Iterator<Item = Result<(Bytes, Bytes), StoreError>> {
-        let (mut after, mut more) = (None::<Bytes>, true);
-        let mut page = Vec::new().into_iter();
-        std::iter::from_fn(move || {
-            if page.len() == 0 && std::mem::take(&mut more) {
-                let records = match self.records(prefix, after.as_deref(), PAGE) {
-                    Ok(records) => records,
-                    Err(error) => return Some(Err(error)),
-                };
-                (after, more) = (records.last().map(|(key, _)| key.clone()), records.len() == PAGE);
-                page = records.into_iter();
-            }
-            page.next().map(Ok)
-        })
+        paged(PAGE, move |after: Option<Bytes>| self.records(prefix, after.as_deref(), PAGE))
     }
 
     /// Removes the records under `prefix`; durable on return. A failure or a crash may leave any of them.

@@ -14,7 +14,7 @@ use p2p_protocol::{Multihash, outboard::Outboard};
 use super::{
     Store, StoreError,
     read::BlockingMode,
-    shared::{ChunkRead, StoreState},
+    shared::{StoreState, StoredRead},
 };
 
 /// Maximum number of cached outboards (a chunk's subtree hashes). They cover 4 GiB of data with 8 MiB of memory.
@@ -26,16 +26,6 @@ pub(super) struct OutboardCache(Mutex<LruCache<Multihash, Arc<Outboard>>>);
 impl Default for OutboardCache {
     fn default() -> Self {
         Self(Mutex::new(LruCache::new(CACHED_OUTBOARDS)))
-    }
-}
-
-impl OutboardCache {
-    fn get(&self, hash: &Multihash) -> Option<Arc<Outboard>> {
-        lock(&self.0).get(hash).cloned()
-    }
-
-    fn insert(&self, hash: Multihash, outboard: Outboard) {
-        lock(&self.0).insert(hash, Arc::new(outboard));
     }
 }
 
@@ -64,11 +54,8 @@ impl Store {
                     let chunk = shared.read_verified(indexed, mode)?;
                     return Ok(chunk.map(|chunk| chunk.bytes().slice(..max_bytes.min(chunk.len()))));
                 }
-                Ok(Some(shared.source.payload(
-                    indexed.location,
-                    0..max_bytes.min(indexed.entry.length as usize),
-                    mode,
-                )?))
+                let length = max_bytes.min(indexed.entry.length as usize);
+                shared.source.payload(indexed.location, 0..length, mode).map(Some)
             })
         };
         self.read(*hash, start).await
@@ -82,8 +69,8 @@ impl StoreState {
         length: u64,
         range: &Range<usize>,
         mode: BlockingMode,
-    ) -> Result<ChunkRead<Option<Bytes>>, StoreError> {
-        let cached = self.outboards.get(hash);
+    ) -> Result<StoredRead<Option<Bytes>>, StoreError> {
+        let cached = lock(&self.outboards.0).get(hash).cloned();
         self.read_with(hash, |indexed| {
             if u64::from(indexed.entry.length) != length {
                 return Ok(Some(None));
@@ -99,7 +86,7 @@ impl StoreState {
             }
             let bytes = self.source.payload(indexed.location, 0..indexed.entry.length as usize, mode)?;
             let Some(outboard) = Outboard::verify(hash, &bytes) else { return Ok(None) };
-            self.outboards.insert(*hash, outboard);
+            lock(&self.outboards.0).insert(*hash, Arc::new(outboard));
             Ok(Some(Some(bytes.slice(range.clone()))))
         })
     }

@@ -136,11 +136,11 @@ fn copy(from: &Path, to: &Path) -> io::Result<()> {
 
 impl Disk for ReadOnlyDisk {
     fn create(&self, _: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        Ok(Arc::new(NullFile))
+        Ok(Arc::new(ReadOnlyFile(None)))
     }
 
     fn open(&self, path: &Path, _: bool) -> io::Result<Arc<dyn DiskFile>> {
-        Ok(Arc::new(ReadOnlyFile(SystemDisk.open(path, false)?)))
+        Ok(Arc::new(ReadOnlyFile(Some(SystemDisk.open(path, false)?))))
     }
 
     fn list(&self, directory: &Path) -> io::Result<Vec<String>> {
@@ -191,49 +191,25 @@ impl Disk for ReadOnlyDisk {
     }
 }
 
-/// An existing file that ignores overwrites and refuses appends.
+/// An existing file that ignores overwrites and refuses appends. `None` stands in for a newly created file, such as an
+/// empty segment, and discards all writes.
 #[derive(Debug)]
-struct ReadOnlyFile(Arc<dyn DiskFile>);
+struct ReadOnlyFile(Option<Arc<dyn DiskFile>>);
 
 impl DiskFile for ReadOnlyFile {
     fn length(&self) -> io::Result<u64> {
-        self.0.length()
+        self.0.as_ref().map_or(Ok(0), |file| file.length())
     }
 
     fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<()> {
-        self.0.read_at(bytes, offset)
+        self.0.as_ref().ok_or(io::ErrorKind::UnexpectedEof)?.read_at(bytes, offset)
     }
 
     fn write_at(&self, slices: &mut [IoSlice<'_>], offset: u64) -> io::Result<()> {
+        let Some(file) = &self.0 else { return Ok(()) };
         let bytes: usize = slices.iter().map(|slice| slice.len()).sum();
         // An append must fail, because the record could not be read back.
-        if offset + bytes as u64 > self.length()? { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
-    }
-
-    fn set_length(&self, _: u64) -> io::Result<()> {
-        Ok(())
-    }
-
-    fn sync(&self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
-/// Stand-in for a newly created file, such as an empty segment. Discards all writes.
-#[derive(Debug)]
-struct NullFile;
-
-impl DiskFile for NullFile {
-    fn length(&self) -> io::Result<u64> {
-        Ok(0)
-    }
-
-    fn read_at(&self, _: &mut [u8], _: u64) -> io::Result<()> {
-        Err(io::ErrorKind::UnexpectedEof.into())
-    }
-
-    fn write_at(&self, _: &mut [IoSlice<'_>], _: u64) -> io::Result<()> {
-        Ok(())
+        if offset + bytes as u64 > file.length()? { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
     }
 
     fn set_length(&self, _: u64) -> io::Result<()> {

@@ -18,7 +18,10 @@ use super::{
     StoreError, UnreadableValue,
     change_set::{ChunkCounters, IndexChangeSet, RecordRef},
     disk::Disk,
-    index::table::{IndexTable, IndexedValue, LogPosition, ValueInfo},
+    index::{
+        paged,
+        table::{IndexTable, IndexedValue, LogPosition},
+    },
     index_scan::scan_index,
     log::{RecordLog as _, SegmentLog, io_error},
     record::{DeletionReason, HEADER_BYTES, LogRecord, RecordHeader, VALUE_HEADER_BYTES, body_checksum},
@@ -81,15 +84,16 @@ pub(super) fn open_index(
             match open_existing(&*disk, paths, shutdown.as_ref()).and_then(|table| replay_tail(table, log, shutdown)) {
                 Ok(recovered) => {
                     // An interrupted start may have left an old index behind.
-                    archive_old(&*disk, paths).map_err(RecoveryError::into_error)?;
+                    archive_old(&*disk, paths)?;
                     return Ok(recovered);
                 }
-                Err(RecoveryError::Store(error)) => return Err(error),
-                Err(RecoveryError::Index(reason)) => reason,
+                Err(StoreError::Index(reason)) => reason,
+                // A rebuild would not help.
+                Err(error) => return Err(error),
             }
         }
     };
-    rebuild(&*disk, paths, log, &reason).map_err(RecoveryError::into_error)
+    rebuild(&*disk, paths, log, &reason)
 }
 
 /// Builds a new index from the log, replacing any existing one.
@@ -98,7 +102,7 @@ fn rebuild(
     paths: &IndexPaths,
     log: &mut SegmentLog,
     reason: &str,
-) -> Result<RecoveredIndex, RecoveryError> {
+) -> Result<RecoveredIndex, StoreError> {
     if disk.exists(&paths.index) {
         tracing::warn!(
             %reason, aside = %paths.aside.display(),
@@ -114,12 +118,8 @@ fn rebuild(
     replay(&table, log, None)?;
     if disk.exists(&paths.old) {
         // The rescue is best effort: unreadable parts of the old index are lost.
-        let lost = match open(disk, paths, &paths.old) {
-            Ok(old) => rescue_lost(&old, &table, log),
-            Err(error) => Err(error),
-        };
-        match lost {
-            Err(RecoveryError::Index(reason)) => tracing::debug!(%reason, "the old index could not be read to its end"),
+        match open(disk, paths, &paths.old).and_then(|old| rescue_lost(&old, &table, log)) {
+            Err(StoreError::Index(reason)) => tracing::debug!(%reason, "the old index could not be read to its end"),
             other => other?,
         }
         // The rescued records are in the log now.
@@ -133,7 +133,7 @@ fn rebuild(
 }
 
 /// Moves the old index aside for inspection.
-fn archive_old(disk: &dyn Disk, paths: &IndexPaths) -> Result<(), RecoveryError> {
+fn archive_old(disk: &dyn Disk, paths: &IndexPaths) -> Result<(), StoreError> {
     if disk.exists(&paths.old) {
         remove(disk, &paths.aside)?;
         rename(disk, &paths.old, &paths.aside)?;
@@ -141,51 +141,25 @@ fn archive_old(disk: &dyn Disk, paths: &IndexPaths) -> Result<(), RecoveryError>
     Ok(())
 }
 
-fn rename(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), RecoveryError> {
-    Ok(disk.rename(from, to).map_err(|e| io_error("moving", from, e))?)
+fn rename(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), StoreError> {
+    disk.rename(from, to).map_err(|e| io_error("moving", from, e))
 }
 
-fn remove(disk: &dyn Disk, path: &Path) -> Result<(), RecoveryError> {
-    Ok(disk.remove_directory(path).map_err(|e| io_error("removing", path, e))?)
+fn remove(disk: &dyn Disk, path: &Path) -> Result<(), StoreError> {
+    disk.remove_directory(path).map_err(|e| io_error("removing", path, e))
 }
 
-fn sync(disk: &dyn Disk, path: &Path) -> Result<(), RecoveryError> {
-    Ok(disk.sync_directory(path).map_err(|e| io_error("syncing", path, e))?)
+fn sync(disk: &dyn Disk, path: &Path) -> Result<(), StoreError> {
+    disk.sync_directory(path).map_err(|e| io_error("syncing", path, e))
 }
 
-/// Why an index could not be used.
-pub(super) enum RecoveryError {
-    /// The index must be rebuilt.
-    Index(String),
-    /// A rebuild would not help.
-    Store(StoreError),
-}
-
-impl RecoveryError {
-    fn into_error(self) -> StoreError {
-        match self {
-            Self::Index(reason) => StoreError::Index(reason),
-            Self::Store(error) => error,
-        }
-    }
-}
-
-impl From<StoreError> for RecoveryError {
-    fn from(error: StoreError) -> Self {
-        match error {
-            StoreError::Index(reason) => Self::Index(reason),
-            other => Self::Store(other),
-        }
-    }
-}
-
-fn open(disk: &dyn Disk, paths: &IndexPaths, directory: &Path) -> Result<IndexTable, RecoveryError> {
+fn open(disk: &dyn Disk, paths: &IndexPaths, directory: &Path) -> Result<IndexTable, StoreError> {
     // The directory is created here, because sled would make it world-readable.
     disk.make_directory(directory).map_err(|e| io_error("creating", directory, e))?;
     let index = disk.open_index(directory)?;
     sync(disk, directory)?;
     sync(disk, &paths.root)?;
-    Ok(IndexTable::new(index)?)
+    IndexTable::new(index)
 }
 
 /// Opens the existing index. After an unclean shutdown, drops its cached pages first.
@@ -193,10 +167,10 @@ fn open_existing(
     disk: &dyn Disk,
     paths: &IndexPaths,
     shutdown: Option<&ShutdownRecord>,
-) -> Result<IndexTable, RecoveryError> {
+) -> Result<IndexTable, StoreError> {
     if shutdown.is_none() {
         let dropped = disk.drop_cache(&paths.index);
-        dropped.map_err(|error| RecoveryError::Index(format!("its files cannot be synced: {error}")))?;
+        dropped.map_err(|error| StoreError::Index(format!("its files cannot be synced: {error}")))?;
         // A full scan follows.
         disk.read_ahead(&paths.index);
     }
@@ -209,13 +183,13 @@ fn replay_tail(
     table: IndexTable,
     log: &mut SegmentLog,
     shutdown: Option<ShutdownRecord>,
-) -> Result<RecoveredIndex, RecoveryError> {
-    let Some(position) = table.position()? else { return Err(RecoveryError::Index("it is empty".into())) };
+) -> Result<RecoveredIndex, StoreError> {
+    let Some(position) = table.position()? else { return Err(StoreError::Index("it is empty".into())) };
     let fits = log.all().iter().any(|(number, salt, length)| {
         *number == position.segment && *salt == Some(position.salt) && position.offset <= *length
     });
     if !fits {
-        return Err(RecoveryError::Index("it points outside the data files".into()));
+        return Err(StoreError::Index("it points outside the data files".into()));
     }
     let is_current = shutdown.as_ref().is_some_and(|shutdown| is_unchanged(shutdown, position, log));
     replay(&table, log, Some(position))?;
@@ -238,11 +212,11 @@ fn is_unchanged(shutdown: &ShutdownRecord, position: LogPosition, log: &SegmentL
 
 /// Recounts the index and verifies its checksum: after a failed sync and a kill, later writes may be on disk without
 /// earlier ones. Entries that point outside the segments are recorded as lost.
-fn recount(table: IndexTable, log: &mut SegmentLog) -> Result<RecoveredIndex, RecoveryError> {
+fn recount(table: IndexTable, log: &mut SegmentLog) -> Result<RecoveredIndex, StoreError> {
     let lengths = log.all().iter().map(|(number, _, length)| (*number, *length)).collect();
     let totals = scan_index(&table, lengths)?;
     if totals.sum != table.sum()? {
-        return Err(RecoveryError::Index("its checksum does not match".into()));
+        return Err(StoreError::Index("its checksum does not match".into()));
     }
     let mut lost = RescueWriter::new(&table, log);
     totals.lost.into_iter().try_for_each(|entry| lost.mark_damaged(entry))?;
@@ -257,25 +231,21 @@ fn recount(table: IndexTable, log: &mut SegmentLog) -> Result<RecoveredIndex, Re
 
 /// Rescues records that `old` has but the rebuilt `table` lacks because the log is damaged. Records that are intact in
 /// the log are skipped, since a later record must have removed them.
-fn rescue_lost(old: &IndexTable, table: &IndexTable, log: &mut SegmentLog) -> Result<(), RecoveryError> {
+fn rescue_lost(old: &IndexTable, table: &IndexTable, log: &mut SegmentLog) -> Result<(), StoreError> {
     let mut lost = RescueWriter::new(table, log);
-    let mut after = None;
-    loop {
-        let page = old.chunks(after, PAGE)?;
-        let Some((last, _)) = page.last() else { break };
-        after = Some(*last);
-        for (key, indexed) in page {
-            if table.chunk(&key)?.is_some() || table.damaged(&key)?.is_some() {
-                continue;
-            }
-            let entry = indexed.entry;
-            let recorded = matches!(lost.read_header(indexed.location), Some(RecordHeader::Chunk(found, _)) if found.cid == entry.cid);
-            let payload = lost.read_bytes(indexed.location, HEADER_BYTES as u64, indexed.payload_bytes.into());
-            match payload.and_then(|payload| Chunk::unpack(entry, payload).ok()) {
-                Some(_) if recorded => {}
-                Some(chunk) => drop(lost.add(LogRecord::Chunk(entry, chunk.payload().clone()))?),
-                None => lost.mark_damaged(entry)?,
-            }
+    for chunk in paged(PAGE, |after| old.chunks(after, PAGE)) {
+        let (key, indexed) = chunk?;
+        if table.chunk(&key)?.is_some() || table.damaged(&key)?.is_some() {
+            continue;
+        }
+        let entry = indexed.entry;
+        let recorded =
+            matches!(lost.read_header(indexed.location), Some(RecordHeader::Chunk(found, _)) if found.cid == entry.cid);
+        let payload = lost.read_bytes(indexed.location, HEADER_BYTES as u64, indexed.payload_bytes.into());
+        match payload.and_then(|payload| Chunk::unpack(entry, payload).ok()) {
+            Some(_) if recorded => {}
+            Some(chunk) => lost.add(LogRecord::Chunk(entry, chunk.payload().clone()))?,
+            None => lost.mark_damaged(entry)?,
         }
     }
     let mut after = None;
@@ -290,38 +260,30 @@ fn rescue_lost(old: &IndexTable, table: &IndexTable, log: &mut SegmentLog) -> Re
             }
         }
     }
-    let mut after: Option<Bytes> = None;
-    loop {
-        let page = old.values(&[], after.as_deref(), PAGE)?;
-        let Some((last, ..)) = page.last() else { break };
-        after = Some(last.clone());
-        for (key, IndexedValue { location, content }) in page {
-            let now = table.value(&key)?.map(|indexed| indexed.location);
-            let newer = now.is_some_and(|found| found >= location);
-            let recorded = match lost.read_header(location) {
-                Some(header @ RecordHeader::Value { key: split, checksum, .. }) => {
-                    let body = lost.read_bytes(location, header.header_bytes(), header.body_bytes());
-                    body.is_some_and(|body| body_checksum(&body[..split], &body[split..]) == checksum)
-                }
-                _ => false,
-            };
-            if newer || recorded {
-                continue;
+    for value in paged(PAGE, |after: Option<Bytes>| old.values(&[], after.as_deref(), PAGE)) {
+        let (key, IndexedValue { location, content }) = value?;
+        let now = table.value(&key)?.map(|indexed| indexed.location);
+        let newer = now.is_some_and(|found| found >= location);
+        let recorded = match lost.read_header(location) {
+            Some(header @ RecordHeader::Value { key: split, checksum, .. }) => {
+                let body = lost.read_bytes(location, header.header_bytes(), header.body_bytes());
+                body.is_some_and(|body| body_checksum(&body[..split], &body[split..]) == checksum)
             }
-            let body = lost.read_bytes(
-                location,
-                VALUE_HEADER_BYTES as u64,
-                content.record_bytes(&key) - VALUE_HEADER_BYTES as u64,
-            );
-            match body.map(Bytes::from).filter(|body| body_checksum(body, &[]) == content.checksum) {
-                Some(body) => lost.add(LogRecord::Value(key.clone(), body.slice(key.len()..)))?,
-                None => {
-                    // The superseded value must not reappear.
-                    if now.is_some() {
-                        lost.add(LogRecord::Unset(key.clone(), None))?;
-                    }
-                    lost.mark_lost_value(&key)?;
+            _ => false,
+        };
+        if newer || recorded {
+            continue;
+        }
+        let header_bytes = VALUE_HEADER_BYTES as u64;
+        let body = lost.read_bytes(location, header_bytes, content.record_bytes(&key) - header_bytes);
+        match body.map(Bytes::from).filter(|body| body_checksum(body, &[]) == content.checksum) {
+            Some(body) => lost.add(LogRecord::Value(key.clone(), body.slice(key.len()..)))?,
+            None => {
+                // The superseded value must not reappear.
+                if now.is_some() {
+                    lost.add(LogRecord::Unset(key.clone(), None))?;
                 }
+                lost.mark_lost_value(&key)?;
             }
         }
     }
@@ -361,11 +323,11 @@ impl<'a> RescueWriter<'a> {
         Some(bytes)
     }
 
-    fn mark_damaged(&mut self, entry: ChunkRef) -> Result<(), RecoveryError> {
+    fn mark_damaged(&mut self, entry: ChunkRef) -> Result<(), StoreError> {
         self.add(LogRecord::Deletion(entry, DeletionReason::Damaged, None))
     }
 
-    fn add(&mut self, record: LogRecord) -> Result<(), RecoveryError> {
+    fn add(&mut self, record: LogRecord) -> Result<(), StoreError> {
         self.bytes += record.total_bytes();
         self.records.push(record);
         if self.records.len() >= RESCUE_RECORDS || self.bytes >= RESCUE_BYTES { self.flush() } else { Ok(()) }
@@ -373,14 +335,14 @@ impl<'a> RescueWriter<'a> {
 
     /// Writes a marker for a lost value, so that the loss is reported. Does nothing if the node recovers this kind of
     /// value automatically.
-    fn mark_lost_value(&mut self, key: &[u8]) -> Result<(), RecoveryError> {
+    fn mark_lost_value(&mut self, key: &[u8]) -> Result<(), StoreError> {
         match UnreadableValue::lost(key) {
             Some(lost) => self.add(LogRecord::Value(lost.copy_key(), Bytes::new())),
             None => Ok(()),
         }
     }
 
-    fn finish(mut self) -> Result<(), RecoveryError> {
+    fn finish(mut self) -> Result<(), StoreError> {
         self.flush()?;
         if self.total > 0 {
             tracing::warn!(
@@ -392,7 +354,7 @@ impl<'a> RescueWriter<'a> {
         Ok(())
     }
 
-    fn flush(&mut self) -> Result<(), RecoveryError> {
+    fn flush(&mut self) -> Result<(), StoreError> {
         let records = std::mem::take(&mut self.records);
         self.bytes = 0;
         if records.is_empty() {
@@ -405,23 +367,12 @@ impl<'a> RescueWriter<'a> {
                 tracing::warn!(%error, "cannot record which data was lost; retrying at the next start");
                 return Ok(());
             }
-            Err(error) => return Err(error.into()),
+            Err(error) => return Err(error),
         };
         self.log.sync()?;
         let mut changes = IndexChangeSet::replay(self.table);
         for (number, record) in records.iter().enumerate() {
-            match record {
-                LogRecord::Chunk(entry, payload) => {
-                    changes.put_chunk(entry.key(), *entry, payload.len() as u32, RecordRef::Batch(number))?
-                }
-                LogRecord::Deletion(entry, ..) => {
-                    changes.drop_chunk(entry.key(), Some(*entry))?;
-                }
-                LogRecord::Value(key, value) => {
-                    changes.put_value(key.clone(), ValueInfo::of(key, value), RecordRef::Batch(number))?;
-                }
-                LogRecord::Unset(key, _) => changes.drop_value(key.clone())?,
-            }
+            changes.add(record, RecordRef::Batch(number))?;
         }
         self.total += records.len() as u64;
         apply(self.table, changes, &locations, &self.log.position())

@@ -6,13 +6,13 @@ use bytes::Bytes;
 use p2p_protocol::Chunk;
 
 use super::{
+    StoreError,
     change_set::{IndexChangeSet, RecordRef},
     disk::DiskFile,
     erase::is_erased,
     index::table::{IndexTable, LogPosition, ValueInfo},
     log::{RecordLog as _, SegmentLog, io_error},
-    record::{DeletionReason, HEADER_BYTES, RecordHeader, SegmentSalt, body_checksum},
-    recover::RecoveryError,
+    record::{HEADER_BYTES, RecordHeader, SegmentSalt, body_checksum},
     salvage::SalvagedFile,
     segment::{self, LogLocation, SEGMENT_HEADER_BYTES, SegmentItem, SegmentReader},
 };
@@ -21,7 +21,7 @@ use super::{
 const REPLAY_BATCH: usize = 64;
 
 /// Replays the log from `from`, or from the start, and truncates a torn tail of the active segment.
-pub(super) fn replay(table: &IndexTable, log: &mut SegmentLog, from: Option<LogPosition>) -> Result<(), RecoveryError> {
+pub(super) fn replay(table: &IndexTable, log: &mut SegmentLog, from: Option<LogPosition>) -> Result<(), StoreError> {
     let segments = log.all();
     let directory = log.directory().to_owned();
     if let Some((number, ..)) = segments.last() {
@@ -80,7 +80,7 @@ struct SegmentReplay<'a> {
 }
 
 impl SegmentReplay<'_> {
-    fn replay(&mut self, file: &dyn DiskFile, length: u64) -> Result<(), RecoveryError> {
+    fn replay(&mut self, file: &dyn DiskFile, length: u64) -> Result<(), StoreError> {
         let mut walk = SegmentReader::new(file, self.salt, self.end, length);
         let mut changes = IndexChangeSet::replay(self.table);
         loop {
@@ -125,7 +125,7 @@ impl SegmentReplay<'_> {
         changes: &mut IndexChangeSet<'_>,
         offset: u64,
         head: RecordHeader,
-    ) -> Result<bool, RecoveryError> {
+    ) -> Result<bool, StoreError> {
         let location = LogLocation { segment: self.number, offset };
         let body =
             |from: u64| walk.read(offset + from, head.body_bytes()).map_err(|e| io_error("reading", self.path, e));
@@ -140,9 +140,7 @@ impl SegmentReplay<'_> {
                 }
                 changes.put_chunk(entry.key(), entry, payload_bytes, RecordRef::Log(location))?;
             }
-            RecordHeader::Deletion(entry, reason, _) => {
-                changes.drop_chunk(entry.key(), (reason == DeletionReason::Damaged).then_some(entry))?;
-            }
+            RecordHeader::Deletion(entry, reason, _) => changes.drop_chunk(entry, reason)?,
             RecordHeader::Unset { checksum, .. } => {
                 let key = body(head.header_bytes())?;
                 if body_checksum(&key, &[]) != checksum {
@@ -172,7 +170,7 @@ pub(super) fn apply(
     changes: IndexChangeSet<'_>,
     locations: &[LogLocation],
     position: &LogPosition,
-) -> Result<(), RecoveryError> {
+) -> Result<(), StoreError> {
     let (batches, _) = changes.finish(locations, position)?;
     for batch in batches {
         table.index().apply(batch)?;

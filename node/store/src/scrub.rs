@@ -16,8 +16,9 @@ use super::{
     Store, StoreError, WriterAccess,
     disk::Disk,
     erase::{Eraser, is_erased},
+    index::paged,
     log::io_error,
-    record::{HEADER_BYTES, LogRecord, RecordHeader, array},
+    record::{HEADER_BYTES, LogRecord, RecordHeader},
     segment::{self, LogLocation, SEGMENT_HEADER_BYTES, SegmentHeader, SegmentItem, SegmentReader},
     shared::{StoreState, StoreVolume},
     writer::WriteRequest,
@@ -41,20 +42,15 @@ impl ScrubCursor {
     /// Serialises the cursor.
     pub fn to_bytes(&self) -> [u8; 24] {
         let mut out = [0; 24];
-        for (at, location) in [(0, self.next), (12, self.end)] {
-            out[at..at + 4].copy_from_slice(&location.segment.to_be_bytes());
-            out[at + 4..at + 12].copy_from_slice(&location.offset.to_be_bytes());
-        }
+        out[..12].copy_from_slice(&self.next.to_bytes());
+        out[12..].copy_from_slice(&self.end.to_bytes());
         out
     }
 
     /// Deserialises a cursor, or returns `None` if `bytes` has the wrong length. A cursor from another store merely
     /// causes a partial pass.
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
-        let location = |at| {
-            let (segment, offset) = (array(bytes, at)?, array(bytes, at + 4)?);
-            Some(LogLocation { segment: u32::from_be_bytes(segment), offset: u64::from_be_bytes(offset) })
-        };
+        let location = |at| LogLocation::decode(bytes, at);
         if bytes.len() == 24 { Some(Self { next: location(0)?, end: location(12)? }) } else { None }
     }
 }
@@ -121,9 +117,7 @@ impl Store {
         }
         for entry in suspects {
             // `get` reads the chunk again and quarantines it if it is still bad.
-            let hash = entry.cid.hash;
-            if self.get(&hash).await?.is_none() && self.with_index(|table| table.damaged(&Key::from(&hash)))?.is_some()
-            {
+            if self.get(&entry.cid.hash).await?.is_none() && self.is_damaged(&entry.cid.hash)? {
                 pass.damaged.push(entry);
             }
         }
@@ -280,20 +274,15 @@ impl ScrubReader<'_> {
 
     /// Marks all chunks indexed in an unreadable range of a segment as suspects. Each call scans the whole index.
     fn suspect_range(&mut self, number: u32, range: Range<u64>) -> Result<(), StoreError> {
-        let mut after = None;
-        loop {
-            let page = self.shared.with_index(|table| table.chunks(after, PAGE))?;
-            let Some((last, _)) = page.last() else { return Ok(()) };
-            after = Some(*last);
-            let inside = page
-                .iter()
-                .map(|(_, indexed)| indexed)
-                .filter(|indexed| indexed.location.segment == number && range.contains(&indexed.location.offset));
-            for indexed in inside {
+        let shared = self.shared;
+        for chunk in paged(PAGE, |after| shared.with_index(|table| table.chunks(after, PAGE))) {
+            let (_, indexed) = chunk?;
+            if indexed.location.segment == number && range.contains(&indexed.location.offset) {
                 self.found.pass.chunks += 1;
                 self.found.pass.bytes += u64::from(indexed.entry.length);
                 self.found.suspects.push(indexed.entry);
             }
         }
+        Ok(())
     }
 }

@@ -33,6 +33,20 @@ pub(super) struct LogLocation {
     pub(super) offset: u64,
 }
 
+impl LogLocation {
+    pub(super) fn to_bytes(self) -> [u8; 12] {
+        let mut out = [0; 12];
+        out[..4].copy_from_slice(&self.segment.to_be_bytes());
+        out[4..].copy_from_slice(&self.offset.to_be_bytes());
+        out
+    }
+
+    /// Decodes the location at offset `at` of `bytes`.
+    pub(super) fn decode(bytes: &[u8], at: usize) -> Option<Self> {
+        Some(Self { segment: u32::from_be_bytes(array(bytes, at)?), offset: u64::from_be_bytes(array(bytes, at + 4)?) })
+    }
+}
+
 /// Returns the path of segment `number` in `directory`.
 pub(super) fn path(directory: &Path, number: u32) -> PathBuf {
     directory.join(format!("{number:08}.seg"))

@@ -92,13 +92,13 @@ impl StoreVolume {
         Self { disk: Arc::clone(disk), directory, reserve_bytes, cached: Mutex::default() }
     }
 
-    /// Returns the free space above the reserve, or `u64::MAX` if unknown.
-    fn free_bytes(&self) -> u64 {
+    /// Returns the free space above `reserve_bytes`, or `u64::MAX` if unknown.
+    fn free_above(&self, reserve_bytes: u64) -> u64 {
         let space = self.disk.space(&self.directory);
-        space.map_or(u64::MAX, |space| space.free_bytes.saturating_sub(self.reserve_bytes))
+        space.map_or(u64::MAX, |space| space.free_bytes.saturating_sub(reserve_bytes))
     }
 
-    /// Like `free_bytes`, but reuses a recent result that is too large to have been used up.
+    /// Returns the free space above the reserve. Reuses a recent result that is too large to have been used up.
     pub(super) fn cached_free_bytes(&self) -> u64 {
         let mut cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((at, free)) = *cached
@@ -107,33 +107,53 @@ impl StoreVolume {
         {
             return free;
         }
-        let free = self.free_bytes();
+        let free = self.free_above(self.reserve_bytes);
         *cached = Some((Instant::now(), free));
         free
     }
 }
 
-/// Result of reading a chunk.
-pub(super) enum ChunkRead<T = Chunk> {
-    /// The chunk, or the requested part of it.
+/// Result of reading a chunk or a value. `E` is its index entry.
+pub(super) enum StoredRead<T, E = IndexedChunk> {
+    /// The verified data, or the requested part of it.
     Found(T),
-    /// The chunk is not stored.
+    /// It is not stored.
     Missing,
     /// The stored copy is damaged.
-    Damaged(IndexedChunk),
+    Damaged(E),
 }
 
-/// Result of reading a value.
-pub(super) enum ValueRead {
-    /// The verified value.
-    Value(Bytes),
-    /// The value has been removed.
-    Missing,
-    /// The stored value is damaged.
-    Damaged(IndexedValue),
-}
+pub(super) type ValueRead = StoredRead<Bytes, IndexedValue>;
 
 impl StoreState {
+    /// Creates the state of a newly opened store, whose capacity is still zero.
+    pub(super) fn new(
+        table: IndexTable,
+        counters: ChunkCounters,
+        source: PayloadSource,
+        health: Mutex<DiskHealth>,
+        volume: Option<StoreVolume>,
+    ) -> Arc<Self> {
+        let state = Self {
+            index: RwLock::new(IndexState::Open(table)),
+            source,
+            outboards: OutboardCache::default(),
+            counters: Mutex::new(counters),
+            recovering: AtomicBool::new(false),
+            batches: AtomicU64::new(0),
+            timings: StoreTimings::default(),
+            capacity_bytes: AtomicU64::new(0),
+            is_light: AtomicBool::new(false),
+            is_ephemeral: AtomicBool::new(false),
+            health,
+            full: AtomicBool::new(false),
+            volume,
+            unreadable: UnreadableRecords::default(),
+        };
+        state.report_unreadable();
+        Arc::new(state)
+    }
+
     /// Runs `work` on the index. An index error marks the index as failed, so that the writer rebuilds it.
     pub(super) fn with_index<T>(
         &self,
@@ -181,10 +201,17 @@ impl StoreState {
         self.health.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Records a read error if it indicates a failing disk.
-    fn on_read_error(&self, error: &io::Error) {
-        if let Some(WriteFault::Failing(reason)) = WriteFault::from_io(error) {
-            self.health().on_io_error(Instant::now(), reason);
+    /// Returns `None` instead of the error for a segment that is unreadable, too short or missing, because it may have
+    /// been compacted meanwhile. Records an error that indicates a failing disk.
+    fn none_if_lost<T>(&self, read: io::Result<Option<T>>) -> io::Result<Option<T>> {
+        match read {
+            Err(error) if error.kind() == io::ErrorKind::NotFound || is_unreadable(&error) => {
+                if let Some(WriteFault::Failing(reason)) = WriteFault::from_io(&error) {
+                    self.health().on_io_error(Instant::now(), reason);
+                }
+                Ok(None)
+            }
+            read => read,
         }
     }
 
@@ -210,7 +237,7 @@ impl StoreState {
     }
 
     /// Reads and verifies a chunk.
-    pub(super) fn read(&self, hash: &Multihash, mode: BlockingMode) -> Result<ChunkRead, StoreError> {
+    pub(super) fn read(&self, hash: &Multihash, mode: BlockingMode) -> Result<StoredRead<Chunk>, StoreError> {
         self.read_with(hash, |indexed| self.read_verified(indexed, mode))
     }
 
@@ -241,57 +268,41 @@ impl StoreState {
         &self,
         hash: &Multihash,
         read: impl Fn(&IndexedChunk) -> io::Result<Option<T>>,
-    ) -> Result<ChunkRead<T>, StoreError> {
+    ) -> Result<StoredRead<T>, StoreError> {
         let mut last: Option<IndexedChunk> = None;
         for _ in 0..READ_TRIES {
             let Some(indexed) = self.with_index(|table| table.chunk_by_hash(hash))? else {
-                return Ok(ChunkRead::Missing);
+                return Ok(StoredRead::Missing);
             };
             if last.is_some_and(|last| last.location == indexed.location) {
-                return Ok(ChunkRead::Damaged(indexed));
+                return Ok(StoredRead::Damaged(indexed));
             }
-            match read(&indexed) {
-                Ok(Some(found)) => return Ok(ChunkRead::Found(found)),
+            match self.none_if_lost(read(&indexed)) {
+                Ok(Some(found)) => return Ok(StoredRead::Found(found)),
                 Ok(None) => {}
-                // The segment is unreadable, too short or missing. It may have been compacted meanwhile.
-                Err(error) if error.kind() == io::ErrorKind::NotFound || is_unreadable(&error) => {
-                    self.on_read_error(&error)
-                }
-                Err(source) => {
-                    return Err(StoreError::Io {
-                        doing: format!("reading chunk {}", indexed.entry.cid),
-                        source: Arc::new(source),
-                    });
-                }
+                Err(source) => return Err(StoreError::io(format!("reading chunk {}", indexed.entry.cid), source)),
             }
             last = Some(indexed);
         }
         // The chunk moved during every attempt. It still exists, so the caller can retry.
-        Err(StoreError::Io { doing: "reading a chunk".into(), source: Arc::new(io::ErrorKind::Interrupted.into()) })
+        Err(StoreError::io("reading a chunk", io::ErrorKind::Interrupted))
     }
 
     /// Reads the value of `key` at its indexed location, retrying if it has moved. Blocks on disk I/O.
-    pub(super) fn read_value(&self, key: &[u8], indexed: IndexedValue) -> Result<ValueRead, StoreError> {
-        let mut indexed = indexed;
+    pub(super) fn read_value(&self, key: &[u8], mut indexed: IndexedValue) -> Result<ValueRead, StoreError> {
         for _ in 0..READ_TRIES {
-            match self.source.value(key, indexed.location, &indexed.content) {
-                Ok(Some(value)) => return Ok(ValueRead::Value(value)),
+            match self.none_if_lost(self.source.value(key, indexed.location, &indexed.content)) {
+                Ok(Some(value)) => return Ok(StoredRead::Found(value)),
                 Ok(None) => {}
-                // The segment is unreadable or has been compacted meanwhile.
-                Err(error) if error.kind() == io::ErrorKind::NotFound || is_unreadable(&error) => {
-                    self.on_read_error(&error)
-                }
-                Err(source) => {
-                    return Err(StoreError::Io { doing: "reading a record".into(), source: Arc::new(source) });
-                }
+                Err(source) => return Err(StoreError::io("reading a record", source)),
             }
             match self.with_index(|table| table.value(key))? {
-                None => return Ok(ValueRead::Missing),
-                Some(found) if found == indexed => return Ok(ValueRead::Damaged(indexed)),
+                None => return Ok(StoredRead::Missing),
+                Some(found) if found == indexed => return Ok(StoredRead::Damaged(indexed)),
                 Some(found) => indexed = found,
             }
         }
-        Err(StoreError::Io { doing: "reading a record".into(), source: Arc::new(io::ErrorKind::Interrupted.into()) })
+        Err(StoreError::io("reading a record", io::ErrorKind::Interrupted))
     }
 
     /// Logs a damaged chunk and keeps a copy of its record for inspection. Blocks.
@@ -304,7 +315,12 @@ impl StoreState {
 
     /// Returns the free disk space above the reserve, or `u64::MAX` if unknown.
     pub(super) fn free_on_disk(&self) -> u64 {
-        self.volume.as_ref().map_or(u64::MAX, StoreVolume::free_bytes)
+        self.volume.as_ref().map_or(u64::MAX, |volume| volume.free_above(volume.reserve_bytes))
+    }
+
+    /// Returns the free disk space above half of the reserve. The other half is for records, index and compaction.
+    pub(super) fn free_for_removals(&self) -> u64 {
+        self.volume.as_ref().map_or(u64::MAX, |volume| volume.free_above(volume.reserve_bytes / 2))
     }
 
     /// Replaces an opaque index error with the disk fault that caused it, if one is known.

@@ -17,7 +17,7 @@ use super::{
     disk::{Disk, WRITE_BYTES},
     index::table::LogPosition,
     log::io_error,
-    record::{SegmentSalt, array, first_eight},
+    record::{array, first_eight},
 };
 
 const MAGIC: [u8; 8] = *b"p2pcount";
@@ -95,10 +95,9 @@ impl ShutdownRecord {
     fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(HEADER_BYTES + self.segments.len() * SEGMENT_BYTES + 8);
         out.extend_from_slice(&MAGIC);
-        out.extend_from_slice(&self.position.segment.to_be_bytes());
-        out.extend_from_slice(&self.position.salt.0);
+        out.extend_from_slice(&self.position.encode());
         let ChunkCounters { chunks, payload_bytes, saved_bytes } = self.counters;
-        for number in [self.position.offset, self.sum, chunks, payload_bytes, saved_bytes] {
+        for number in [self.sum, chunks, payload_bytes, saved_bytes] {
             out.extend_from_slice(&number.to_be_bytes());
         }
         for (number, SegmentStats { length, live, deletions }) in &self.segments {
@@ -121,11 +120,7 @@ impl ShutdownRecord {
             return None;
         }
         let number = |at| array(fields, at).map(u64::from_be_bytes);
-        let position = LogPosition {
-            segment: u32::from_be_bytes(array(fields, 8)?),
-            salt: SegmentSalt(array(fields, 12)?),
-            offset: number(28)?,
-        };
+        let position = LogPosition::decode(&fields[MAGIC.len()..])?;
         let [sum, chunks, payload_bytes, saved_bytes] = [36, 44, 52, 60].map(number);
         let counters = ChunkCounters { chunks: chunks?, payload_bytes: payload_bytes?, saved_bytes: saved_bytes? };
         let segment = |bytes: &[u8]| {

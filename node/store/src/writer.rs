@@ -8,10 +8,7 @@ use std::{
     collections::BTreeMap,
     io,
     path::Path,
-    sync::{
-        Arc, Mutex, PoisonError, RwLock,
-        atomic::{AtomicBool, AtomicU64, Ordering},
-    },
+    sync::{Arc, Mutex, atomic::Ordering},
     time::Instant,
 };
 
@@ -20,19 +17,18 @@ use p2p_protocol::{Chunk, Key, Multihash, PackedChunk};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use super::{
-    PutOutcome, RemovedChunks, StoreError, StoreTuning, UnreadableRecords, UnreadableValue,
+    PutOutcome, RemovedChunks, StoreError, StoreTuning, UnreadableValue,
     change_set::{IndexChangeSet, LiveDelta, PlannedChunk, RecordRef, stored_bytes},
     disk::Disk,
     health::{DiskHealth, DiskState, WriteFault},
-    index::table::{IndexTable, LogPosition, ValueInfo},
+    index::table::{IndexTable, LogPosition},
     key_table::TableChange,
     log::RecordLog,
     opening::{DiskBackend, OpenedStore, StoreDisk},
-    range_read::OutboardCache,
     read::{PayloadSource, SegmentFileCache},
     record::{DeletionReason, LogRecord},
     segment::LogLocation,
-    shared::{IndexState, StoreState, StoreTimings, StoreVolume},
+    shared::{IndexState, StoreState, StoreVolume},
     shutdown_record::{SegmentStats, ShutdownRecord},
     usage::{OUTBOX_BYTES, PutTarget},
 };
@@ -129,11 +125,6 @@ impl WriteRequest {
     fn is_of_journal(&self) -> bool {
         matches!(self, Self::LoggedValues(_) | Self::PutWith(_, _, PutTarget::Outbox))
     }
-
-    /// Returns whether the request needs a sync although it changes nothing.
-    fn flushes(&self) -> bool {
-        matches!(self, Self::Flush)
-    }
 }
 
 /// A queued request with its reply channel.
@@ -176,23 +167,9 @@ pub(super) fn open(
         segment_cursor: 0,
         logged_state: DiskState::Ok,
     };
-    let shared = Arc::new(StoreState {
-        index: RwLock::new(IndexState::Open(recovered.table)),
-        source: PayloadSource::Disk(SegmentFileCache::new(disk, &segments, &root.join("quarantine"))),
-        outboards: OutboardCache::default(),
-        counters: Mutex::new(recovered.counters),
-        recovering: AtomicBool::new(false),
-        batches: AtomicU64::new(0),
-        timings: StoreTimings::default(),
-        capacity_bytes: AtomicU64::new(0),
-        is_light: AtomicBool::new(false),
-        is_ephemeral: AtomicBool::new(false),
-        health,
-        full: AtomicBool::new(false),
-        volume: Some(StoreVolume::new(disk, segments, tuning.reserve_bytes)),
-        unreadable: UnreadableRecords::default(),
-    });
-    shared.report_unreadable();
+    let source = PayloadSource::Disk(SegmentFileCache::new(disk, &segments, &root.join("quarantine")));
+    let volume = StoreVolume::new(disk, segments, tuning.reserve_bytes);
+    let shared = StoreState::new(recovered.table, recovered.counters, source, health, Some(volume));
     let (live, deletions) = (recovered.live, recovered.deletions);
     let mut writer = StoreWriter { shared, log: Box::new(log), live, deletions, backend: Some(backend) };
     writer.log_health();
@@ -211,6 +188,15 @@ struct BatchPlan<'a> {
     capacity_bytes: u64,
 }
 
+impl BatchPlan<'_> {
+    /// Adds a record to the batch, and its effect to the index changes.
+    fn add(&mut self, record: LogRecord) -> Result<(), StoreError> {
+        self.changes.add(&record, RecordRef::Batch(self.records.len()))?;
+        self.records.push(record);
+        Ok(())
+    }
+}
+
 impl StoreWriter {
     /// Commits `operations` and replies to each.
     pub(super) fn commit(&mut self, operations: Vec<WriteOp>) {
@@ -224,29 +210,26 @@ impl StoreWriter {
             .health()
             .on_write_end(Instant::now(), outcome.as_ref().err().and_then(WriteFault::from_store_error));
         self.shared.timings.commit.record_since(began);
-        match outcome {
-            Ok(outcomes) => {
-                for (operation, outcome) in operations.into_iter().zip(outcomes) {
-                    drop(operation.permit);
-                    // The caller may have gone, but the operation is committed anyway.
-                    let _ = operation.reply.send(outcome);
-                }
-            }
+        let outcomes = match outcome {
+            Ok(outcomes) => outcomes,
             // Each operation is retried alone, so that an oversized one does not fail the others.
             Err(StoreError::NoSpace { .. }) if operations.len() > 1 => {
                 for operation in operations {
                     self.commit(vec![operation]);
                 }
+                return;
             }
             Err(error) => {
                 let needed = operations.iter().map(|operation| operation.request.bytes()).sum();
                 let error = self.shared.map_disk_error(error, needed);
                 self.log_health();
-                for operation in operations {
-                    drop(operation.permit);
-                    let _ = operation.reply.send(Err(error.clone()));
-                }
+                vec![Err(error); operations.len()]
             }
+        };
+        for (operation, outcome) in operations.into_iter().zip(outcomes) {
+            drop(operation.permit);
+            // The caller may have gone, but the operation is committed anyway.
+            let _ = operation.reply.send(outcome);
         }
     }
 
@@ -260,12 +243,7 @@ impl StoreWriter {
             return Ok(operations.iter().map(|operation| read_only_reply(&operation.request, fault)).collect());
         }
         self.log.ensure_ready()?;
-        let shared = Arc::clone(&self.shared);
-        let table = match &*shared.index.read().unwrap_or_else(PoisonError::into_inner) {
-            IndexState::Open(table) => table.clone(),
-            IndexState::Failed(reason) => return Err(StoreError::Index(reason.clone())),
-            IndexState::Closed => return Err(StoreError::Closed),
-        };
+        let table = self.shared.with_index(|table| Ok(table.clone()))?;
         let mut logged = None;
         let outcome = self.commit_to(&table, operations, &mut logged);
         // The index can be rebuilt only after all its handles are dropped.
@@ -291,7 +269,7 @@ impl StoreWriter {
         let mut plan = BatchPlan {
             changes: IndexChangeSet::new(table, *self.shared.counters()),
             records: Vec::new(),
-            disk_bytes: self.log.free_bytes(),
+            disk_bytes: self.shared.free_on_disk(),
             planned_bytes: 0,
             capacity_bytes: self.shared.capacity_bytes.load(Ordering::Relaxed),
         };
@@ -304,10 +282,9 @@ impl StoreWriter {
             });
         }
         let BatchPlan { changes: change_set, records, .. } = plan;
-        let accepted = operations.iter().zip(&outcomes).filter(|(_, outcome)| outcome.is_ok());
-        let index_only =
-            accepted.filter(|(operation, _)| operation.request.change().is_some() || operation.request.flushes());
-        if records.is_empty() && index_only.count() == 0 {
+        let mut accepted = operations.iter().zip(&outcomes).filter(|(_, outcome)| outcome.is_ok());
+        let needs_index = |request: &WriteRequest| request.change().is_some() || matches!(request, WriteRequest::Flush);
+        if records.is_empty() && !accepted.any(|(operation, _)| needs_index(&operation.request)) {
             return Ok(outcomes);
         }
         let counters = change_set.counters();
@@ -318,10 +295,7 @@ impl StoreWriter {
             let began = Instant::now();
             let synced = self.log.sync();
             self.shared.timings.sync.record_since(began);
-            if let Err(error) = synced {
-                self.log.roll_back();
-                return Err(error);
-            }
+            synced?;
             batches = change_set.finish(&locations, &self.log.position())?;
         }
         // These replies report key table changes as not applied, because an index failure now loses the table.
@@ -381,7 +355,7 @@ impl StoreWriter {
             }
             WriteRequest::PutWith(chunk, _, target) => {
                 let disk_bytes = match target {
-                    PutTarget::Reserve => self.log.free_bytes_for_removals(),
+                    PutTarget::Reserve => self.shared.free_for_removals(),
                     PutTarget::Copies | PutTarget::Outbox => plan.disk_bytes,
                 };
                 return plan_put(plan, chunk, *target, disk_bytes).map(|put| WriteReply::PutWith(put, false));
@@ -392,14 +366,12 @@ impl StoreWriter {
                 for hash in hashes {
                     let key = Key::from(hash);
                     if let Some(PlannedChunk { entry, payload_bytes, .. }) = plan.changes.chunk(&key)? {
-                        plan.changes.drop_chunk(key, None)?;
-                        plan.records.push(LogRecord::Deletion(entry, DeletionReason::Removed, None));
+                        plan.add(LogRecord::Deletion(entry, DeletionReason::Removed, None))?;
                         removed.chunks += 1;
                         removed.bytes += stored_bytes(payload_bytes);
                     } else if let Some(entry) = plan.changes.damaged(&key)? {
                         // The damaged chunk no longer needs to be fetched.
-                        plan.changes.drop_chunk(key, None)?;
-                        plan.records.push(LogRecord::Deletion(entry, DeletionReason::Removed, None));
+                        plan.add(LogRecord::Deletion(entry, DeletionReason::Removed, None))?;
                     }
                 }
                 return Ok(WriteReply::Removed(removed));
@@ -407,15 +379,8 @@ impl StoreWriter {
             WriteRequest::Values(changes) | WriteRequest::LoggedValues(changes) => {
                 for (key, value) in changes {
                     match value {
-                        Some(value) => {
-                            let content = ValueInfo::of(key, value);
-                            plan.changes.put_value(key.clone(), content, RecordRef::Batch(plan.records.len()))?;
-                            plan.records.push(LogRecord::Value(key.clone(), value.clone()));
-                        }
-                        None if plan.changes.value(key)?.is_some() => {
-                            plan.changes.drop_value(key.clone())?;
-                            plan.records.push(LogRecord::Unset(key.clone(), None));
-                        }
+                        Some(value) => plan.add(LogRecord::Value(key.clone(), value.clone()))?,
+                        None if plan.changes.value(key)?.is_some() => plan.add(LogRecord::Unset(key.clone(), None))?,
                         None => {}
                     }
                 }
@@ -425,19 +390,14 @@ impl StoreWriter {
                 if let Some(PlannedChunk { entry, at: RecordRef::Log(found), .. }) = plan.changes.chunk(&key)?
                     && found == *location
                 {
-                    plan.changes.drop_chunk(key, Some(entry))?;
-                    plan.records.push(LogRecord::Deletion(entry, DeletionReason::Damaged, None));
+                    plan.add(LogRecord::Deletion(entry, DeletionReason::Damaged, None))?;
                 }
             }
             WriteRequest::DamagedValue(key, location) => {
                 if plan.changes.value(key)? == Some(RecordRef::Log(*location)) {
-                    plan.changes.drop_value(key.clone())?;
-                    plan.records.push(LogRecord::Unset(key.clone(), None));
+                    plan.add(LogRecord::Unset(key.clone(), None))?;
                     if let Some(lost) = UnreadableValue::lost(key) {
-                        let mark = lost.copy_key();
-                        let at = RecordRef::Batch(plan.records.len());
-                        plan.changes.put_value(mark.clone(), ValueInfo::of(&mark, &Bytes::new()), at)?;
-                        plan.records.push(LogRecord::Value(mark, Bytes::new()));
+                        plan.add(LogRecord::Value(lost.copy_key(), Bytes::new()))?;
                         self.shared.unreadable.add_value(lost);
                     }
                 }
@@ -461,13 +421,10 @@ impl StoreWriter {
     fn plan_move(&mut self, plan: &mut BatchPlan<'_>, from: LogLocation, record: &LogRecord) -> Result<(), StoreError> {
         match record {
             LogRecord::Chunk(entry, payload) => {
-                let key = entry.key();
-                if let Some(PlannedChunk { entry: current, at: RecordRef::Log(found), .. }) =
-                    plan.changes.chunk(&key)?
-                    && found == from
+                if let Some(current) = plan.changes.chunk(&entry.key())?
+                    && current.at == RecordRef::Log(from)
                 {
-                    plan.changes.put_chunk(key, current, payload.len() as u32, RecordRef::Batch(plan.records.len()))?;
-                    plan.records.push(LogRecord::Chunk(current, payload.clone()));
+                    plan.add(LogRecord::Chunk(current.entry, payload.clone()))?;
                 }
             }
             LogRecord::Deletion(entry, reason, origin) => {
@@ -491,14 +448,9 @@ impl StoreWriter {
                     plan.records.push(LogRecord::Unset(key.clone(), Some(origin)));
                 }
             }
-            LogRecord::Value(key, value) => {
+            LogRecord::Value(key, _) => {
                 if plan.changes.value(key)? == Some(RecordRef::Log(from)) {
-                    plan.changes.put_value(
-                        key.clone(),
-                        ValueInfo::of(key, value),
-                        RecordRef::Batch(plan.records.len()),
-                    )?;
-                    plan.records.push(record.clone());
+                    plan.add(record.clone())?;
                 }
             }
         }

@@ -3,8 +3,8 @@
 use std::{
     collections::BTreeSet,
     sync::{
-        Arc, OnceLock,
-        mpsc::{Receiver, RecvTimeoutError, SyncSender},
+        OnceLock,
+        mpsc::{Receiver, RecvTimeoutError, Sender, SyncSender},
     },
     thread::JoinHandle,
     time::{Duration, Instant},
@@ -12,7 +12,7 @@ use std::{
 
 use super::{
     PutTarget,
-    compact::{CompactionJob, CompactionStop},
+    compact::CompactionJob,
     layout::StoreLayout,
     writer::{StoreWriter, WriteOp, WriteReply, WriteRequest},
 };
@@ -51,7 +51,8 @@ pub(super) struct WriterThread {
     pub(super) compacting: bool,
     /// Segments whose compaction failed. They are retried after a restart.
     pub(super) stuck: BTreeSet<u32>,
-    pub(super) stop: Arc<CompactionStop>,
+    /// Dropping it stops the compactor.
+    pub(super) stop: Sender<()>,
     pub(super) compaction: JoinHandle<()>,
     /// Holds the data directory's lock.
     pub(super) layout: StoreLayout,
@@ -110,7 +111,7 @@ impl WriterThread {
         // Dropping the channels fails all waiting requests with `Closed`, including the compactor's.
         drop(receiver);
         drop(jobs);
-        stop.stop();
+        drop(stop);
         if compaction.join().is_err() {
             tracing::warn!("the thread that reclaims disk space has crashed");
         }
@@ -138,44 +139,37 @@ impl WriterThread {
     fn gather(&self, first: WriteOp, last: usize) -> (Vec<WriteOp>, Option<WriteOp>) {
         let mut batch = Vec::with_capacity(last);
         let mut bytes = 0;
-        let mut next = Some(first);
+        let mut operation = first;
         let deadline = Instant::now() + LINGER;
         loop {
-            if let Some(operation) = next.take() {
-                bytes += match &operation.request {
-                    WriteRequest::Retire(_)
-                    | WriteRequest::Compacted { .. }
-                    | WriteRequest::Probe
-                    | WriteRequest::Close => {
-                        return (batch, Some(operation));
-                    }
-                    // A relocation is large and rate-limited. It ends the batch, so that no request waits behind two
-                    // relocations.
-                    WriteRequest::Relocate(_) => BATCH_BYTES,
-                    WriteRequest::Put(_) | WriteRequest::PutWith(..) => operation.request.bytes(),
-                    _ => 0,
-                };
-                batch.push(operation);
-            }
+            bytes += match &operation.request {
+                WriteRequest::Retire(_)
+                | WriteRequest::Compacted { .. }
+                | WriteRequest::Probe
+                | WriteRequest::Close => {
+                    return (batch, Some(operation));
+                }
+                // A relocation is large and rate-limited. It ends the batch, so that no request waits behind two
+                // relocations.
+                WriteRequest::Relocate(_) => BATCH_BYTES,
+                WriteRequest::Put(_) | WriteRequest::PutWith(..) => operation.request.bytes(),
+                _ => 0,
+            };
+            batch.push(operation);
             if batch.len() >= BATCH_OPERATIONS || bytes >= BATCH_BYTES {
                 return (batch, None);
             }
-            match self.receiver.try_recv() {
-                Ok(operation) => next = Some(operation),
+            let next = match self.receiver.try_recv() {
+                Ok(next) => Some(next),
                 // The previous batch's callers have just got their replies and are likely to send more.
                 Err(_) if batch.len() < last && last > LONE_WRITER_OPERATIONS => {
-                    let left = deadline.saturating_duration_since(Instant::now());
-                    match self.receiver.recv_timeout(left) {
-                        Ok(operation) => next = Some(operation),
-                        Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => return (batch, None),
-                    }
+                    self.receiver.recv_timeout(deadline.saturating_duration_since(Instant::now())).ok()
                 }
-                Err(_) if is_half_of_pair(&batch) => match self.receiver.recv_timeout(PAIR_LINGER) {
-                    Ok(operation) => next = Some(operation),
-                    Err(_) => return (batch, None),
-                },
-                Err(_) => return (batch, None),
-            }
+                Err(_) if is_half_of_pair(&batch) => self.receiver.recv_timeout(PAIR_LINGER).ok(),
+                Err(_) => None,
+            };
+            let Some(next) = next else { return (batch, None) };
+            operation = next;
         }
     }
 

@@ -6,10 +6,12 @@
 
 use std::{
     ops::{Deref, DerefMut},
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::Mutex,
 };
 
 use bytes::Bytes;
+
+use crate::lock;
 
 /// Smaller buffers are not pooled: the allocator serves them cheaply.
 const MIN_POOLED_BYTES: usize = 32 * 1024;
@@ -65,15 +67,10 @@ impl BufferPool {
     }
 }
 
-fn pool() -> MutexGuard<'static, BufferPool> {
-    // Nothing under this lock panics.
-    POOL.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// Frees the buffers unused since the last call. Call this every one to four seconds.
 pub fn trim() {
     // The buffers are freed after the lock is released.
-    let evicted = pool().trim();
+    let evicted = lock(&POOL).trim();
     drop(evicted);
 }
 
@@ -92,7 +89,7 @@ impl Buffer {
             return Self { bytes: vec![0; length], length };
         }
         let capacity = length.next_multiple_of(STEP_BYTES);
-        let found = pool().take(capacity);
+        let found = lock(&POOL).take(capacity);
         Self { bytes: found.unwrap_or_else(|| vec![0; capacity]), length }
     }
 
@@ -138,7 +135,7 @@ impl Drop for Buffer {
             return;
         }
         // Evicted buffers are freed after the lock is released.
-        let evicted = pool().put(std::mem::take(&mut self.bytes));
+        let evicted = lock(&POOL).put(std::mem::take(&mut self.bytes));
         drop(evicted);
     }
 }

@@ -18,7 +18,6 @@ mod status;
 
 use std::{
     collections::BTreeMap,
-    fmt,
     pin::Pin,
     sync::{
         Arc, Mutex,
@@ -59,16 +58,10 @@ pub async fn changed<T>(receiver: &mut watch::Receiver<T>) {
 }
 
 /// All background tasks of a node. Dropping it cancels them.
-#[derive(Default)]
+#[derive(Default, Debug)]
 pub struct Workers {
     groups: Mutex<Vec<TaskGroup>>,
     faults: faults::InjectedFaults,
-}
-
-impl fmt::Debug for Workers {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Workers").field("list", &self.list()).finish()
-    }
 }
 
 impl Workers {
@@ -132,12 +125,12 @@ impl Drop for Workers {
 }
 
 /// The tasks of one service, which stop together. Cheap to clone.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub struct TaskGroup {
     inner: Arc<TaskGroupInner>,
 }
 
-#[derive(Default)]
+#[derive(Default, Debug)]
 struct TaskGroupInner {
     tasks: TaskTracker,
     /// Cancelled when shutdown starts.
@@ -147,12 +140,6 @@ struct TaskGroupInner {
     statuses: Mutex<BTreeMap<u64, WorkerSnapshot>>,
     next: AtomicU64,
     faults: faults::InjectedFaults,
-}
-
-impl fmt::Debug for TaskGroup {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("TaskGroup").field("tasks", &self.inner.tasks.len()).finish_non_exhaustive()
-    }
 }
 
 impl TaskGroup {

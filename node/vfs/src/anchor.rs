@@ -202,7 +202,7 @@ impl Fs {
     pub async fn note_ended_link(&self, anchor: &PathAnchor) {
         let name = anchor.name.clone().unwrap_or_default();
         let notice = crate::FsNotice::LinkEnded { path: join_path(&name, &anchor.path), name };
-        let _logged_in_any_case = self.notice_board().give(notice).await;
+        let _logged_in_any_case = self.give_notice(notice).await;
     }
 
     /// Returns whether an anchor's name was removed and is no longer in the trash. From then on, unrelated content may

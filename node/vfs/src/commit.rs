@@ -117,6 +117,11 @@ pub(crate) struct NewVersion {
     pub(crate) writer: Option<SoleWriter>,
     /// The version's terms. Their `policy` field is filled in on publication.
     pub(crate) terms: VersionTerms,
+}
+
+/// The choices that override what a new version would otherwise inherit.
+#[derive(Default)]
+pub(crate) struct VersionChoices {
     /// Overrides the writer's default rule for dropping older versions. `keep` takes precedence over both.
     pub(crate) rule: Option<RetentionRule>,
     /// The number of versions that the user asked to keep.
@@ -127,28 +132,16 @@ pub(crate) struct NewVersion {
     pub(crate) copies: Option<u8>,
     /// The policy of the name that the tree was copied from.
     pub(crate) copied: Option<NamePolicy>,
-    /// The time of the version, in Unix milliseconds.
-    pub(crate) time: u64,
+    /// The time of the version in Unix milliseconds, if it differs from the time of the commit.
+    pub(crate) time: Option<u64>,
 }
 
 impl NewVersion {
-    fn new(draft: PublicationDraft, writer: Option<SoleWriter>, terms: VersionTerms) -> Self {
-        Self {
-            draft,
-            writer,
-            terms,
-            rule: None,
-            keep: None,
-            preserve: None,
-            copies: None,
-            copied: None,
-            time: now_milliseconds(),
-        }
-    }
-
     /// Publishes a version. The caller holds the name's lock.
-    pub(crate) async fn publish(self, fs: &Fs) -> Result<Publication> {
-        let Self { mut draft, writer, terms, rule, keep, preserve, copies, copied, time } = self;
+    pub(crate) async fn publish(self, fs: &Fs, choices: VersionChoices) -> Result<Publication> {
+        let Self { mut draft, writer, terms } = self;
+        let VersionChoices { rule, keep, preserve, copies, copied, time } = choices;
+        let time = time.unwrap_or_else(now_milliseconds);
         let catalogue = &fs.deps.catalogue;
         let Some(name) = draft.name.clone() else { return Ok(catalogue.publish(draft).await?) };
         // A data directory restored from a backup must first receive its later versions and their policy from peers.

@@ -55,7 +55,6 @@ mod what_if;
 
 use std::{
     collections::{BTreeMap, HashMap},
-    fmt,
     path::PathBuf,
     sync::{Arc, Mutex, OnceLock, atomic::AtomicBool},
     time::Duration,
@@ -161,7 +160,8 @@ pub struct FsDeps {
 }
 
 /// Handle to the file system. Cheap to clone.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("Fs {{ .. }}")]
 pub struct Fs {
     deps: Arc<FsDeps>,
     shared: Arc<FsShared>,
@@ -169,6 +169,7 @@ pub struct Fs {
     login: Option<Arc<dyn LoginAccount>>,
 }
 
+#[derive(Default)]
 struct FsShared {
     /// Per-name write state, keyed by the name in composed Unicode form.
     volumes: Mutex<HashMap<String, Arc<VolumeShared>>>,
@@ -187,12 +188,6 @@ struct FsShared {
     synced: OnceLock<Box<claim::SourceLookup>>,
 }
 
-impl fmt::Debug for Fs {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Fs").finish_non_exhaustive()
-    }
-}
-
 impl Fs {
     /// Returns whether this machine treats two machines as a complete network.
     pub fn pair_policy(&self) -> PairPolicy {
@@ -204,26 +199,7 @@ impl Fs {
     /// # Errors
     /// Fails if the store cannot be read.
     pub fn start(deps: FsDeps) -> Result<Self, StoreError> {
-        let search = SearchService::new(
-            (*deps.catalogue).clone(),
-            deps.fetch.clone(),
-            deps.keyring.clone(),
-            deps.blocking.clone(),
-        );
-        let shared = FsShared {
-            volumes: Mutex::default(),
-            journals: Mutex::default(),
-            acknowledgements: Default::default(),
-            last_notices: Mutex::default(),
-            uses: UseCache::default(),
-            arrivals: database::DatabaseArrivals::default(),
-            landmarks: limited::LandmarkCache::default(),
-            recent_puts: journal::RecentPuts::default(),
-            has_caught_up: AtomicBool::new(false),
-            search,
-            synced: OnceLock::new(),
-        };
-        let fs = Self { deps: Arc::new(deps), shared: Arc::new(shared), login: None };
+        let fs = Self { deps: Arc::new(deps), shared: Arc::default(), login: None };
         fs.start_acknowledgements()?;
         fs.resume_volumes()?;
         drop(fs.deps.tasks.serve("needs of waiting writes", fs.clone().report_needed_chunks()));

@@ -111,7 +111,7 @@ impl Fs {
     /// are asked if there are none.
     #[boxed]
     pub(crate) async fn currents(&self, name: &str) -> Vec<Publication> {
-        self.publish_for_reader(&self.volume(name)).await;
+        self.publish_writes(name).await;
         let currents = || -> Vec<_> {
             let names: Vec<_> = unicode_forms(name).iter().map(|form| self.writable(form)).collect();
             names.iter().flat_map(SharedName::active).map(|line| line.current().clone()).collect()

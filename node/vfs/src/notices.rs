@@ -4,13 +4,13 @@
 //! machine, and mass rewrites of files.
 
 use p2p_node_cluster::copies::fetch::FetchJob;
-use p2p_node_store::{RecordKind, RecordTable, Store, StoreError, StoredFormats};
+use p2p_node_store::{RecordKind, RecordTable, StoreError, StoredFormats};
 use p2p_node_util::{boxed, lock};
 use p2p_protocol::dag::ChildLink;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Fs, Result,
+    CopyWait, Fs, Result,
     records::KeyedByName as _,
     rewrites::{RewriteUndo, RewriteWatch, VersionMark},
     tree::{DraftNodes, join_path},
@@ -25,30 +25,43 @@ const MAX_NOTICES: usize = 100;
 const MAX_REWRITE_NOTICES: usize = 5;
 
 /// An event concerning acknowledged writes that needs the user's attention.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, derive_more::Display, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "kind")]
 #[allow(missing_docs)] // The variants document their fields.
 pub enum FsNotice {
     /// Changes from this machine could not be applied to the current version of `name`, and remain as a conflicting
     /// head.
+    #[display("{name} has a conflict: it was changed here and on another machine")]
     Conflict { name: String },
     /// Files written to `name` could not be applied there, and were saved under the name `saved_as`.
+    #[display("{name} changed while files were being written to it: those files were saved in \"{saved_as}\"")]
     Unsaved { name: String, saved_as: String },
     /// `name` was removed and freed while this machine was changing it. It now has only the files written here.
+    #[display("{name} was removed on another machine: it now contains only what was added here")]
     Revived { name: String },
     /// The content that was written to `path`, which starts with `name`, is no longer on any machine.
+    #[display("The content of {path} was lost after it was written")]
     Lost { name: String, path: String },
     /// The share link to `path`, which starts with `name`, was revoked.
+    #[display("The link to {path} was revoked, because a different file or folder seems to be at that path now")]
     LinkEnded { name: String, path: String },
     /// A backup's snapshot of `name`, taken at `time` (RFC 3339), has changes that this machine never received.
+    #[display("Some changes to {name} are only in the backup snapshot from {time}")]
     OnlyInBackup { name: String, time: String },
     /// A user of another machine, `machine`, has dropped versions of `name`.
+    #[display("{machine} dropped versions of {name}")]
     Dropped { name: String, machine: String },
     /// A user of another machine has asked to forget versions of `name`. This machine, called `machine`, complies after
     /// its trash period.
+    #[display("Another machine asked to forget versions of {name}; {machine} will delete them after its trash period")]
     Forgetting { name: String, machine: String },
     /// The synced folder or the drive on `machine` has rewritten at least `files` files of `name` since the version
     /// `before`.
+    #[display(
+        "At least {files} files in {name} were {} {} {machine} within minutes",
+        if *are_deleted { "deleted" } else { "rewritten" },
+        rewritten_by(device.as_deref())
+    )]
     Rewritten {
         name: String,
         machine: String,
@@ -82,86 +95,42 @@ impl FsNotice {
     }
 }
 
-impl std::fmt::Display for FsNotice {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Conflict { name } => write!(f, "{name} has a conflict: it was changed here and on another machine"),
-            Self::Unsaved { name, saved_as } => {
-                write!(
-                    f,
-                    "{name} changed while files were being written to it: those files were saved in \"{saved_as}\""
-                )
-            }
-            Self::Revived { name } => {
-                write!(f, "{name} was removed on another machine: it now contains only what was added here")
-            }
-            Self::LinkEnded { path, .. } => {
-                write!(
-                    f,
-                    "The link to {path} was revoked, because a different file or folder seems to be at that path now"
-                )
-            }
-            Self::OnlyInBackup { name, time } => {
-                write!(f, "Some changes to {name} are only in the backup snapshot from {time}")
-            }
-            Self::Lost { path, .. } => write!(f, "The content of {path} was lost after it was written"),
-            Self::Forgetting { name, machine } => {
-                write!(
-                    f,
-                    "Another machine asked to forget versions of {name}; {machine} will delete them after its trash \
-                     period"
-                )
-            }
-            Self::Dropped { name, machine } => write!(f, "{machine} dropped versions of {name}"),
-            Self::Rewritten { name, machine, files, device, are_deleted, .. } => {
-                let verb = if *are_deleted { "deleted" } else { "rewritten" };
-                let author = device.as_ref().map_or_else(|| "on".to_owned(), |device| format!("by {device} through"));
-                write!(f, "At least {files} files in {name} were {verb} {author} {machine} within minutes")
-            }
-        }
-    }
+/// Returns the words that precede the machine's name in a notice about rewritten files.
+fn rewritten_by(device: Option<&str>) -> String {
+    device.map_or_else(|| "on".to_owned(), |device| format!("by {device} through"))
 }
 
-/// The saved notices.
-pub(crate) struct NoticeBoard<'a>(&'a Store);
-
-impl NoticeBoard<'_> {
+impl Fs {
     /// Returns a lost path of `name` whose notice has not been dismissed.
     pub(crate) fn unseen_loss(&self, name: &str) -> Result<Option<String>, StoreError> {
-        let mut notices = NOTICES.readable_of(self.0, Some(name))?.into_iter();
+        let mut notices = NOTICES.readable_of(&self.deps.store, Some(name))?.into_iter();
         Ok(notices.find_map(|(_, notice)| if let FsNotice::Lost { path, .. } = notice { Some(path) } else { None }))
     }
 
-    pub(crate) async fn give(&self, notice: FsNotice) -> Result<(), StoreError> {
+    /// Records a notice, which is shown until the user dismisses it.
+    ///
+    /// # Errors
+    /// Fails if the store fails.
+    pub async fn give_notice(&self, notice: FsNotice) -> Result<(), StoreError> {
         tracing::warn!("{}.", notice.to_string().replace(char::is_control, "?"));
-        if NOTICES.readable_of(self.0, Some(notice.name()))?.len() >= MAX_NOTICES {
+        if NOTICES.readable_of(&self.deps.store, Some(notice.name()))?.len() >= MAX_NOTICES {
             return Ok(());
         }
         let value = NOTICES.encode(&notice);
         let key = match &notice {
             FsNotice::Rewritten { name, .. } => {
                 // Once all slots are used, the latest notice overwrites the last slot.
-                let place = self.count_rewrites(name)?.min(MAX_REWRITE_NOTICES - 1);
+                let place = self.count_rewrite_notices(name)?.min(MAX_REWRITE_NOTICES - 1);
                 NOTICES.key(name, &[place as u8])
             }
             _ => NOTICES.key(notice.name(), &blake3::hash(&value).as_bytes()[..16]),
         };
-        self.0.put_record(key, value).await
+        self.deps.store.put_record(key, value).await
     }
 
-    pub(crate) fn count_rewrites(&self, name: &str) -> Result<usize, StoreError> {
-        let saved = NOTICES.readable_of(self.0, Some(name))?;
+    pub(crate) fn count_rewrite_notices(&self, name: &str) -> Result<usize, StoreError> {
+        let saved = NOTICES.readable_of(&self.deps.store, Some(name))?;
         Ok(saved.iter().filter(|(_, notice)| matches!(notice, FsNotice::Rewritten { .. })).count())
-    }
-}
-
-impl Fs {
-    /// Records a notice, which is shown until the user dismisses it.
-    ///
-    /// # Errors
-    /// Fails if the store fails.
-    pub async fn give_notice(&self, notice: FsNotice) -> Result<(), StoreError> {
-        self.notice_board().give(notice).await
     }
 
     /// Returns the notices that have not been dismissed. A conflict notice is omitted once its conflict is resolved.
@@ -210,10 +179,6 @@ impl Fs {
         self.deps.store.change_records(saved.into_iter().map(|(key, _)| (key, None)).collect()).await
     }
 
-    pub(crate) fn notice_board(&self) -> NoticeBoard<'_> {
-        NoticeBoard(&self.deps.store)
-    }
-
     /// Returns whether the content that was written to `path` is complete, and records a notice if it is lost.
     pub(crate) async fn is_stored(
         &self,
@@ -222,14 +187,16 @@ impl Fs {
         link: ChildLink,
         replicas: u8,
     ) -> Result<bool> {
-        match self.confirm_subtree(nodes, link, replicas).await {
+        let job = self.begin_job(CopyWait::default().replication(replicas)).await?;
+        match self.confirm_in(nodes, link, &job).await {
             Err(why) if self.is_lost(&why) => {
-                self.notice_board()
-                    .give(FsNotice::Lost { name: nodes.name.clone(), path: join_path(&nodes.name, path) })
+                self.give_notice(FsNotice::Lost { name: nodes.name.clone(), path: join_path(&nodes.name, path) })
                     .await?;
-                Ok(false)
+                return Ok(false);
             }
-            confirmed => confirmed.map(|()| true),
+            confirmed => confirmed?,
         }
+        job.finish().await?;
+        Ok(true)
     }
 }

@@ -17,7 +17,7 @@ use futures::{
 };
 use p2p_node_content::{
     export::{CarOptions, ExportError, ExportOutcome, GetOptions, ReadAheadWindow},
-    inspect::{ContentPathForm, DagCheck, DagStat, DirectoryItem, NameFilter, ReadError, ResolvedNode},
+    inspect::{ContentPathForm, DagCheck, DagStat, DirectoryItem, ReadError, ResolvedNode},
     pin::{CompletedPin, PinError, ResolvedPin},
 };
 use p2p_node_store::StoreError;
@@ -35,7 +35,6 @@ use tokio::{
 use crate::{
     Fs, FsError, View,
     folder_base::{self, FolderId},
-    search::TreeMatches,
     volume::Volume,
 };
 
@@ -75,7 +74,7 @@ impl Fs {
         if !self.pending_volumes().is_empty()
             && let Ok((Publication { name: Some(name), .. }, _)) = self.find_version(reference)
         {
-            self.publish_for_reader(&self.volume(&name)).await;
+            self.publish_writes(&name).await;
         }
         Ok(())
     }
@@ -86,7 +85,7 @@ impl Fs {
         let publish = |volume: Volume| async move {
             let last = volume.publisher.try_lock().ok().and_then(|publisher| Some(publisher.last.as_ref()?.1));
             if volume.state.lock().await.journal.is_empty() {
-                return self.publish_for_reader(&volume).await;
+                return self.publish_writes(&volume.name).await;
             }
             if let Some(last) = last {
                 sleep_until(last + LISTING_INTERVAL).await;
@@ -110,10 +109,7 @@ impl Fs {
     /// Publishes the journalled writes to `name`, and stops waiting after a timeout.
     #[boxed]
     pub async fn publish_writes(&self, name: &str) {
-        self.publish_for_reader(&self.volume(name)).await;
-    }
-
-    pub(crate) async fn publish_for_reader(&self, volume: &Volume) {
+        let volume = self.volume(name);
         let has_journal = !volume.state.lock().await.journal.is_empty();
         let is_behind = || {
             let shared = self.deps.catalogue.writable(&volume.published_name());
@@ -249,28 +245,6 @@ impl Fs {
     /// Returns whether this machine has a chunk. Fails if the store fails.
     pub fn has_chunk(&self, cid: &Cid) -> Result<bool, StoreError> {
         Ok(self.deps.store.lookup(&cid.hash)?.is_some())
-    }
-
-    /// Searches a resolved directory, which is at the path `top`, for up to `limit` entries that match the words of
-    /// `text`.
-    #[boxed]
-    pub async fn find_in(&self, directory: &ResolvedNode, top: &str, text: &str, limit: usize) -> TreeMatches {
-        self.shared.search.find_in(directory, top, text, limit).await
-    }
-
-    /// Searches the current versions of all names, or of those that `only` allows, for up to `limit` entries that match
-    /// the words of `text`. Fails if the store or [`check_first_names`](Self::check_first_names) fails.
-    #[boxed]
-    pub async fn find(
-        &self,
-        text: &str,
-        limit: usize,
-        only: Option<&dyn NameFilter>,
-    ) -> Result<Vec<(Publication, TreeMatches)>, FsError> {
-        self.check_first_names().await?;
-        self.deps.catalogue.wait_for_first_catalogue_sync().await;
-        self.prepare_listing().await;
-        Ok(self.shared.search.find(text, limit, only).await?)
     }
 
     /// Keeps a complete copy of content on this machine. Fails if it cannot be read or there is not enough free space.

@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     CopyWait, FsError, FsNotice, Receipt, Result,
-    commit::{CommitTarget, EditSource, NewVersion, VersionCommit},
+    commit::{CommitTarget, EditSource, NewVersion, VersionChoices, VersionCommit},
     past::rules::periods::RetentionRule,
     records::KeyedByName as _,
     tree::{PathChange, Placed, TreeEdit, TreePath, apply_groups, diff},
@@ -164,7 +164,7 @@ impl Volume {
         if version.is_on_disk {
             self.save_changes(&version, changes.unwrap_or_default()).await?;
         }
-        let published = new.publish(&self.fs).await;
+        let published = new.publish(&self.fs, VersionChoices::default()).await;
         match &published {
             Ok(_) => publisher.unsettled.push(version),
             Err(_) => self.forget(vec![version]).await?,
@@ -302,7 +302,7 @@ impl Volume {
             }
         };
         if !is_applied {
-            self.fs.notice_board().give(FsNotice::Conflict { name: self.published_name() }).await?;
+            self.fs.give_notice(FsNotice::Conflict { name: self.published_name() }).await?;
         }
         Ok(())
     }
@@ -349,7 +349,7 @@ impl Volume {
         };
         if receipt.placed.iter().any(Result::is_err) {
             let name = receipt.publication.name.unwrap_or_default();
-            fs.notice_board().give(FsNotice::Unsaved { name, saved_as: self.published_name() }).await?;
+            fs.give_notice(FsNotice::Unsaved { name, saved_as: self.published_name() }).await?;
             return Ok(false);
         }
         // This rename note redirects the writes that are still in the journal.
@@ -387,8 +387,9 @@ impl Volume {
         let (draft, _) = commit.store(&nodes, root.into(), own.kind).await?;
         let new = commit.finish(draft, own.lineage.writer, true)?;
         // Keep only the new version, because the earlier ones are no longer readable.
-        let whole = NewVersion { rule: Some(RetentionRule::Exactly(1)), ..new }.publish(fs).await?;
-        fs.notice_board().give(FsNotice::Revived { name: self.published_name() }).await?;
+        let choices = VersionChoices { rule: Some(RetentionRule::Exactly(1)), ..VersionChoices::default() };
+        let whole = new.publish(fs, choices).await?;
+        fs.give_notice(FsNotice::Revived { name: self.published_name() }).await?;
         fs.confirm(Receipt::of(whole), CopyWait::default()).await;
         Ok(())
     }

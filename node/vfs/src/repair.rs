@@ -11,11 +11,12 @@ use p2p_node_util::boxed;
 use p2p_protocol::{
     Chunk, Cid, Codec,
     catalogue::Publication,
-    dag::{DagNode, decode},
+    dag::{DagNode, DirectoryEntry, decode},
 };
 
 use crate::{
     ChunkStaging, CopyWait, Fs, FsError, Result,
+    search::index::entries_of,
     tree::{DraftNodes, TreePath},
 };
 
@@ -77,9 +78,14 @@ impl SoughtChunk {
             _ => self.content,
         };
         let inner = |cid, offset, size| Self { entry: self.entry.clone(), content, cid, offset, size };
-        let named = |name, cid, size| Self::root([&self.entry.0[..], &[name]].concat(), cid, size);
+        let entry = |DirectoryEntry { name, cid, tsize }: DirectoryEntry| {
+            if name.is_empty() {
+                inner(cid, 0, 0)
+            } else {
+                Self::root([&self.entry.0[..], &[name]].concat(), cid, tsize)
+            }
+        };
         match node {
-            DagNode::Leaf(_) | DagNode::Symlink { .. } => Vec::new(),
             DagNode::File { inline, parts, .. } => {
                 let mut offset = self.offset.saturating_add(inline.len() as u64);
                 let mut children = Vec::new();
@@ -89,13 +95,7 @@ impl SoughtChunk {
                 }
                 children
             }
-            DagNode::Directory { entries, .. } => {
-                entries.into_iter().map(|it| named(it.name, it.cid, it.tsize)).collect()
-            }
-            DagNode::Shard { links, .. } => Vec::from_iter(links.into_iter().map(|link| match link.name {
-                Some(name) => named(name, link.cid, link.tsize),
-                None => inner(link.cid, 0, 0),
-            })),
+            other => entries_of(other).into_iter().map(entry).collect(),
         }
     }
 

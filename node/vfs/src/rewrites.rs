@@ -214,7 +214,7 @@ impl RewriteWatch<'_> {
             record.steps.push(RewriteStep { at: now, before, paths });
             if is_many {
                 // Report ongoing rewriting only once, because only the first notice names an undamaged version.
-                if record.reported_at.is_none() || fs.notice_board().count_rewrites(self.name)? == 0 {
+                if record.reported_at.is_none() || fs.count_rewrite_notices(self.name)? == 0 {
                     self.report(tally, record.start(), known.len() as u64).await?;
                 }
                 record = RewriteRecord { reported_at: Some(now), ..RewriteRecord::default() };
@@ -265,7 +265,7 @@ impl RewriteWatch<'_> {
             are_deleted: tally.are_deleted,
             undo: None,
         };
-        fs.notice_board().give(notice).await?;
+        fs.give_notice(notice).await?;
         // Keep the undamaged version: versions are pruned after a day, and the user may not see the notice that soon.
         if let Some(version) = version {
             let volume = fs.volume(self.name);

@@ -8,14 +8,11 @@
 pub(crate) mod index;
 pub(crate) mod walk;
 
-use std::{collections::HashSet, future::ready, sync::Arc};
+use std::{collections::HashSet, future::ready};
 
 use futures::{StreamExt as _, TryStreamExt as _};
-use p2p_node_cluster::{copies::fetch::FetchService, names::catalogue::Catalogue};
 use p2p_node_content::inspect::{DirectoryItem, NameFilter, ReadError, ResolvedNode};
-use p2p_node_net::Keyring;
-use p2p_node_store::StoreError;
-use p2p_node_util::{blocking::BlockingPool, boxed, plain_text::without_accents};
+use p2p_node_util::{boxed, plain_text::without_accents};
 use p2p_protocol::{
     Cid,
     catalogue::{ContentKind, Publication},
@@ -23,6 +20,7 @@ use p2p_protocol::{
 use tokio::sync::Semaphore;
 
 use self::{index::NameIndex, walk::search_tree};
+use crate::{Fs, Result};
 
 /// Memory limit of the directory index: about two million file names of typical length. Directories that do not fit are
 /// read again for each search.
@@ -41,51 +39,52 @@ pub struct TreeMatches {
     pub gaps: Vec<(String, ReadError)>,
 }
 
-/// Searches trees for file and folder names. Cheap to clone.
-#[derive(Clone, Debug)]
-pub struct SearchService {
-    catalogue: Catalogue,
-    fetch: FetchService,
-    keyring: Option<Keyring>,
-    blocking: BlockingPool,
-    index: Arc<NameIndex>,
-    searches: Arc<Semaphore>,
+/// The index and the limit that all searches share.
+pub(crate) struct SearchService {
+    index: NameIndex,
+    searches: Semaphore,
 }
 
-impl SearchService {
-    /// Creates the service with an empty index.
-    pub fn new(catalogue: Catalogue, fetch: FetchService, keyring: Option<Keyring>, blocking: BlockingPool) -> Self {
-        let (index, searches) = (Arc::new(NameIndex::new(INDEX_BYTES)), Arc::new(Semaphore::new(CONCURRENT_SEARCHES)));
-        Self { catalogue, fetch, keyring, blocking, index, searches }
+impl Default for SearchService {
+    fn default() -> Self {
+        Self { index: NameIndex::new(INDEX_BYTES), searches: Semaphore::new(CONCURRENT_SEARCHES) }
     }
+}
 
-    /// Returns up to `limit` entries below `folder`, which is at the path `top`, that [match](is_match). Cancel-safe.
+impl Fs {
+    /// Returns up to `limit` entries below `folder`, which is at the path `top`, that [match](is_match) the words of
+    /// `text`. Cancel-safe.
     #[boxed]
     pub async fn find_in(&self, folder: &ResolvedNode, top: &str, text: &str, limit: usize) -> TreeMatches {
-        let _permit = self.searches.acquire().await;
-        self.index.begin_search();
-        search_tree(&self.index, &folder.source, *folder.chunk.cid(), top, &fold(text), limit).await
+        let SearchService { index, searches } = &self.shared.search;
+        let _permit = searches.acquire().await;
+        index.begin_search();
+        search_tree(index, &folder.source, *folder.chunk.cid(), top, &fold(text), limit).await
     }
 
-    /// Searches all current versions, or those that `only` allows. It matches their names, and the entries inside those
-    /// that this node can open. Cancel-safe.
+    /// Searches all current versions, or those that `only` allows, for up to `limit` entries that match the words of
+    /// `text`. It matches their names, and the entries inside those that this node can open. Cancel-safe.
     ///
     /// # Errors
-    /// Fails if the catalogue cannot be read.
+    /// Fails if the store or [`check_first_names`](Self::check_first_names) fails.
     #[boxed]
     pub async fn find(
         &self,
         text: &str,
         limit: usize,
         only: Option<&dyn NameFilter>,
-    ) -> Result<Vec<(Publication, TreeMatches)>, StoreError> {
-        let _permit = self.searches.acquire().await;
-        let (search, text) = (self.index.begin_search(), &fold(text));
+    ) -> Result<Vec<(Publication, TreeMatches)>> {
+        self.check_first_names().await?;
+        self.deps.catalogue.wait_for_first_catalogue_sync().await;
+        self.prepare_listing().await;
+        let SearchService { index, searches } = &self.shared.search;
+        let _permit = searches.acquire().await;
+        let (search, text) = (index.begin_search(), &fold(text));
         let can_match = |version: &Publication| {
             let is_wanted = only.is_none_or(|only| version.name.as_deref().is_some_and(|name| only.allows(name)));
             ready(is_wanted && (version.kind != ContentKind::File || has_words(&fold(shown_name(version)), text)))
         };
-        let trees = self.catalogue.list().try_filter(can_match).boxed();
+        let trees = self.deps.catalogue.list().try_filter(can_match).boxed();
         let trees = trees.map_ok(|version| async move {
             let matches = self.search_version(&version, text, limit).await;
             Ok((version, matches))
@@ -104,7 +103,7 @@ impl SearchService {
             }
         }
         if only.is_none() {
-            self.index.drop_unused_since(search);
+            index.drop_unused_since(search);
         }
         Ok(all)
     }
@@ -113,13 +112,14 @@ impl SearchService {
         let Publication { root, kind, size, .. } = *version;
         // Content without a file name has its CID as its label.
         let top = if shown_name(version) == root.to_string() { "" } else { shown_name(version) };
-        let source = self.fetch.begin(root, vec![version.publisher], version.replicas);
-        let mut matches = match version.wrapped_key.and_then(|key| self.keyring.as_ref()?.current().unwrap(&key)) {
+        let index = &self.shared.search.index;
+        let source = self.deps.fetch.begin(root, vec![version.publisher], version.replicas);
+        let mut matches = match version.wrapped_key.and_then(|key| self.unwrap_key(&key)) {
             Some(key) => {
-                let source = source.with_key(key.key, self.blocking.clone());
-                search_tree(&self.index, &source, Cid { codec: key.codec, ..root }, top, text, limit).await
+                let source = source.with_key(key.key, self.deps.blocking.clone());
+                search_tree(index, &source, Cid { codec: key.codec, ..root }, top, text, limit).await
             }
-            None if kind == ContentKind::Directory => search_tree(&self.index, &source, root, top, text, limit).await,
+            None if kind == ContentKind::Directory => search_tree(index, &source, root, top, text, limit).await,
             None => TreeMatches::default(),
         };
         if has_words(&fold(top), text) {

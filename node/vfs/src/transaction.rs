@@ -265,11 +265,6 @@ impl Transaction {
         self.change_whole(|whole| whole.root = NewRoot::Folder { root, old: None, sent: Some(sent) });
     }
 
-    /// Sets the whole tree to a stored file or folder with the file name `label`.
-    pub(crate) fn set_upload(&mut self, root: Cid, kind: ContentKind, label: String) {
-        self.set_staged(root, None, kind, label);
-    }
-
     /// Sets the time of a whole tree's version, in Unix milliseconds. The default is the time of the commit.
     pub fn set_time(&mut self, time: u64) {
         self.change_whole(|whole| whole.time = Some(time));
@@ -408,9 +403,7 @@ impl Fs {
         let wanted = if is_repository && !files.is_empty() { tree.head.replicas } else { 0 };
         files.iter().try_for_each(|file| self.check_copies(file.report.min, wanted, &file.report))?;
         // A restic index or snapshot must not refer to a pack file that is lost.
-        if let Some(path) =
-            self.notice_board().unseen_loss(&tree.name)?.filter(|_| wanted > 0 && durability == Durability::Copies)
-        {
+        if let Some(path) = self.unseen_loss(&tree.name)?.filter(|_| wanted > 0 && durability == Durability::Copies) {
             return Err(FsError::AfterLoss(path));
         }
         if write.edits.iter().any(|edit| matches!(edit, TreeEdit::Move { .. })) {
@@ -421,7 +414,7 @@ impl Fs {
             // no version.
             let now = self.view(&tree.name).await?.link(path).await?;
             if now.is_some_and(|now| Some(now.cid) != *read) {
-                self.publish_for_reader(&volume).await;
+                self.publish_writes(&volume.name).await;
             }
         }
         let written = volume.write(tree, kind, write).await?;
@@ -439,7 +432,7 @@ impl Fs {
             self.check_copies(report.min.min(confirmed.copies), wanted, &report)?;
         }
         // Check again, because publishing may have detected a loss.
-        match self.notice_board().unseen_loss(&volume.name)? {
+        match self.unseen_loss(&volume.name)? {
             Some(path) if wanted > 0 && durability == Durability::Copies => Err(FsError::AfterLoss(path)),
             _ => Ok(receipt),
         }

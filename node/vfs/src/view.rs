@@ -10,7 +10,6 @@ mod walk;
 
 use std::{
     collections::HashMap,
-    fmt,
     sync::{Arc, Mutex, PoisonError, atomic::Ordering},
 };
 
@@ -38,7 +37,8 @@ use crate::{
 
 /// An immutable snapshot of a name. It holds no lock while it waits for a peer. Cheap to clone, and all its reads are
 /// cancel-safe.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("View({:?})", tree.name)]
 pub struct View {
     fs: Fs,
     tree: Arc<EditableTree>,
@@ -47,12 +47,6 @@ pub struct View {
     draft: Arc<Mutex<TreeDraft<FetchJob>>>,
     /// A random id that changes with each unpublished write.
     revision: u64,
-}
-
-impl fmt::Debug for View {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("View").field("name", &self.tree.name).finish_non_exhaustive()
-    }
 }
 
 impl Fs {

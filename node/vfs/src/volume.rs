@@ -3,7 +3,6 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    ops::Deref,
     sync::{Arc, Mutex, Weak, atomic::AtomicBool},
 };
 
@@ -31,9 +30,10 @@ use crate::{
 const MAX_IDLE: usize = 8;
 
 /// A handle to the in-memory state of one name, or of a read-only earlier version of it. Cheap to clone.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, derive_more::Deref)]
 pub(crate) struct Volume {
     pub(crate) fs: Fs,
+    #[deref]
     shared: Arc<VolumeShared>,
 }
 
@@ -82,14 +82,6 @@ pub(crate) struct VolumeState {
     /// The highest journal sequence number assigned so far.
     pub(crate) last: u64,
     pub(crate) has_publisher_task: bool,
-}
-
-impl Deref for Volume {
-    type Target = VolumeShared;
-
-    fn deref(&self) -> &VolumeShared {
-        &self.shared
-    }
 }
 
 impl Fs {

@@ -3,13 +3,11 @@
 //! The network's first secret derives from the code's public key. Every member can therefore check whether a public key
 //! is the creator's.
 
-use std::fmt;
-
 use libp2p_identity::{Keypair, PublicKey};
 use zeroize::Zeroizing;
 
 use super::{
-    InvalidCode, SECRET_BYTES, Secret,
+    InvalidCode, Secret,
     code::{decode, encode},
 };
 
@@ -22,14 +20,9 @@ const KEY_CONTEXT: &str = "p2p-node 2026 recovery key";
 const SECRET_CONTEXT: &str = "p2p-node 2026 first secret of a network";
 
 /// The code that authorises key rotations. It is shown once and should be kept off the machines. Zeroed on drop.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("RecoveryCode")]
 pub struct RecoveryCode(Zeroizing<[u8; RECOVERY_BYTES]>);
-
-impl fmt::Debug for RecoveryCode {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("RecoveryCode")
-    }
-}
 
 impl RecoveryCode {
     /// Creates a code from a random seed.
@@ -70,9 +63,7 @@ impl RecoveryCode {
 /// Derives a network's first secret from the public key of its recovery code.
 pub(super) fn first_secret(public: &PublicKey) -> Secret {
     let hash = Zeroizing::new(blake3::derive_key(SECRET_CONTEXT, &public.encode_protobuf()));
-    let mut secret = [0; SECRET_BYTES];
-    secret.copy_from_slice(&hash[..SECRET_BYTES]);
-    Secret::new(secret)
+    Secret::new(hash.as_chunks().0[0])
 }
 
 #[cfg(test)]

@@ -5,10 +5,7 @@
 //! unreplaced rotations are active together, so rotations from two sides of a partition merge: the key is derived from
 //! both secrets, and the exclusions of both apply. The set of rotations only grows, so all members converge.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    fmt,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use libp2p_identity::{PeerId, PublicKey, ed25519};
 use zeroize::Zeroizing;
@@ -79,7 +76,7 @@ impl Rotation {
         let keypair = code.keypair();
         let mut bytes = Vec::with_capacity(MAX_BYTES);
         bytes.push(VERSION);
-        bytes.extend(public_bytes(&keypair.public()).unwrap_or_default());
+        bytes.extend(public_key_bytes(&keypair.public().to_peer_id()).unwrap_or_default());
         // A network has at most 64 rotations.
         bytes.push(replaces.len() as u8);
         replaces.iter().for_each(|id| bytes.extend(id));
@@ -137,12 +134,9 @@ fn take<const N: usize>(rest: &mut &[u8]) -> Result<[u8; N], InvalidRotation> {
     Ok(*taken)
 }
 
-fn public_bytes(key: &PublicKey) -> Option<[u8; 32]> {
-    public_key_bytes(&key.to_peer_id()).ok()
-}
-
 /// The secrets and rotations of a private network, as known to one member.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("KeyHistory {{ rotations: {}, .. }}", rotations.len())]
 pub(super) struct KeyHistory {
     /// The secret that this node joined with.
     join_secret: Secret,
@@ -151,12 +145,6 @@ pub(super) struct KeyHistory {
     rotations: BTreeMap<RotationId, Rotation>,
     /// Earlier keys, which other members may still use.
     other_keys: Vec<AdmissionKey>,
-}
-
-impl fmt::Debug for KeyHistory {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("KeyHistory").field("rotations", &self.rotations.len()).finish_non_exhaustive()
-    }
 }
 
 impl KeyHistory {

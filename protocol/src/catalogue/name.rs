@@ -42,14 +42,8 @@ pub fn check_name(name: &str) -> Result<(), NameError> {
 /// Converts any file name to a valid label by replacing forbidden characters with `_` and truncating. If no valid label
 /// results (standard input has no name), returns `fallback`, which must be valid.
 pub fn label_from(file_name: &str, fallback: &str) -> String {
-    let mut label = String::with_capacity(file_name.len().min(MAX_NAME_BYTES));
-    for character in file_name.chars() {
-        let character = if is_forbidden(character) { '_' } else { character };
-        if label.len() + character.len_utf8() > MAX_NAME_BYTES {
-            break;
-        }
-        label.push(character);
-    }
+    let mut label = file_name.replace(is_forbidden, "_");
+    label.truncate(label.floor_char_boundary(MAX_NAME_BYTES));
     if check_label(&label).is_ok() { label } else { fallback.to_owned() }
 }
 

@@ -132,12 +132,7 @@ impl PublisherQuotas {
 
     /// Returns whether the publisher is evicted entirely.
     pub(super) fn is_evicted(&self, publisher: &PublisherKey) -> bool {
-        let tier = match self.class(publisher) {
-            PublisherClass::Stranger => &self.strangers,
-            PublisherClass::Known => &self.known,
-            PublisherClass::Own => return false,
-        };
-        tier.ceiling.is_some_and(|ceiling| *publisher >= ceiling)
+        self.tier(publisher).and_then(|tier| tier.ceiling).is_some_and(|ceiling| *publisher >= ceiling)
     }
 
     /// Returns whether `growth` more versions fit the publisher's quota.
@@ -208,12 +203,16 @@ impl PublisherQuotas {
     }
 
     fn quota(&self, publisher: &PublisherKey) -> usize {
-        let quota = match self.class(publisher) {
-            PublisherClass::Stranger => self.strangers.quota,
-            PublisherClass::Known => self.known.quota,
+        self.tier(publisher).and_then(|tier| tier.quota).unwrap_or(self.limits.entries_per_publisher)
+    }
+
+    /// Returns the tier of a publisher, or `None` if it is never evicted.
+    fn tier(&self, publisher: &PublisherKey) -> Option<&EvictionTier> {
+        match self.class(publisher) {
+            PublisherClass::Stranger => Some(&self.strangers),
+            PublisherClass::Known => Some(&self.known),
             PublisherClass::Own => None,
-        };
-        quota.unwrap_or(self.limits.entries_per_publisher)
+        }
     }
 
     /// Reduces a publisher to at most `quota` versions.

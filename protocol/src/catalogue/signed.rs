@@ -87,9 +87,6 @@ impl SignedPublication {
         let mut bytes = body::encode(&publication, extension, SIGNATURE_BYTES)?;
         bytes[body::FLAGS_OFFSET] |= flags;
         let signature = keypair.sign(&signed_message(network, &bytes)).map_err(|_| InvalidPublication::Signature)?;
-        if signature.len() != SIGNATURE_BYTES {
-            return Err(InvalidPublication::Publisher);
-        }
         bytes.extend_from_slice(&signature);
         Ok(Self { bytes: bytes.into(), publication })
     }
@@ -125,11 +122,6 @@ impl SignedPublication {
     /// Returns the body and signature, as sent and stored.
     pub fn bytes(&self) -> &[u8] {
         &self.bytes
-    }
-
-    /// Returns the 64-byte signature.
-    pub fn signature(&self) -> &[u8] {
-        &self.bytes[self.bytes.len() - SIGNATURE_BYTES..]
     }
 
     /// Returns whether this is a removal signed by a member other than its publisher. Such a removal is valid only if
@@ -176,13 +168,8 @@ fn is_on_behalf(body: &[u8]) -> bool {
 }
 
 pub(super) fn signed_message(network: &str, body: &[u8]) -> Vec<u8> {
-    let mut message = Vec::with_capacity(DOMAIN.len() + 1 + network.len() + body.len());
-    message.extend_from_slice(DOMAIN);
     // `check_network` keeps the length within a byte.
-    message.push(network.len() as u8);
-    message.extend_from_slice(network.as_bytes());
-    message.extend_from_slice(body);
-    message
+    [DOMAIN, &[network.len() as u8], network.as_bytes(), body].concat()
 }
 
 pub(super) fn check_network(network: &str) -> Result<(), InvalidPublication> {

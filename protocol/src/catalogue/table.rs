@@ -89,10 +89,7 @@ impl VersionTable {
 
     /// Adds a row and returns its handle.
     pub(super) fn add(&mut self, row: VersionRow) -> u32 {
-        let handle = match self.free.pop() {
-            Some(handle) => handle,
-            None => self.grow(),
-        };
+        let handle = self.free.pop().unwrap_or_else(|| self.grow());
         if let Some(place) = self.slot(handle) {
             *place = Some(row);
         }
@@ -241,7 +238,5 @@ fn name_hash(name: &str) -> u32 {
 }
 
 fn hash_prefix(bytes: &[u8]) -> u32 {
-    let mut first = [0; 4];
-    first.copy_from_slice(&blake3::hash(bytes).as_bytes()[..4]);
-    u32::from_be_bytes(first)
+    u32::from_be_bytes(blake3::hash(bytes).as_bytes().as_chunks().0[0])
 }

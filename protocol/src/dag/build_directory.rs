@@ -7,7 +7,7 @@ use super::{
     pb::{framed_data_bytes, framed_link_bytes, put_data, put_link},
     unixfs::{MURMUR3_X64_64, UnixFsData, UnixFsType},
 };
-use crate::{Chunk, Cid, Codec};
+use crate::{Chunk, Codec};
 
 /// Maximum number of entries in a directory. The builder holds about 100 bytes per entry until it finishes.
 pub const MAX_ENTRIES: usize = 1 << 20;
@@ -28,9 +28,23 @@ pub struct DirectoryBuilder {
 #[derive(Debug)]
 struct NamedLink {
     name: Box<str>,
-    cid: Cid,
-    size: u64,
-    tsize: u64,
+    link: DagLink,
+}
+
+impl NamedLink {
+    fn shard_item(&self) -> ShardItem<'_> {
+        let link = ChildLink { cid: self.link.cid, tsize: self.link.tsize };
+        ShardItem { hash: hamt::hash(&self.name), name: &self.name, level: None, link }
+    }
+}
+
+/// An entry of a sharded directory, or an existing shard, which has a level and an empty name.
+#[derive(Clone, Copy)]
+pub(super) struct ShardItem<'a> {
+    pub(super) hash: u64,
+    pub(super) name: &'a str,
+    pub(super) level: Option<usize>,
+    pub(super) link: ChildLink,
 }
 
 impl DirectoryBuilder {
@@ -52,7 +66,7 @@ impl DirectoryBuilder {
             return Err(DagError::TooManyEntries(MAX_ENTRIES));
         }
         self.flat_link_bytes += framed_link_bytes(name.len(), link.tsize);
-        self.entries.push(NamedLink { name: name.into(), cid: link.cid, size: link.size, tsize: link.tsize });
+        self.entries.push(NamedLink { name: name.into(), link });
         Ok(())
     }
 
@@ -68,16 +82,17 @@ impl DirectoryBuilder {
         if let Some(pair) = self.entries.windows(2).find(|pair| pair[0].name == pair[1].name) {
             return Err(DagError::DuplicateName { name: pair[0].name.to_string() });
         }
-        let size = self.entries.iter().fold(0_u64, |sum, entry| sum.saturating_add(entry.size));
-        let (cid, tsize) = if self.flat_link_bytes + framed_data_bytes(message.len()) > self.profile.shard_threshold {
+        let size = self.entries.iter().fold(0_u64, |sum, entry| sum.saturating_add(entry.link.size));
+        let is_sharded = self.flat_link_bytes + framed_data_bytes(message.len()) > self.profile.shard_threshold;
+        let ChildLink { cid, tsize } = if is_sharded {
             self.entries.sort_by_cached_key(|entry| hamt::hash(&entry.name));
-            build_shard(&self.profile, &self.entries, 0, self.metadata, out)?
+            build_shard(&self.profile, &self.entries, NamedLink::shard_item, 0, self.metadata, out)?
         } else {
             let mut bytes = Vec::new();
             let mut children_tsize = 0_u64;
-            for entry in &self.entries {
-                put_link(&mut bytes, &entry.cid, &[&entry.name], entry.tsize);
-                children_tsize = children_tsize.saturating_add(entry.tsize);
+            for NamedLink { name, link } in &self.entries {
+                put_link(&mut bytes, &link.cid, &[name], link.tsize);
+                children_tsize = children_tsize.saturating_add(link.tsize);
             }
             put_data(&mut bytes, &message);
             emit(&self.profile, bytes, children_tsize, out)
@@ -96,62 +111,54 @@ pub fn check_new_name(name: &str) -> Result<(), DagError> {
     Ok(())
 }
 
-/// Builds the shard for `entries` and its child shards. The entries are sorted by hash and share their first `level`
-/// slots. Recursion ends at level 8, where the hash runs out of bits.
-fn build_shard(
+/// Builds the shard for `items` and its child shards. The items are sorted by hash and share their first `level` slots.
+/// Recursion ends at level 8, where the hash runs out of bits.
+///
+/// `describe` converts each item on demand, so that a large directory is not held in memory twice.
+pub(super) fn build_shard<T>(
     profile: &DagProfile,
-    entries: &[NamedLink],
+    items: &[T],
+    describe: fn(&T) -> ShardItem<'_>,
     level: usize,
     metadata: FileMetadata,
     out: &mut dyn FnMut(Chunk),
-) -> Result<(Cid, u64), DagError> {
+) -> Result<ChildLink, DagError> {
     let fanout = hamt::STANDARD;
     if level == fanout.levels() {
         return Err(DagError::TooDeep(level));
     }
-    let slot_of = |entry: &NamedLink| fanout.slot(hamt::hash(&entry.name), level);
-    let mut links = Vec::new();
-    for group in entries.chunk_by(|a, b| slot_of(a) == slot_of(b)) {
-        let (cid, tsize, name) = match group {
-            [only] => (only.cid, only.tsize, &*only.name),
-            _ => {
-                let (cid, tsize) = build_shard(profile, group, level + 1, FileMetadata::default(), out)?;
-                (cid, tsize, "")
-            }
+    let slot_of = |item: &T| fanout.slot(describe(item).hash, level);
+    let mut slots = Vec::new();
+    let mut bytes = Vec::new();
+    let mut children_tsize = 0_u64;
+    for group in items.chunk_by(|a, b| slot_of(a) == slot_of(b)) {
+        let first = describe(&group[0]);
+        let (name, link) = if group.len() == 1 && first.level.is_none_or(|own| own == level + 1) {
+            (first.name, first.link)
+        } else {
+            ("", build_shard(profile, group, describe, level + 1, FileMetadata::default(), out)?)
         };
-        links.push((slot_of(&group[0]), name, ChildLink { cid, tsize }));
-    }
-    Ok(emit_shard(profile, &links, metadata, out))
-}
-
-/// Emits one shard, given each link with its slot and name. A child shard has an empty name.
-pub(super) fn emit_shard(
-    profile: &DagProfile,
-    links: &[(usize, &str, ChildLink)],
-    metadata: FileMetadata,
-    out: &mut dyn FnMut(Chunk),
-) -> (Cid, u64) {
-    let (fanout, mut bytes, mut children_tsize) = (hamt::STANDARD, Vec::new(), 0_u64);
-    for (slot, name, link) in links {
-        put_link(&mut bytes, &link.cid, &[&fanout.prefix(*slot), name], link.tsize);
+        let slot = fanout.slot(first.hash, level);
+        slots.push(slot);
+        put_link(&mut bytes, &link.cid, &[&fanout.prefix(slot), name], link.tsize);
         children_tsize = children_tsize.saturating_add(link.tsize);
     }
     let message = UnixFsData {
-        data: Some(fanout.bitfield(links.iter().map(|(slot, ..)| *slot)).into()),
+        data: Some(fanout.bitfield(slots.into_iter()).into()),
         hash_type: Some(MURMUR3_X64_64),
         fanout: Some(fanout.slots() as u64),
         metadata,
         ..UnixFsData::new(UnixFsType::HamtShard)
     };
     put_data(&mut bytes, &message.encode());
-    emit(profile, bytes, children_tsize, out)
+    Ok(emit(profile, bytes, children_tsize, out))
 }
 
-fn emit(profile: &DagProfile, bytes: Vec<u8>, children_tsize: u64, out: &mut dyn FnMut(Chunk)) -> (Cid, u64) {
+fn emit(profile: &DagProfile, bytes: Vec<u8>, children_tsize: u64, out: &mut dyn FnMut(Chunk)) -> ChildLink {
     let (cid, chunk) = profile.chunk(Codec::DagPb, bytes);
-    let result = (cid, children_tsize.saturating_add(chunk.len() as u64));
+    let tsize = children_tsize.saturating_add(chunk.len() as u64);
     out(chunk);
-    result
+    ChildLink { cid, tsize }
 }
 
 /// Builds a symbolic link's chunk and its link (content size 0). The target has 1 to [`MAX_TARGET_BYTES`] bytes, is

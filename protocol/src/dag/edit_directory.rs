@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{
     ChildLink, DagError, DagLink, DagNode, DagProfile, DirectoryBuilder, FileMetadata, MAX_SHARD_REQUESTS, ShardLink,
-    build_directory::{check_new_name, emit_shard},
+    build_directory::{ShardItem, build_shard, check_new_name},
     decode,
     hamt::{self, Fanout, ShardPosition},
     pb::framed_link_bytes,
@@ -26,14 +26,6 @@ pub struct DirectoryEditor {
     unread: BTreeMap<ShardPosition, ChildLink>,
     /// Bytes that the entries read so far would take in a flat directory, not counting edits.
     read_bytes: usize,
-}
-
-/// An entry, or an unread shard with its level.
-struct ShardItem<'a> {
-    hash: u64,
-    name: &'a str,
-    level: Option<usize>,
-    link: ChildLink,
 }
 
 impl DirectoryEditor {
@@ -144,29 +136,6 @@ impl DirectoryEditor {
             self.unread.iter().map(|(at, &link)| ShardItem { hash: at.path, name: "", level: Some(at.level), link });
         let mut items: Vec<_> = entries.chain(shards).collect();
         items.sort_unstable_by_key(|item| item.hash);
-        rebuild_shard(profile, &items, 0, self.metadata, out)
+        build_shard(profile, &items, |item| *item, 0, self.metadata, out)
     }
-}
-
-/// Builds the shard for `items`, which are sorted by hash and share their first `level` slots.
-fn rebuild_shard(
-    profile: &DagProfile,
-    items: &[ShardItem],
-    level: usize,
-    metadata: FileMetadata,
-    out: &mut dyn FnMut(Chunk),
-) -> Result<ChildLink, DagError> {
-    if level == hamt::STANDARD.levels() {
-        return Err(DagError::TooDeep(level));
-    }
-    let (slot_of, mut links) = (|item: &ShardItem| hamt::STANDARD.slot(item.hash, level), Vec::new());
-    for group in items.chunk_by(|a, b| slot_of(a) == slot_of(b)) {
-        let (name, link) = match group {
-            [only] if only.level.is_none_or(|own| own == level + 1) => (only.name, only.link),
-            _ => ("", rebuild_shard(profile, group, level + 1, FileMetadata::default(), out)?),
-        };
-        links.push((slot_of(&group[0]), name, link));
-    }
-    let (cid, tsize) = emit_shard(profile, &links, metadata, out);
-    Ok(ChildLink { cid, tsize })
 }

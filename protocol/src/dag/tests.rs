@@ -42,7 +42,6 @@ impl DagFixture {
                     content.extend_from_slice(&bytes[skip as usize..(skip + take) as usize]);
                 }
                 FileStep::Inner(cid) => {
-                    assert_eq!(walker.upcoming_inner(1), [cid]);
                     assert_eq!(walker.next_step(), Some(FileStep::Inner(cid)), "until it is answered");
                     walker.expand(self.get(&cid))?;
                 }

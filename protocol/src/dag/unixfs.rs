@@ -17,9 +17,10 @@ pub(super) const MURMUR3_X64_64: u64 = 0x22;
 const ATTRIBUTES_FIELD: u64 = 2026;
 
 /// Type of a UnixFS node.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(super) enum UnixFsType {
     /// A file leaf wrapped in DAG-PB (legacy layouts).
+    #[default]
     Raw,
     Directory,
     File,
@@ -52,7 +53,7 @@ impl UnixFsType {
 }
 
 /// The UnixFS `Data` message. `None` marks an absent field.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub(super) struct UnixFsData {
     pub(super) kind: UnixFsType,
     pub(super) data: Option<Bytes>,
@@ -67,16 +68,7 @@ pub(super) struct UnixFsData {
 impl UnixFsData {
     /// Creates a message with only the type set.
     pub(super) fn new(kind: UnixFsType) -> Self {
-        Self {
-            kind,
-            data: None,
-            file_size: None,
-            block_sizes: Vec::new(),
-            hash_type: None,
-            fanout: None,
-            metadata: FileMetadata::default(),
-            attributes: Bytes::new(),
-        }
+        Self { kind, ..Self::default() }
     }
 
     /// Encodes the fields in order, with block sizes unpacked, as other implementations do.

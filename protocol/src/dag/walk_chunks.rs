@@ -221,9 +221,7 @@ impl ChunkWalker {
 /// because a raw leaf can hold the same bytes as a DAG-PB node, and visiting that leaf does not visit the node's
 /// children.
 fn visit_id(cid: &Cid) -> u128 {
-    let mut half = [0; 16];
-    half.copy_from_slice(&cid.hash.digest[..16]);
-    u128::from_le_bytes(half) ^ u128::from(cid.codec == Codec::Raw)
+    u128::from_le_bytes(cid.hash.digest.as_chunks().0[0]) ^ u128::from(cid.codec == Codec::Raw)
 }
 
 #[cfg(test)]

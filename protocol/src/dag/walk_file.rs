@@ -133,16 +133,6 @@ impl FileWalker {
         self.push_children(node, offset, depth)
     }
 
-    /// Returns up to `limit` pending [`FileStep::Inner`] nodes in order, starting with the current node, for
-    /// prefetching.
-    pub fn upcoming_inner(&self, limit: usize) -> Vec<Cid> {
-        let inner = self.pending.iter().rev().filter_map(|pending| match pending {
-            PendingPart::Part { cid, .. } if cid.codec == Codec::DagPb => Some(*cid),
-            _ => None,
-        });
-        inner.take(limit).collect()
-    }
-
     /// Pushes the inline content and parts of the node at `offset` onto the stack.
     fn push_children(&mut self, node: &DagNode, offset: u64, depth: u8) -> Result<(), DagError> {
         let (inline, parts) = match node {

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use crate::MAX_CHUNK_BYTES;
 
 /// Number of requests that may be in flight to a peer at first.
-pub(super) const INITIAL_WINDOW: usize = 4;
+const INITIAL_WINDOW: usize = 4;
 /// Limit on the bytes in flight to a peer whose throughput is still unknown. It is small because the peer may turn out
 /// to be slow.
 const INITIAL_WINDOW_BYTES: u64 = 2 << 20;
@@ -80,8 +80,9 @@ pub(super) struct FetchPeer {
     /// Start of the current period with requests in flight but no delivery.
     silent_since: Option<Instant>,
     failures: u32,
-    backoff_until: Option<Instant>,
-    banned: bool,
+    /// The end of the current backoff, if any.
+    pub(super) backoff_until: Option<Instant>,
+    pub(super) is_banned: bool,
 }
 
 impl Default for FetchPeer {
@@ -97,7 +98,7 @@ impl Default for FetchPeer {
             silent_since: None,
             failures: 0,
             backoff_until: None,
-            banned: false,
+            is_banned: false,
         }
     }
 }
@@ -161,15 +162,6 @@ impl FetchPeer {
         self.stalls_at().is_some_and(|at| now >= at)
     }
 
-    pub(super) fn is_banned(&self) -> bool {
-        self.banned
-    }
-
-    /// Returns the end of the current backoff, if any.
-    pub(super) fn backoff_until(&self) -> Option<Instant> {
-        self.backoff_until
-    }
-
     /// Clears the backoff if it has expired.
     pub(super) fn expire_backoff(&mut self, now: Instant) {
         self.backoff_until = self.backoff_until.filter(|until| *until > now);
@@ -222,25 +214,18 @@ impl FetchPeer {
         }
     }
 
-    pub(super) fn on_late(&mut self) {
-        self.shrink();
-    }
-
     pub(super) fn on_failure(&mut self, now: Instant) {
         if self.backoff_until.is_some() {
             // A broken session fails all its requests, which counts as a single failure.
             return;
         }
-        self.shrink();
+        self.shrink_window();
         self.backoff_until = Some(now + INITIAL_BACKOFF * 2_u32.pow(self.failures.min(MAX_DOUBLINGS)));
         self.failures = self.failures.saturating_add(1);
     }
 
-    pub(super) fn ban(&mut self) {
-        self.banned = true;
-    }
-
-    fn shrink(&mut self) {
+    /// Halves the window, after a request was late or failed.
+    pub(super) fn shrink_window(&mut self) {
         self.slow_start = false;
         self.window = (self.window / 2.0).max(1.0);
     }

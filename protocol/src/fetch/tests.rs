@@ -147,7 +147,7 @@ fn run(
             scheduler.handle(now, input);
         }
     }
-    assert_eq!(scheduler.open_wants(), 0, "some want never ended");
+    assert_eq!(scheduler.wants.len(), 0, "some want never ended");
     // The counters must return to zero, or they would limit later hedges. The public API does not expose them.
     assert_eq!((scheduler.in_flight, scheduler.hedges), (0, 0), "the in-flight counters drifted");
     assert!(trace.in_flight.is_empty());
@@ -303,11 +303,11 @@ fn window_grows_on_delivery_and_shrinks_on_failure() {
         now += Duration::from_millis(1);
         scheduler.handle(now, FetchInput::Delivered { want, peer: ids[0], bytes: 1 << 20 });
     }
-    assert_eq!(scheduler.window(&ids[0]), 64);
+    assert_eq!(scheduler.peers[&ids[0]].window(), 64);
     drain(&mut scheduler);
     let want = in_flight.pop_front().expect("something is in flight");
     scheduler.handle(now, FetchInput::Failed { want, peer: ids[0] });
-    assert_eq!(scheduler.window(&ids[0]), 32);
+    assert_eq!(scheduler.peers[&ids[0]].window(), 32);
 }
 
 #[test]
@@ -323,7 +323,7 @@ fn load_follows_peer_throughput() {
     let mut ready = [start; 2];
     let (mut now, mut asked, mut done) = (start, 0, 0);
     while done < wants {
-        while asked < wants && scheduler.open_wants() < 32 {
+        while asked < wants && scheduler.wants.len() < 32 {
             scheduler.handle(now, FetchInput::Want { want: asked, bytes: 1 << 20 });
             scheduler.handle(now, FetchInput::Candidates { want: asked, peers: ids.clone() });
             asked += 1;
@@ -372,7 +372,7 @@ fn a_cancelled_want_leaves_nothing_behind() {
     drain(&mut scheduler);
     scheduler.handle(now, FetchInput::Cancel { want: 1 });
     assert_eq!(drain(&mut scheduler), [FetchOutput::Abandon { want: 1, peer: ids[0] }]);
-    assert_eq!((scheduler.open_wants(), scheduler.in_flight, scheduler.poll_timeout()), (0, 0, None));
+    assert_eq!((scheduler.wants.len(), scheduler.in_flight, scheduler.poll_timeout()), (0, 0, None));
     scheduler.handle(now, FetchInput::Delivered { want: 1, peer: ids[0], bytes: 1 << 20 });
     assert_eq!(drain(&mut scheduler), []);
 }

@@ -68,7 +68,7 @@ pub(super) enum WantAction {
 /// A reader's demand for one chunk.
 #[derive(Debug)]
 pub(super) struct WantState {
-    bytes: u32,
+    pub(super) bytes: u32,
     stage: WantStage,
     /// Candidates not tried yet, starting with the current round.
     untried: Vec<PeerId>,
@@ -80,7 +80,8 @@ pub(super) struct WantState {
     to_retry: Vec<PeerId>,
     seen: Vec<PeerId>,
     asked: usize,
-    attempts: Vec<(PeerId, FetchAttempt)>,
+    /// The requests in flight.
+    pub(super) attempts: Vec<(PeerId, FetchAttempt)>,
 }
 
 impl WantState {
@@ -105,30 +106,9 @@ impl WantState {
         self.candidate_limit.unwrap_or(usize::MAX)
     }
 
-    pub(super) fn bytes(&self) -> u32 {
-        self.bytes
-    }
-
     /// Returns whether the want has no request in flight and is not waiting for candidates.
     pub(super) fn needs_request(&self) -> bool {
         self.attempts.is_empty() && !matches!(self.stage, WantStage::Locating { .. } | WantStage::Widening { .. })
-    }
-
-    pub(super) fn in_flight(&self) -> usize {
-        self.attempts.len()
-    }
-
-    /// Returns the peer and expected response time of the first request in flight.
-    pub(super) fn first_due(&self) -> Option<(PeerId, Instant)> {
-        self.attempts.first().map(|(peer, attempt)| (*peer, attempt.due_at))
-    }
-
-    pub(super) fn attempts(&self) -> impl Iterator<Item = &(PeerId, FetchAttempt)> {
-        self.attempts.iter()
-    }
-
-    pub(super) fn attempts_mut(&mut self) -> impl Iterator<Item = (&PeerId, &mut FetchAttempt)> {
-        self.attempts.iter_mut().map(|(peer, attempt)| (&*peer, attempt))
     }
 
     pub(super) fn attempt_mut(&mut self, peer: &PeerId) -> Option<&mut FetchAttempt> {
@@ -138,10 +118,6 @@ impl WantState {
     pub(super) fn take_attempt(&mut self, peer: &PeerId) -> Option<FetchAttempt> {
         let at = self.attempts.iter().position(|(of, _)| of == peer)?;
         Some(self.attempts.swap_remove(at).1)
-    }
-
-    pub(super) fn take_attempts(&mut self) -> Vec<(PeerId, FetchAttempt)> {
-        std::mem::take(&mut self.attempts)
     }
 
     pub(super) fn on_candidates(&mut self, peers: Vec<PeerId>) {
@@ -204,7 +180,7 @@ impl WantState {
         let unknown = FetchPeer::default();
         let eligible = || {
             let states = self.current_round().iter().map(|id| (*id, peers.get(id).unwrap_or(&unknown)));
-            states.filter(|(_, peer)| !peer.is_banned() && peer.backoff_until().is_none())
+            states.filter(|(_, peer)| !peer.is_banned && peer.backoff_until.is_none())
         };
         let only_candidate = eligible().nth(1).is_none();
         let best = eligible()
@@ -232,8 +208,7 @@ impl WantState {
         }
         // If a peer of this round is merely busy, wait for it. Peers in backoff are skipped while other candidates
         // remain.
-        let busy =
-            self.current_round().iter().any(|id| peers.get(id).is_none_or(|peer| peer.backoff_until().is_none()));
+        let busy = self.current_round().iter().any(|id| peers.get(id).is_none_or(|peer| peer.backoff_until.is_none()));
         if busy {
             return WantAction::Wait;
         }
@@ -294,13 +269,13 @@ impl WantState {
 
     fn drop_banned(&mut self, peers: &BTreeMap<PeerId, FetchPeer>) {
         let before = self.untried.len();
-        self.untried.retain(|id| peers.get(id).is_none_or(|peer| !peer.is_banned()));
+        self.untried.retain(|id| peers.get(id).is_none_or(|peer| !peer.is_banned));
         self.tried += before - self.untried.len();
     }
 
     /// Returns the earliest end of a backoff in the current round.
     pub(super) fn backoff_until(&self, peers: &BTreeMap<PeerId, FetchPeer>) -> Option<Instant> {
-        self.current_round().iter().filter_map(|id| peers.get(id)?.backoff_until()).min()
+        self.current_round().iter().filter_map(|id| peers.get(id)?.backoff_until).min()
     }
 
     /// Records a request sent to `peer`.

@@ -49,11 +49,4 @@ impl ManifestLeaf {
     pub fn last(&self) -> Key {
         self.entries[self.entries.len() - 1].0
     }
-
-    /// Checks that all keys are above `after` (the last key of an earlier leaf) and below `before` (the first key of a
-    /// later leaf).
-    pub fn check_between(&self, after: Option<&Key>, before: Option<&Key>) -> Result<(), MalformedManifest> {
-        let fits = after.is_none_or(|after| self.first() > *after) && before.is_none_or(|before| self.last() < *before);
-        if fits { Ok(()) } else { Err(MalformedManifest("a leaf does not lie between its neighbours")) }
-    }
 }

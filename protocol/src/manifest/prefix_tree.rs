@@ -29,14 +29,8 @@ const fn capacity(level: u8) -> u64 {
     LEAF_CAPACITY << (LEVEL_BITS * level)
 }
 
-/// Returns the *position* of a key: its first 64 bits, which determine the regions that contain it.
-fn position(key: &Key) -> u64 {
-    let [a, b, c, d, e, f, g, h, ..] = key.0;
-    u64::from_be_bytes([a, b, c, d, e, f, g, h])
-}
-
 /// A region of the keyspace: the keys whose first `bits` bits (at most 64) equal those of `start`. The remaining bits
-/// of `start` are zero.
+/// of `start` are zero. The *position* of a key is its [first 64 bits](Key::head).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct PrefixRegion {
     start: u64,

@@ -39,7 +39,6 @@ pub struct ManifestReader {
     /// still reach.
     unreadable: Vec<Range<u64>>,
     malformed: u32,
-    bytes_read: u64,
 }
 
 #[derive(Debug)]
@@ -80,7 +79,6 @@ impl ManifestReader {
             leaves: LruCache::new(CACHED_LEAVES),
             unreadable: Vec::new(),
             malformed: 0,
-            bytes_read: 0,
         })
     }
 
@@ -117,7 +115,6 @@ impl ManifestReader {
             .requested
             .take_if(|requested| requested.entry.cid == *chunk.cid())
             .ok_or(UnrequestedChunk(*chunk.cid()))?;
-        self.bytes_read += chunk.len() as u64;
         let position = requested.position;
         let read = if position.level > 0 {
             self.shape.children(position, chunk).map(|children| self.nodes.insert(position, children)).map(drop)
@@ -154,11 +151,6 @@ impl ManifestReader {
             leaf > *at && leaf <= at.saturating_add(leaves) && !self.leaves.contains_key(&leaf)
         };
         siblings.into_iter().flatten().filter(likely).take(limit).map(|child| child.entry).collect()
-    }
-
-    /// Returns the total bytes of the chunks supplied so far.
-    pub fn bytes_read(&self) -> u64 {
-        self.bytes_read
     }
 
     /// Probes one more leaf to find the start of the range.
@@ -202,7 +194,7 @@ impl ManifestReader {
             return Some(want);
         }
         let leaf = self.leaves.remove(&at)?;
-        if leaf.check_between(after.as_ref(), None).is_err() {
+        if after.is_some_and(|after| leaf.first() <= after) {
             self.mark_malformed(TreePosition { level: 0, index: at });
             return None;
         }

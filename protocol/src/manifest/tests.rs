@@ -28,7 +28,7 @@ impl ManifestFixture {
     }
 
     fn write(&mut self, entries: &[(Key, ChunkRef)]) -> ManifestRef {
-        let (mut writer, mut out) = (ManifestWriter::new(), Vec::new());
+        let (mut writer, mut out) = (ManifestWriter::with_form(ManifestForm::Flat), Vec::new());
         for (_, entry) in entries {
             writer.push(*entry, &mut out).expect("they ascend");
             self.insert(std::mem::take(&mut out));
@@ -80,8 +80,6 @@ impl ManifestFixture {
         }
         assert_eq!(reader.next_step(), ManifestStep::Done);
         assert!(trace.entries.is_sorted_by(|a, b| a.0 < b.0), "the entries ascend");
-        let known = trace.requested.iter().filter_map(|entry| self.0.get(&entry.cid));
-        assert_eq!(reader.bytes_read(), known.map(|chunk| chunk.len() as u64).sum::<u64>());
         trace
     }
 
@@ -92,12 +90,10 @@ impl ManifestFixture {
             match walker.next_step() {
                 ManifestStep::Need(entry) => {
                     trace.requested.push(entry);
-                    let ahead = walker.upcoming(2);
                     match self.0.get(&entry.cid) {
                         Some(chunk) => walker.supply(chunk).expect("it was asked for"),
                         None => walker.skip_missing(),
                     }
-                    assert!(ahead.len() <= 2 && !ahead.contains(&entry));
                 }
                 ManifestStep::Entries(listed) => trace.entries.extend(listed),
                 ManifestStep::Malformed(position) => trace.malformed.push(position),

@@ -19,7 +19,6 @@ pub struct ManifestWalker {
     found: Vec<(Key, ChunkRef)>,
     malformed_to_report: Option<TreePosition>,
     malformed: u32,
-    bytes_read: u64,
 }
 
 impl ManifestWalker {
@@ -32,16 +31,7 @@ impl ManifestWalker {
         let shape = ManifestShape::new(manifest.entries)?;
         let root = shape.root_link(manifest)?;
         let pending = if root.position.level > 0 { vec![root] } else { Vec::new() };
-        let mut walker = Self {
-            shape,
-            from,
-            to,
-            pending,
-            found: Vec::new(),
-            malformed_to_report: None,
-            malformed: 0,
-            bytes_read: 0,
-        };
+        let mut walker = Self { shape, from, to, pending, found: Vec::new(), malformed_to_report: None, malformed: 0 };
         walker.collect_in_range(&[root]);
         Ok(walker)
     }
@@ -64,7 +54,6 @@ impl ManifestWalker {
     /// The chunk was not requested. The walker is unchanged.
     pub fn supply(&mut self, chunk: &Chunk) -> Result<(), UnrequestedChunk> {
         let node = self.pending.pop_if(|node| node.entry.cid == *chunk.cid()).ok_or(UnrequestedChunk(*chunk.cid()))?;
-        self.bytes_read += chunk.len() as u64;
         match self.shape.children(node.position, chunk) {
             Ok(children) => {
                 self.collect_in_range(&children);
@@ -87,16 +76,6 @@ impl ManifestWalker {
     /// Answers [`ManifestStep::Need`] for an unavailable chunk by skipping its subtree.
     pub fn skip_missing(&mut self) {
         self.pending.pop();
-    }
-
-    /// Returns up to `limit` nodes that are needed after the current node, for prefetching.
-    pub fn upcoming(&self, limit: usize) -> Vec<ChunkRef> {
-        self.pending.iter().rev().skip(1).take(limit).map(|node| node.entry).collect()
-    }
-
-    /// Returns the total bytes of the chunks supplied so far.
-    pub fn bytes_read(&self) -> u64 {
-        self.bytes_read
     }
 
     fn collect_in_range(&mut self, children: &[ManifestLink]) {

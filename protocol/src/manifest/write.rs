@@ -39,18 +39,7 @@ pub struct ManifestWriter {
     tree: Option<PrefixTreeWriter>,
 }
 
-impl Default for ManifestWriter {
-    fn default() -> Self {
-        Self::new()
-    }
-}
-
 impl ManifestWriter {
-    /// Creates a writer of a flat manifest.
-    pub fn new() -> Self {
-        Self::with_form(ManifestForm::Flat)
-    }
-
     /// Creates a writer of the given form.
     pub fn with_form(form: ManifestForm) -> Self {
         let tree = (form == ManifestForm::PrefixTree).then(PrefixTreeWriter::default);
@@ -137,7 +126,7 @@ mod tests {
 
     #[test]
     fn writer_enforces_entry_limit() {
-        let mut writer = ManifestWriter { entries: MAX_ENTRIES - 1, ..ManifestWriter::new() };
+        let mut writer = ManifestWriter { entries: MAX_ENTRIES - 1, ..ManifestWriter::with_form(ManifestForm::Flat) };
         let mut entries = [b"a", b"b"].map(|bytes| ChunkRef { cid: Cid::of(Codec::Raw, bytes), length: 1 });
         entries.sort_by_key(ChunkRef::key);
         assert_eq!(writer.push(entries[0], &mut Vec::new()), Ok(()));

@@ -24,10 +24,7 @@ impl IdSum {
     pub fn subtract(&mut self, id: &ItemId) {
         let mut borrow = false;
         for (mine, theirs) in self.limbs.iter_mut().zip(limbs(id)) {
-            let (difference, first) = mine.overflowing_sub(theirs);
-            let (difference, second) = difference.overflowing_sub(u64::from(borrow));
-            *mine = difference;
-            borrow = first || second;
+            (*mine, borrow) = mine.borrowing_sub(theirs, borrow);
         }
         self.count = self.count.wrapping_sub(1);
     }
@@ -49,30 +46,19 @@ impl IdSum {
         for (bytes, limb) in input.chunks_exact_mut(8).zip(self.limbs.iter().chain([&self.count])) {
             bytes.copy_from_slice(&limb.to_le_bytes());
         }
-        let mut out = [0; 16];
-        out.copy_from_slice(&blake3::hash(&input).as_bytes()[..16]);
-        Fingerprint(out)
+        Fingerprint(blake3::hash(&input).as_bytes().as_chunks().0[0])
     }
 
     fn plus(&mut self, other: [u64; 4]) {
         let mut carry = false;
         for (mine, theirs) in self.limbs.iter_mut().zip(other) {
-            let (sum, first) = mine.overflowing_add(theirs);
-            let (sum, second) = sum.overflowing_add(u64::from(carry));
-            *mine = sum;
-            carry = first || second;
+            (*mine, carry) = mine.carrying_add(theirs, carry);
         }
     }
 }
 
 fn limbs(id: &ItemId) -> [u64; 4] {
-    let mut out = [0; 4];
-    for (limb, bytes) in out.iter_mut().zip(id.chunks_exact(8)) {
-        let mut eight = [0; 8];
-        eight.copy_from_slice(bytes);
-        *limb = u64::from_le_bytes(eight);
-    }
-    out
+    std::array::from_fn(|at| u64::from_le_bytes(id.as_chunks().0[at]))
 }
 
 /// A 16-byte hash of a set. Different sets have different fingerprints, barring collisions.

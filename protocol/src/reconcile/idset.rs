@@ -16,7 +16,7 @@ pub type IdSet = IdMap<()>;
 
 /// A sorted map from ids to values, stored in blocks of at most 248 ids that each cache the sum of their ids.
 ///
-/// With n ids, `put`, `remove` and `get` take O(log n + 248 + n/248). A range's count or fingerprint takes O(n/248 +
+/// With n ids, `put`, `take` and `get` take O(log n + 248 + n/248). A range's count or fingerprint takes O(n/248 +
 /// 248) additions: about 2 µs at n = 65,536, and 30 µs at ten million. Memory use per id is about 36 bytes plus 1.1
 /// times the size of a value.
 #[derive(Clone, Debug)]
@@ -96,11 +96,6 @@ impl<V: Copy> IdMap<V> {
             self.blocks[at].sum.join(&upper.sum);
         }
         Some(value)
-    }
-
-    /// Removes an id. Returns `false` if it was absent.
-    pub fn remove(&mut self, id: &ItemId) -> bool {
-        self.take(id).is_some()
     }
 
     /// Returns the value of an id.

@@ -1,7 +1,7 @@
 //! Implements both sides of a set reconciliation session: the [`Initiator`], which learns the difference, and
 //! [`respond`].
 
-use std::{cmp::Ordering, collections::VecDeque};
+use std::collections::VecDeque;
 
 use super::{
     IdBound, IdRange, IdRanges, ItemId, ReconcileError,
@@ -165,11 +165,6 @@ impl Initiator {
         &self.have
     }
 
-    /// Returns the number of round trips so far.
-    pub fn rounds(&self) -> usize {
-        self.rounds
-    }
-
     /// Returns the range if it lies within one requested range, and an error otherwise.
     fn check_requested(&self, range: IdRange) -> Result<IdRange, ReconcileError> {
         let after = self.in_flight.partition_point(|asked| asked.start <= range.start);
@@ -181,29 +176,17 @@ impl Initiator {
     }
 
     fn compare(&mut self, mine: &[ItemId], theirs: &[ItemId]) -> Result<(), ReconcileError> {
-        let (mut mine, mut theirs) = (mine.iter().peekable(), theirs.iter().peekable());
-        loop {
-            let order = match (mine.peek(), theirs.peek()) {
-                (Some(left), Some(right)) => left.cmp(right),
-                (Some(_), None) => Ordering::Less,
-                (None, Some(_)) => Ordering::Greater,
-                (None, None) => return Ok(()),
-            };
-            let (left, right) = match order {
-                Ordering::Less => (mine.next(), None),
-                Ordering::Greater => (None, theirs.next()),
-                Ordering::Equal => {
-                    mine.next();
-                    theirs.next();
-                    (None, None)
-                }
-            };
-            self.have.extend(left);
-            self.need.extend(right);
-            if self.need.len() > self.limits.ids {
-                return Err(ReconcileError::LimitExceeded("ids"));
+        let mut theirs = theirs.iter().peekable();
+        for id in mine {
+            while let Some(lower) = theirs.next_if(|other| *other < id) {
+                self.need.push(*lower);
+            }
+            if theirs.next_if_eq(&id).is_none() {
+                self.have.push(*id);
             }
         }
+        self.need.extend(theirs);
+        if self.need.len() > self.limits.ids { Err(ReconcileError::LimitExceeded("ids")) } else { Ok(()) }
     }
 
     /// Builds a request for as many pending ranges as fit.
@@ -251,23 +234,16 @@ pub fn respond(set: &impl IdRanges, request: &[u8], limit: usize) -> Result<Vec<
         let range = from..to;
         from = to;
         let count = set.count(&range);
-        let listed = match part {
-            RangePayload::Skip => {
-                writer.skip(to);
-                continue;
-            }
-            RangePayload::Fingerprint(theirs) if set.fingerprint(&range) == theirs => {
-                writer.skip(to);
-                continue;
-            }
-            RangePayload::Ids(theirs) if theirs.len() == count && set.ids(&range, count) == theirs => {
-                writer.skip(to);
-                continue;
-            }
-            RangePayload::Fingerprint(_) => count <= LIST_THRESHOLD,
-            RangePayload::Ids(_) => true,
+        let is_skipped = match &part {
+            RangePayload::Skip => true,
+            RangePayload::Fingerprint(theirs) => set.fingerprint(&range) == *theirs,
+            RangePayload::Ids(theirs) => theirs.len() == count && set.ids(&range, count) == *theirs,
         };
-        if listed {
+        if is_skipped {
+            writer.skip(to);
+            continue;
+        }
+        if count <= LIST_THRESHOLD || matches!(part, RangePayload::Ids(_)) {
             let Some(fit) = writer.ids_that_fit() else { break };
             // A single query guarantees progress even if the set changed after it was counted.
             let mut ids = set.ids(&range, fit + 1);

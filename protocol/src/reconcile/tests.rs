@@ -28,7 +28,9 @@ fn reconcile(mine: &IdSet, theirs: &IdSet, message_bytes: usize) -> ReconcileRun
     let mut initiator = Initiator::new(ReconcileLimits { message_bytes, ..ReconcileLimits::default() });
     let mut message = initiator.initiate(mine);
     let mut bytes = 0;
+    let mut rounds = 0;
     loop {
+        rounds += 1;
         assert!(message.len() <= message_bytes);
         let response = respond(theirs, &message, message_bytes).expect("an honest message");
         assert!(response.len() <= message_bytes);
@@ -43,7 +45,7 @@ fn reconcile(mine: &IdSet, theirs: &IdSet, message_bytes: usize) -> ReconcileRun
         assert_eq!(set.len(), ids.len(), "an id is reported once");
         set
     };
-    ReconcileRun { need: unique(initiator.need()), have: unique(initiator.have()), rounds: initiator.rounds(), bytes }
+    ReconcileRun { need: unique(initiator.need()), have: unique(initiator.have()), rounds, bytes }
 }
 
 fn check(mine: &IdSet, theirs: &IdSet, message_bytes: usize) -> ReconcileRun {
@@ -71,7 +73,7 @@ fn round_trips_grow_logarithmically() {
     for (count, rounds) in [(10, 2), (500, 3), (8_000, 3), (100_000, 4)] {
         let theirs = set(0..count);
         let mut mine = theirs.clone();
-        assert!(mine.remove(&id(count / 2)));
+        assert!(mine.take(&id(count / 2)).is_some());
         assert!(mine.insert(id(u64::MAX)));
         let session = check(&mine, &theirs, FULL);
         assert!(session.rounds <= rounds, "{} rounds for {count}", session.rounds);
@@ -226,7 +228,7 @@ impl ChangingSet {
             let place = id(self.seed ^ left);
             let some = set.nth(&(IdBound::At(place)..IdBound::End), 0);
             match some {
-                Some(some) if !left.is_multiple_of(4) => drop(set.remove(&some)),
+                Some(some) if !left.is_multiple_of(4) => drop(set.take(&some)),
                 _ => drop(set.insert(place)),
             }
         }
@@ -293,7 +295,7 @@ proptest! {
             if add {
                 prop_assert_eq!(ids.insert(id), model.insert(id));
             } else {
-                prop_assert_eq!(ids.remove(&id), model.remove(&id));
+                prop_assert_eq!(ids.take(&id).is_some(), model.remove(&id));
             }
         }
         prop_assert_eq!(ids.len(), model.len());
@@ -344,17 +346,19 @@ proptest! {
         let (left, right) = (set(0..mine), set(400..400 + theirs));
         let mut initiator = Initiator::new(ReconcileLimits { rounds: 20, ..ReconcileLimits::default() });
         let mut message = initiator.initiate(&left);
+        let mut rounds = 0;
         // Every round but the first is tampered with.
         while let Ok(mut response) = respond(&right, &message, FULL) {
-            if initiator.rounds() > 0 && !response.is_empty() {
+            if rounds > 0 && !response.is_empty() {
                 let at = at.index(response.len());
                 response[at] ^= flip;
             }
+            rounds += 1;
             match initiator.handle(&left, &response) {
                 Ok(ReconcileStep::Send(next)) => message = next,
                 Ok(ReconcileStep::Done) | Err(_) => break,
             }
         }
-        prop_assert!(initiator.rounds() <= 21);
+        prop_assert!(rounds <= 21);
     }
 }

@@ -17,9 +17,6 @@ pub struct PublicationDigest {
 }
 
 impl PublicationDigest {
-    /// Length of the output of [`to_bytes`](Self::to_bytes).
-    pub const BYTES: usize = 8 * (BUCKETS + 2);
-
     /// Creates an empty digest.
     pub fn new(salt: u64) -> Self {
         Self { salt, sums: [0; BUCKETS], invalid: 0 }
@@ -60,16 +57,13 @@ impl PublicationDigest {
 
     /// Decodes a digest. Returns `None` if the length is wrong.
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
-        if bytes.len() != Self::BYTES {
-            return None;
-        }
-        let mut numbers = bytes.chunks_exact(8).map(|bytes| bytes.iter().fold(0, |n, byte| n << 8 | u64::from(*byte)));
-        let salt = numbers.next()?;
-        let mut sums = [0; BUCKETS];
-        for sum in &mut sums {
-            *sum = numbers.next()?;
-        }
-        Some(Self { salt, sums, invalid: numbers.next()? })
+        let ([salt, sums @ .., invalid], []) = bytes.as_chunks::<8>() else { return None };
+        let sums: [[u8; 8]; BUCKETS] = sums.try_into().ok()?;
+        Some(Self {
+            salt: u64::from_be_bytes(*salt),
+            sums: sums.map(u64::from_be_bytes),
+            invalid: u64::from_be_bytes(*invalid),
+        })
     }
 }
 
@@ -118,7 +112,7 @@ mod tests {
         assert_eq!(PublicationDigest::new(1).differing(&PublicationDigest::new(2)), u64::MAX);
         assert_eq!(PublicationDigest::new(1).differing(&PublicationDigest::new(1)), 0);
         let bytes = PublicationDigest::new(1).to_bytes();
-        assert_eq!(bytes.len(), PublicationDigest::BYTES);
+        assert_eq!(bytes.len(), 8 * (BUCKETS + 2));
         assert!((0..bytes.len()).all(|cut| PublicationDigest::from_bytes(&bytes[..cut]).is_none()));
     }
 }

@@ -138,8 +138,7 @@ pub struct UploaderId(pub u64);
 
 impl From<&PeerId> for UploaderId {
     fn from(peer: &PeerId) -> Self {
-        let [a, b, c, d, e, f, g, h, ..] = Key::from(peer).0;
-        Self(u64::from_be_bytes([a, b, c, d, e, f, g, h]))
+        Self(Key::from(peer).head())
     }
 }
 

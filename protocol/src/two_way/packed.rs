@@ -23,6 +23,8 @@ pub trait EntryShelf: fmt::Debug + Send + Sync {
 }
 
 /// An immutable byte string that may be swapped out of memory. Values are compared by hash, without loading the bytes.
+#[derive(derive_more::Debug)]
+#[debug("PackedBytes({hash:?})")]
 pub(super) struct PackedBytes {
     hash: blake3::Hash,
     length: usize,
@@ -44,12 +46,6 @@ impl PartialEq for PackedBytes {
 }
 
 impl Eq for PackedBytes {}
-
-impl fmt::Debug for PackedBytes {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("PackedBytes").field(&self.hash).finish()
-    }
-}
 
 impl PackedBytes {
     pub(super) fn new(bytes: &[u8]) -> Self {

@@ -271,7 +271,9 @@ impl TransferMessage {
                 payload = bytes.clone();
             }
             Self::Renewed(renewed) => out.extend(renewed.iter().map(|renewed| u8::from(*renewed))),
-            Self::Refused(reason) => out.extend_from_slice(truncate_str(reason, MAX_REASON_BYTES).as_bytes()),
+            Self::Refused(reason) => {
+                out.extend_from_slice(&reason.as_bytes()[..reason.floor_char_boundary(MAX_REASON_BYTES)])
+            }
         }
         let length = out.len() - start - HEADER_BYTES + payload.len();
         // Callers stay within the limits, far below 4 GiB. The receiver rejects any longer message.
@@ -282,7 +284,7 @@ impl TransferMessage {
 
     /// Decodes the payload of a frame of `kind`. Chunk bytes are an unverified, zero-copy slice of `body`.
     pub fn decode(kind: u8, body: Bytes) -> Result<Self, WireError> {
-        let max_bytes = limit(kind).ok_or(WireError::Unsupported { what: "frame kind", value: kind })?;
+        let max_bytes = limit(kind).ok_or(WireError::Unsupported(kind))?;
         let length = u32::try_from(body.len()).unwrap_or(u32::MAX);
         if length > max_bytes {
             return Err(FrameError::TooLong { kind, length, limit: max_bytes }.into());
@@ -297,7 +299,9 @@ impl TransferMessage {
             MISSING => Self::Missing,
             HAVE => Self::Have(decode_hashes(&body)?),
             HOLDINGS => Self::Holdings(decode_holdings(&body)?),
-            OFFER => Self::Offer(decode_offers(&body)?),
+            OFFER => {
+                Self::Offer(split_batch::<OFFER_BYTES>(&body)?.iter().map(decode_offer).collect::<Result<_, _>>()?)
+            }
             PUT => decode_put(body, Self::Put)?,
             PUT_IN_RESERVE => decode_put(body, Self::PutInReserve)?,
             GIVE_UP => decode_give_up(&body)?,
@@ -309,7 +313,7 @@ impl TransferMessage {
             RENEWED => Self::Renewed(decode_renewed(&body)?),
             TAKE => decode_take(&body)?,
             UNSUPPORTED => Self::Unsupported,
-            kind => return Err(WireError::Unsupported { what: "frame kind", value: kind }),
+            kind => return Err(WireError::Unsupported(kind)),
         })
     }
 }
@@ -357,22 +361,24 @@ fn decode_handshake(mut rest: &[u8]) -> Result<PeerHandshake, WireError> {
     })
 }
 
+/// Splits a payload into rows of `N` bytes.
+fn split_rows<const N: usize>(body: &[u8]) -> Result<&[[u8; N]], WireError> {
+    let (rows, rest) = body.as_chunks();
+    if rest.is_empty() { Ok(rows) } else { Err(WireError::Truncated) }
+}
+
+/// Like [`split_rows`], for a batch that must have at least one row.
+fn split_batch<const N: usize>(body: &[u8]) -> Result<&[[u8; N]], WireError> {
+    if body.is_empty() { Err(WireError::Empty) } else { split_rows(body) }
+}
+
 fn decode_hashes(body: &[u8]) -> Result<Vec<Multihash>, WireError> {
-    if body.is_empty() {
-        return Err(WireError::Empty);
-    }
-    let (hashes, rest) = body.as_chunks::<MULTIHASH_BYTES>();
-    if !rest.is_empty() {
-        return Err(WireError::Truncated);
-    }
+    let hashes = split_batch::<MULTIHASH_BYTES>(body)?;
     hashes.iter().map(|hash| Multihash::from_bytes(hash).map_err(WireError::Address)).collect()
 }
 
 fn decode_holdings(body: &[u8]) -> Result<Vec<Option<HeldChunk>>, WireError> {
-    let (rows, rest) = body.as_chunks::<HELD_BYTES>();
-    if !rest.is_empty() {
-        return Err(WireError::Truncated);
-    }
+    let rows = split_rows::<HELD_BYTES>(body)?;
     rows.iter()
         .map(|&[state, _, _, _, a, b, c, d]| match state {
             0 => Ok(None),
@@ -389,17 +395,6 @@ fn decode_renewed(body: &[u8]) -> Result<Vec<bool>, WireError> {
         other => Err(WireError::Value { field: "renewal", value: u32::from(*other) }),
     };
     body.iter().map(state).collect()
-}
-
-fn decode_offers(body: &[u8]) -> Result<Vec<ChunkRef>, WireError> {
-    if body.is_empty() {
-        return Err(WireError::Empty);
-    }
-    let (offers, rest) = body.as_chunks::<OFFER_BYTES>();
-    if !rest.is_empty() {
-        return Err(WireError::Truncated);
-    }
-    offers.iter().map(decode_offer).collect()
 }
 
 fn decode_offer(bytes: &[u8; OFFER_BYTES]) -> Result<ChunkRef, WireError> {
@@ -476,14 +471,6 @@ fn check_length(length: u32) -> Result<u32, WireError> {
     }
 }
 
-fn truncate_str(text: &str, max_bytes: usize) -> &str {
-    let mut end = text.len().min(max_bytes);
-    while !text.is_char_boundary(end) {
-        end -= 1;
-    }
-    &text[..end]
-}
-
 /// Error from decoding a transfer message. All but [`Unsupported`](Self::Unsupported) are protocol violations.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum WireError {
@@ -508,13 +495,8 @@ pub enum WireError {
     #[error("invalid chunk address: {0}")]
     Address(CidError),
     /// The kind is unknown. Not a violation; answered by [`TransferMessage::Unsupported`].
-    #[error("unknown {what} 0x{value:02x}")]
-    Unsupported {
-        /// Name of the field.
-        what: &'static str,
-        /// The unknown value.
-        value: u8,
-    },
+    #[error("unknown frame kind 0x{0:02x}")]
+    Unsupported(u8),
 }
 
 #[cfg(test)]

@@ -365,7 +365,7 @@ fn manifests_match_vectors() {
         (140_000, "bafyb4ifike2txnma63kdizhbhsylm5j33rlb3ebkjjcvrmjxaruxvrc7uu"),
     ];
     for (count, root) in vectors {
-        let (mut writer, mut out) = (manifest::ManifestWriter::new(), Vec::new());
+        let (mut writer, mut out) = (manifest::ManifestWriter::with_form(manifest::ManifestForm::Flat), Vec::new());
         for entry in manifest_entries(count) {
             writer.push(entry, &mut out).expect("they ascend");
         }

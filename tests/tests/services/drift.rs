@@ -8,7 +8,7 @@ use p2p_node::{
     cluster::{
         copies::{
             references::{IndexerCheckpoint, InlineUpdate, ReferenceTable},
-            repair::{CopyKind, TableDrift},
+            repair::{ChunkRole, TableDrift},
             replicate::ReplicationOptions,
         },
         names::catalogue::PublicationDraft,
@@ -344,7 +344,7 @@ async fn a_chunk_without_a_row_gets_one() {
     assert!(row(&node, &key).is_some_and(|row| !row.is_published()), "the grace period starts now");
     assert_eq!(
         node.services.repair.copy_kinds(vec![hash]).await.expect("the store is readable"),
-        [(CopyKind::Pending, 0)]
+        [(ChunkRole::Unreferenced, 0)]
     );
     assert_eq!(compare(&node).await, TableDrift::default());
 }

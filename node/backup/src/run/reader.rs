@@ -34,7 +34,7 @@ pub(super) struct VersionFile {
     /// The file's entry, until the first fetch step takes it.
     entry: Option<FsEntry>,
     step: Option<BridgedTask<FetchedPieces>>,
-    /// The fetched pieces that have not been read yet, in reverse order.
+    /// The fetched pieces that have not been read yet, in reverse order. None of them is empty.
     pieces: Vec<Bytes>,
     /// The number of bytes not fetched yet.
     left: u64,
@@ -82,7 +82,7 @@ impl VersionFile {
         let length = pieces.iter().map(|piece| piece.len() as u64).sum();
         self.left = remaining(self.left, length, rest.is_none())?;
         self.step = rest.map(|rest| self.context.bridge.spawn(fetch_step(rest)));
-        self.pieces = pieces.into_iter().rev().collect();
+        self.pieces = pieces.into_iter().rev().filter(|piece| !piece.is_empty()).collect();
         self.context.progress.send_modify(|progress| progress.bytes += length);
         Ok(true)
     }
@@ -94,10 +94,7 @@ impl VersionFile {
                 let length = piece.len().min(buffer.len());
                 piece.copy_to_slice(&mut buffer[..length]);
                 self.pieces.pop_if(|piece| piece.is_empty());
-                if length > 0 || buffer.is_empty() {
-                    return Ok(length);
-                }
-                continue;
+                return Ok(length);
             }
             match self.advance() {
                 Ok(true) => {}

@@ -1,6 +1,6 @@
 //! Implements `backup add`, the only command that creates repositories.
 
-use std::{fmt, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use p2p_node_platform::create_private_directory;
 use p2p_node_util::{boxed, lock, plain_text::composed};
@@ -58,18 +58,6 @@ pub struct AddedBackup {
     pub every: Duration,
     /// The stored names that are backed up. An empty list means all names.
     pub only: Vec<String>,
-}
-
-impl fmt::Debug for NewBackup {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("NewBackup").field("name", &self.name).finish_non_exhaustive()
-    }
-}
-
-impl fmt::Debug for AddedBackup {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("AddedBackup").field("name", &self.name).finish_non_exhaustive()
-    }
 }
 
 impl BackupService {

@@ -115,7 +115,7 @@ impl OwnBackup {
         answer.await.unwrap_or(false)
     }
 
-    pub(super) async fn run(&self) -> Result<RunOutcome> {
+    pub(super) async fn run(self: &Arc<Self>) -> Result<RunOutcome> {
         // Do not run before this machine has joined the network: a backup without the other machines' folders would
         // look complete.
         let outcome = match self.deps.fs.check_joined().await {
@@ -138,7 +138,7 @@ impl OwnBackup {
         outcome
     }
 
-    async fn check_if_due(&self) {
+    async fn check_if_due(self: &Arc<Self>) {
         let BackupLedger { drilled_at, damage, .. } = lock(&self.ledger).clone();
         if drilled_at.is_some_and(|at| now().abs_diff(at) < CHECK_SECONDS) {
             return;

@@ -13,7 +13,7 @@ use std::{
     collections::BTreeSet,
     sync::{
         Arc, Mutex,
-        atomic::{AtomicU32, AtomicU64, Ordering},
+        atomic::{AtomicU32, Ordering},
     },
     time::Duration,
 };
@@ -108,21 +108,13 @@ pub struct AuditService {
 #[derive(Debug)]
 struct AuditState {
     network: Network,
-    store: Store,
-    references: ReferenceTable,
-    catalogue: Catalogue,
-    transfer: TransferService,
-    blocking: BlockingPool,
+    deps: AuditDeps,
     protocol: ProtocolNames,
     view: Mutex<Option<Arc<ViewSnapshot>>>,
     /// Number of assigned chunks that this node lacks.
     missing: AtomicU32,
     outbound_permits: Semaphore,
-    compared: AtomicU64,
-    equal: AtomicU64,
-    compared_bytes: AtomicU64,
-    proved_bytes: AtomicU64,
-    chunks_read: AtomicU64,
+    stats: Mutex<AuditStats>,
 }
 
 /// Dependencies of the audit service.
@@ -147,26 +139,16 @@ impl AuditService {
     /// Fails if the protocol's streams cannot be accepted.
     #[boxed]
     pub async fn start(network: Network, deps: AuditDeps, name: &str, workers: &TaskGroup) -> Result<Self, NetError> {
-        let AuditDeps { store, references, catalogue, transfer, blocking } = deps;
         let protocol = ProtocolNames::new(name, "audit", network.protocol_support().audit);
         let inbound = network.accept_versioned(&protocol, sessions::serve::ACCEPT_BACKLOG).await?;
-        let [compared, equal, compared_bytes, proved_bytes, chunks_read] = [(); 5].map(|()| AtomicU64::new(0));
         let shared = Arc::new(AuditState {
             network,
-            store,
-            references,
-            catalogue,
-            transfer,
-            blocking,
+            deps,
             protocol,
             view: Mutex::default(),
             missing: AtomicU32::new(0),
             outbound_permits: Semaphore::new(MAX_CONCURRENT_AUDITS),
-            compared,
-            equal,
-            compared_bytes,
-            proved_bytes,
-            chunks_read,
+            stats: Mutex::default(),
         });
         let serving = shared.clone();
         workers.spawn("audits, served", |work| sessions::serve::run(serve::AuditServer::new(serving), inbound, work));
@@ -197,10 +179,10 @@ impl AuditService {
         let audited = self.shared.finish_session(peer, outcome.unwrap_or(Err(SessionError::Timeout))).await;
         let audited = audited.unwrap_or(AuditOutcome::Failed);
         if !matches!(audited, AuditOutcome::Failed | AuditOutcome::Incomparable) {
-            self.shared.compared.fetch_add(1, Ordering::Relaxed);
+            lock(&self.shared.stats).compared += 1;
         }
         match &audited {
-            AuditOutcome::Equal => drop(self.shared.equal.fetch_add(1, Ordering::Relaxed)),
+            AuditOutcome::Equal => lock(&self.shared.stats).equal += 1,
             AuditOutcome::Lied(keys) => {
                 tracing::warn!(%peer, chunks = keys.len(), "a machine claims chunks that it does not have; its copies no longer count");
             }
@@ -239,16 +221,7 @@ impl AuditService {
 
     /// Returns the counters since the node started.
     pub fn stats(&self) -> AuditStats {
-        let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        let AuditState { compared, equal, compared_bytes, proved_bytes, chunks_read, .. } = &*self.shared;
-        AuditStats {
-            compared: read(compared),
-            equal: read(equal),
-            compared_bytes: read(compared_bytes),
-            proved_bytes: read(proved_bytes),
-            chunks_read: read(chunks_read),
-            table_scans: self.shared.references.scan_count(),
-        }
+        AuditStats { table_scans: self.shared.deps.references.scan_count(), ..*lock(&self.shared.stats) }
     }
 }
 
@@ -264,7 +237,7 @@ impl AuditState {
 
     /// Returns the catalogue's fingerprint, or `OVERFLOWED` if the catalogue has overflowed.
     fn catalogue_fingerprint(&self) -> Fingerprint {
-        if self.catalogue.has_overflowed() { OVERFLOWED } else { self.catalogue.fingerprint() }
+        if self.deps.catalogue.has_overflowed() { OVERFLOWED } else { self.deps.catalogue.fingerprint() }
     }
 
     /// Runs `work` on a blocking thread, over the reference table rows in the key range `common`.
@@ -274,13 +247,13 @@ impl AuditState {
         filter: RowFilter,
         work: impl FnOnce(&RowSet<'_>) -> T + Send + 'static,
     ) -> Result<T, SessionError> {
-        let (references, common) = (self.references.clone(), common.clone());
+        let (references, common) = (self.deps.references.clone(), common.clone());
         let step = move || {
             let set = references.in_range(&common, filter);
             let done = work(&set);
             set.check().map(|()| done)
         };
-        Ok(self.blocking.run(step).await.map_err(|_| StoreError::Closed)??)
+        Ok(self.deps.blocking.run(step).await.map_err(|_| StoreError::Closed)??)
     }
 
     /// Computes the proof from the local copy. Returns `None` if there is no readable copy.
@@ -289,10 +262,10 @@ impl AuditState {
         challenge: AuditChallenge,
         hash: &Multihash,
     ) -> Result<Option<[u8; PROOF_BYTES]>, SessionError> {
-        let Some(chunk) = self.store.get(hash).await? else { return Ok(None) };
-        self.chunks_read.fetch_add(1, Ordering::Relaxed);
+        let Some(chunk) = self.deps.store.get(hash).await? else { return Ok(None) };
+        lock(&self.stats).chunks_read += 1;
         let step = move || challenge.proof(chunk.bytes());
-        Ok(Some(self.blocking.run(step).await.map_err(|_| StoreError::Closed)?))
+        Ok(Some(self.deps.blocking.run(step).await.map_err(|_| StoreError::Closed)?))
     }
 
     async fn open(&self, peer: PeerId) -> Result<AuditSession, SessionError> {

@@ -12,14 +12,14 @@
 
 use std::{
     collections::{BTreeSet, HashMap},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 
 use bytes::Bytes;
 use futures::future::join_all;
 use p2p_node_store::{RecordKind, RecordTable, StoredFormats};
-use p2p_node_util::boxed;
+use p2p_node_util::{boxed, lock};
 use p2p_protocol::{
     ChunkRef, Cid, Codec, Key, PeerId,
     catalogue::{EntryKey, Publication},
@@ -136,7 +136,7 @@ impl Baselines {
     /// Locks the `checked` map after removing the entries that have expired or predate a peer change.
     fn fresh_checks(&self) -> MutexGuard<'_, HashMap<Bytes, (Instant, u64)>> {
         let peer_changes = *self.repair.deps().locate.changes().borrow();
-        let mut checked = self.checked.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut checked = lock(&self.checked);
         checked.retain(|_, (at, changes)| *changes == peer_changes && at.elapsed() < FRESH_FOR);
         checked
     }

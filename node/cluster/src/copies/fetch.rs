@@ -223,30 +223,18 @@ enum FetchUrgency {
 /// State shared by the clones of a `FetchJob`.
 #[derive(Debug)]
 struct FetchJobInner {
-    fetch: FetchService,
-    root: Cid,
-    publishers: Vec<PeerId>,
+    deps: Arc<FetchDeps>,
     replicas: u8,
     /// Request queue of the driver task. Unset until the task has started.
     queue: OnceLock<FetchQueue>,
-    asked: AskedPeers,
 }
 
 impl FetchJobInner {
     /// Returns the queue of chunks to fetch from peers. Starts the driver task on first use.
     fn queue(&self) -> &FetchQueue {
         self.queue.get_or_init(|| {
-            let (fetch, publishers) = (self.fetch.clone(), self.publishers.clone());
-            let deps = FetchDeps {
-                fetch,
-                root: self.root,
-                publishers,
-                providers: Mutex::new(None),
-                absent: AbsentPeers::default(),
-                asked: self.asked.clone(),
-            };
-            let (queue, serving) = driver(Arc::new(deps), self.replicas);
-            drop(self.fetch.workers.task(serving));
+            let (queue, serving) = driver(self.deps.clone(), self.replicas);
+            drop(self.deps.fetch.workers.task(serving));
             queue
         })
     }
@@ -305,14 +293,15 @@ impl FetchService {
     /// Starts a read of the DAG `root`. For each chunk, the `replicas` peers closest to its key are asked first;
     /// `publishers` are a fallback.
     pub fn begin(&self, root: Cid, publishers: Vec<PeerId>, replicas: u8) -> FetchJob {
-        let inner = FetchJobInner {
+        let deps = FetchDeps {
             fetch: self.clone(),
             root,
             publishers,
-            replicas,
-            queue: OnceLock::new(),
+            providers: Mutex::new(None),
+            absent: AbsentPeers::default(),
             asked: AskedPeers::default(),
         };
+        let inner = FetchJobInner { deps: Arc::new(deps), replicas, queue: OnceLock::new() };
         FetchJob { inner: Arc::new(inner), key: None, urgency: FetchUrgency::Usual, caches_leaves: true }
     }
 }
@@ -340,7 +329,7 @@ impl FetchJob {
     /// cache, its leaf chunks are not cached.
     #[must_use]
     pub fn streaming(self, file_bytes: u64) -> Self {
-        let floods = self.inner.fetch.read_cache.as_ref().is_some_and(|cache| cache.is_flooded_by(file_bytes));
+        let floods = self.inner.deps.fetch.read_cache.as_ref().is_some_and(|cache| cache.is_flooded_by(file_bytes));
         Self { caches_leaves: !floods, ..self }
     }
 
@@ -350,7 +339,7 @@ impl FetchJob {
     async fn request_impatiently(&self, cid: Cid, bytes: u64) -> Result<(Chunk, PeerId), FetchError> {
         let silence = async {
             tokio::time::sleep(PATIENCE).await;
-            self.inner.asked.wait_for_silence(&self.inner.fetch.transfer, SILENCE).await
+            self.inner.deps.asked.wait_for_silence(&self.inner.deps.fetch.transfer, SILENCE).await
         };
         tokio::select! {
             answer = self.inner.queue().request(cid, bytes) => answer,
@@ -363,8 +352,8 @@ impl FetchJob {
     #[boxed]
     async fn request_in_bulk(&self, cid: Cid, bytes: u64) -> Result<(Chunk, PeerId), FetchError> {
         let job = self.inner.clone();
-        let task = self.inner.fetch.workers.task(async move {
-            let FetchService { store, locate, transfer, .. } = &job.fetch;
+        let task = self.inner.deps.fetch.workers.task(async move {
+            let FetchService { store, locate, transfer, .. } = &job.deps.fetch;
             let request = async {
                 // Repair may have stored the chunk while this request was waiting for bandwidth.
                 match store.get(&cid.hash).await.ok().flatten().and_then(|chunk| with_cid(cid, chunk)) {
@@ -397,7 +386,7 @@ impl FetchJob {
     /// Like [`chunk`](Self::chunk), with a size hint in `bytes` that counts against the limit on bytes in flight from
     /// the queried peer.
     pub async fn sized_chunk(&self, cid: Cid, bytes: u64) -> Result<(Chunk, PeerId), FetchError> {
-        let FetchService { network, store, transfer, read_cache, purpose, .. } = &self.inner.fetch;
+        let FetchService { network, store, transfer, read_cache, purpose, .. } = &self.inner.deps.fetch;
         match purpose {
             FetchPurpose::Work | FetchPurpose::Read => transfer.throttle().record_chunks(1),
             FetchPurpose::Background => {}
@@ -443,7 +432,7 @@ impl FetchJob {
     /// Returns whether partial reads and cached DAG nodes may replace a full read of a chunk. They may not for
     /// encrypted content or in a restore test.
     fn takes_shortcuts(&self) -> bool {
-        !self.decrypts() && self.inner.fetch.purpose != FetchPurpose::RestoreTest
+        !self.decrypts() && self.inner.deps.fetch.purpose != FetchPurpose::RestoreTest
     }
 }
 
@@ -468,14 +457,14 @@ impl ChunkSource for FetchJob {
         // Encrypted chunks can only be decrypted whole. Errors are dropped, because the fallback to a full read reports
         // them.
         if self.takes_shortcuts() {
-            self.inner.fetch.store.get_range(&cid.hash, length, range).await.ok()?
+            self.inner.deps.fetch.store.get_range(&cid.hash, length, range).await.ok()?
         } else {
             None
         }
     }
 
     fn is_here(&self, cid: Cid) -> bool {
-        self.inner.fetch.store.lookup(&cid.hash).is_ok_and(|found| found.is_some())
+        self.inner.deps.fetch.store.lookup(&cid.hash).is_ok_and(|found| found.is_some())
     }
 
     fn matches(&self, cid: Cid, bytes: Vec<u8>) -> bool {
@@ -495,13 +484,13 @@ impl ChunkSource for FetchJob {
     }
 
     fn cached_node(&self, cid: &Cid) -> Option<DecodedChunk> {
-        let FetchService { store, node_cache: cache, .. } = &self.inner.fetch;
+        let FetchService { store, node_cache: cache, .. } = &self.inner.deps.fetch;
         // Decrypted nodes are not cached, so plaintext does not outlive the read.
         if self.takes_shortcuts() { cache.get(cid, store) } else { None }
     }
 
     fn cache_node(&self, decoded: &DecodedChunk) {
-        let FetchService { network, node_cache: cache, .. } = &self.inner.fetch;
+        let FetchService { network, node_cache: cache, .. } = &self.inner.deps.fetch;
         if !self.decrypts() && decoded.from == network.local() {
             cache.insert(decoded);
         }
@@ -514,6 +503,7 @@ fn with_cid(cid: Cid, chunk: Chunk) -> Option<Chunk> {
 }
 
 /// The services through which a driver reaches peers.
+#[derive(Debug)]
 struct FetchDeps {
     fetch: FetchService,
     root: Cid,

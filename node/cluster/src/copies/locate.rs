@@ -11,7 +11,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -104,11 +104,6 @@ struct LocateInner {
 }
 
 impl LocateInner {
-    fn table(&self) -> MutexGuard<'_, LocateTable> {
-        // Nothing under this lock panics.
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn notify_if(&self, changed: bool) {
         if changed {
             self.changes.send_modify(|count| *count += 1);
@@ -124,7 +119,7 @@ impl LocateInner {
             prefix_trees: hello.features & PREFIX_TREES != 0,
             copy_settings: hello.features & COPY_SETTINGS != 0,
         };
-        let mut table = self.table();
+        let mut table = lock(&self.table);
         let stored_before = self.abilities.borrow().get(&peer).is_some_and(|known| known.storing);
         self.abilities.send_if_modified(|known| {
             if known.len() >= MAX_ABILITIES && !known.contains_key(&peer) {
@@ -162,15 +157,18 @@ impl LocateInner {
         connected.map(|(peer, _)| *peer).collect()
     }
 
-    /// Runs a Kademlia lookup for the peers closest to `hash` and connects to them, unless an earlier lookup covers
-    /// that region of the keyspace.
+    /// Runs a Kademlia lookup for the peers closest to `hash` and connects to them, unless all peers are known or an
+    /// earlier lookup covers that region of the keyspace.
     async fn look_up(&self, hash: &Multihash) {
+        if self.network.peers().borrow().complete {
+            return;
+        }
         let key = Key::from(hash);
-        if self.table().covers(now(), &key) {
+        if lock(&self.table).covers(now(), &key) {
             return;
         }
         let _guard = self.lookup_lock.lock().await;
-        if self.table().covers(now(), &key) {
+        if lock(&self.table).covers(now(), &key) {
             return;
         }
         let answer = match timeout(LOOKUP_TIMEOUT, self.network.closest_peers(hash.to_bytes().to_vec())).await {
@@ -182,12 +180,12 @@ impl LocateInner {
         // A timeout is harmless: the worker that watches the peer table performs the handshake with peers that connect
         // later.
         let _ = timeout(LOOKUP_TIMEOUT, dials).await;
-        self.table().on_lookup(now(), &key, &answer);
+        lock(&self.table).on_lookup(now(), &key, &answer);
     }
 
     /// Dials `peer` and exchanges handshakes, unless it is connected and has already sent a handshake.
     async fn dial_and_greet(&self, peer: PeerId) {
-        if peer == self.network.local() || self.table().is_connected(&peer) {
+        if peer == self.network.local() || lock(&self.table).is_connected(&peer) {
             return;
         }
         if self.network.dial_peer(peer).await.is_err() {
@@ -248,7 +246,7 @@ impl HandshakeDriver {
         known.into_iter().for_each(|(_, peer, handshake)| self.on_handshake(peer, handshake));
         let table = self.peers.borrow_and_update().clone();
         let is_connected = |peer: &PeerId| table.peers.get(peer).is_some_and(|row| row.connected);
-        let changed = self.shared.table().update_connected(now(), is_connected);
+        let changed = lock(&self.shared.table).update_connected(now(), is_connected);
         self.shared.notify_if(changed);
         let protocol = self.shared.transfer.protocol();
         let connected = table.peers.iter().filter(|(_, row)| row.connected && protocol.is_supported_by(&row.protocols));
@@ -371,39 +369,33 @@ impl LocateService {
     /// Only peers that have sent a handshake are included, plus this node if it stores chunks. If not all peers are
     /// known, a Kademlia lookup runs first, unless a cached lookup covers the key.
     pub async fn ranked(&self, hash: &Multihash, limit: usize) -> Vec<PeerId> {
-        let complete = self.shared.network.peers().borrow().complete;
-        if !complete {
-            self.shared.look_up(hash).await;
-        }
-        let ranking = self.shared.table().ranking();
+        self.shared.look_up(hash).await;
+        let ranking = lock(&self.shared.table).ranking();
         ranking.nearest(&Key::from(hash), limit)
     }
 
     /// Returns the `limit` known peers closest to `key` that can accept a chunk, without a DHT lookup.
     pub fn ranked_cached(&self, key: &Key, limit: usize) -> Vec<PeerId> {
-        self.shared.table().ranking().nearest(key, limit)
+        lock(&self.shared.table).ranking().nearest(key, limit)
     }
 
     /// Returns the peers that may store a chunk with `wanted` copies, closest first: the `wanted` closest peers,
     /// followed by the substitutes to try if those refuse or fail.
     pub async fn candidates(&self, hash: &Multihash, wanted: u8) -> Vec<PeerId> {
-        let complete = self.shared.network.peers().borrow().complete;
-        if !complete {
-            self.shared.look_up(hash).await;
-        }
+        self.shared.look_up(hash).await;
         self.candidates_cached(&Key::from(hash), wanted.into())
     }
 
     /// Like [`candidates`](Self::candidates), without a lookup.
     pub fn candidates_cached(&self, key: &Key, wanted: usize) -> Vec<PeerId> {
         let own = PeerFlags { indexes_all: self.shared.transfer.indexes_all(), ..PeerFlags::default() };
-        self.shared.table().candidates(key, wanted.max(1), own)
+        lock(&self.shared.table).candidates(key, wanted.max(1), own)
     }
 
     /// Like [`sources`](Self::sources), but returns `None` unless discovery has finished and all peers are known.
     pub fn try_sources(&self, hash: &Multihash, limit: usize) -> Option<Vec<PeerId>> {
         let known = *self.settled.borrow() && self.shared.network.peers().borrow().complete;
-        known.then(|| self.shared.table().read_order(&Key::from(hash), limit))
+        known.then(|| lock(&self.shared.table).read_order(&Key::from(hash), limit))
     }
 
     /// Like [`sources`](Self::sources), but at startup waits only until new peers stop appearing. An offline machine
@@ -418,30 +410,27 @@ impl LocateService {
         tokio::select! {
             biased;
             () = self.discovered() => self.sources(hash, limit).await,
-            () = pause => self.shared.table().read_order(&Key::from(hash), limit),
+            () = pause => lock(&self.shared.table).read_order(&Key::from(hash), limit),
         }
     }
 
     /// Like [`ranked`](Self::ranked), but for reading: it includes peers that are draining, and puts likely holders
     /// first.
     pub async fn sources(&self, hash: &Multihash, limit: usize) -> Vec<PeerId> {
-        let complete = self.shared.network.peers().borrow().complete;
-        if !complete {
-            self.shared.look_up(hash).await;
-        }
-        self.shared.table().read_order(&Key::from(hash), limit)
+        self.shared.look_up(hash).await;
+        lock(&self.shared.table).read_order(&Key::from(hash), limit)
     }
 
     /// Sets whether this node is draining and accepts no more chunks, and notifies its peers.
     pub fn set_draining(&self, draining: bool) {
         self.shared.transfer.set_draining(draining);
-        let changed = self.shared.table().set_draining(draining);
+        let changed = lock(&self.shared.table).set_draining(draining);
         self.shared.notify_if(changed);
     }
 
     /// Excludes the locked-out machines from the storing peers.
     pub(crate) fn exclude(&self, excluded: BTreeSet<PeerId>) {
-        let changed = self.shared.table().exclude(excluded);
+        let changed = lock(&self.shared.table).exclude(excluded);
         self.shared.notify_if(changed);
     }
 
@@ -450,7 +439,7 @@ impl LocateService {
     pub(crate) fn follow_member_list(&self, member_list: &SharedMemberList) {
         let member_list = member_list.current().clone();
         let retired = member_list.retired();
-        let changed = self.shared.table().forget(|peer| retired.contains(peer));
+        let changed = lock(&self.shared.table).forget(|peer| retired.contains(peer));
         self.shared.notify_if(changed);
         {
             let mut labels = lock(&self.shared.remembered_labels);
@@ -473,7 +462,7 @@ impl LocateService {
 
     /// Treats peers that cannot read prefix trees as draining from now on, which takes them out of all replica sets.
     pub(crate) fn require_prefix_trees(&self) {
-        let mut table = self.shared.table();
+        let mut table = lock(&self.shared.table);
         if self.shared.requires_trees.swap(true, Ordering::Relaxed) {
             return;
         }
@@ -507,12 +496,12 @@ impl LocateService {
         if *peer == self.local() {
             return Some(self.shared.transfer.own_label()).filter(|label| !label.is_empty());
         }
-        self.shared.table().label(peer).or_else(|| lock(&self.shared.remembered_labels).get(peer).cloned())
+        lock(&self.shared.table).label(peer).or_else(|| lock(&self.shared.remembered_labels).get(peer).cloned())
     }
 
     /// Returns the peers with this label, possibly including this node.
     pub fn peers_with_label(&self, label: &str) -> Vec<PeerId> {
-        let mut peers = self.shared.table().peers_with_label(label);
+        let mut peers = lock(&self.shared.table).peers_with_label(label);
         peers.push(self.local());
         peers.extend(lock(&self.shared.remembered_labels).keys());
         peers.retain(|peer| self.label(peer).is_some_and(|own| own.as_str() == label));
@@ -550,45 +539,40 @@ impl LocateService {
 
     /// Returns the number of connected storing peers, excluding this node.
     pub fn reachable(&self) -> usize {
-        self.shared.table().reachable()
+        lock(&self.shared.table).reachable()
     }
 
     /// Returns the number of storing peers seen within the last hour, reachable or not, including this node if it
     /// stores chunks.
     pub fn seen(&self) -> usize {
-        self.shared.table().recent_count(now())
+        lock(&self.shared.table).recent_count(now())
     }
 
     /// Returns the storing peers that were seen within the last hour but are unreachable now.
     pub fn missing(&self) -> Vec<PeerId> {
-        self.shared.table().missing(now())
-    }
-
-    /// Returns the connected peers of this network.
-    pub(crate) fn connected_peers(&self) -> Vec<PeerId> {
-        self.shared.connected_peers()
+        lock(&self.shared.table).missing(now())
     }
 
     /// Returns all known storing peers, including draining peers, with whether each is connected and its reported
     /// status.
     pub fn storing(&self) -> Vec<(PeerId, bool, PeerFlags)> {
-        self.shared.table().all_storing().collect()
+        lock(&self.shared.table).all_storing().collect()
     }
 
     /// Returns the storing peers that this run saw within the last hour, with the time since each was last seen.
     pub fn last_seen(&self) -> BTreeMap<PeerId, Duration> {
-        self.shared.table().recently_greeted(now())
+        lock(&self.shared.table).recently_greeted(now())
     }
 
     /// Returns the peers whose last handshake reported that they store no chunks or are draining.
     pub fn not_storing(&self) -> std::collections::BTreeSet<PeerId> {
-        self.shared.table().not_storing()
+        lock(&self.shared.table).not_storing()
     }
 
     /// Restores storing peers from an earlier run, each with the time since it was last seen. A peer counts as
     /// [`seen`](Self::seen) until that time reaches an hour.
     pub fn restore_peers(&self, storing: impl IntoIterator<Item = (PeerId, Duration)>) {
-        self.shared.table().restore(now(), storing);
+        lock(&self.shared.table).restore(now(), storing);
     }
 
     /// Waits until the first discovery round and the handshakes with its peers have finished. Waits at most 10 s, and

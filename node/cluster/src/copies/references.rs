@@ -20,7 +20,7 @@ mod waiting;
 
 use std::{
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::{Duration, Instant},
@@ -29,7 +29,7 @@ use std::{
 use bytes::Bytes;
 use p2p_node_platform::clock::running;
 use p2p_node_store::{KeyTable, MAX_TABLE_CHANGES, PutOutcome, Store, StoreError, TableChange, TableEdit};
-use p2p_node_util::runner::now;
+use p2p_node_util::{lock, runner::now};
 use p2p_protocol::{
     ChunkRef, Key, Multihash,
     replication::{
@@ -40,7 +40,7 @@ use p2p_protocol::{
 use tokio::sync::{Notify, RwLock, mpsc};
 
 use self::{
-    checkpoint::CheckpointCache,
+    checkpoint::CheckpointState,
     coverage::{covered_name, covered_note},
     quotas::UploadQuotas,
     remains::{PromiseCounts, THIS_MACHINE},
@@ -95,6 +95,7 @@ struct ReferenceTableState {
     lost: Notify,
     /// Last saved local time in seconds, or `u64::MAX` before the first save.
     saved_clock: AtomicU64,
+    /// A panic under this lock only leaves a stale bucket, which is recomputed.
     sums: Mutex<SumCache>,
     /// Number of table scans made for the sum cache since the node started.
     scans: AtomicU64,
@@ -105,7 +106,7 @@ struct ReferenceTableState {
     /// Set when a new chunk is stored.
     new_chunks: AtomicBool,
     /// In-memory copy of the saved indexer checkpoint.
-    checkpoint: CheckpointCache,
+    checkpoint: Mutex<CheckpointState>,
     /// Held while a note that contains a history's epoch is read and replaced.
     epochs: Mutex<()>,
     /// The local time of the oldest write that is [`waiting`] to be published, or `u64::MAX` if there is none.
@@ -137,29 +138,21 @@ impl ReferenceTable {
         let note = keys.note(CLOCK)?;
         let is_whole = AtomicBool::new(keys.note(WHOLE)? == note);
         let clock = note.and_then(|bytes| Some(u64::from_be_bytes(bytes.as_ref().try_into().ok()?)));
-        let generation = keys.generation()?.unwrap_or(0);
-        let started = (running(now()), LocalTime(clock.unwrap_or(0)));
-        let (generation, gc_lock, lost) = (AtomicU64::new(generation), RwLock::default(), Notify::new());
-        let (saved, sums) = (AtomicU64::new(u64::MAX), Mutex::default());
-        // The flag can start as `false`, because the first full scan finds the chunks left by an earlier run.
-        let new_chunks = AtomicBool::new(false);
-        let quotas = UploadQuotas::default();
-        let scans = AtomicU64::new(0);
-        let checkpoint = CheckpointCache::read(&keys)?;
         let inner = ReferenceTableState {
             store,
+            started: (running(now()), LocalTime(clock.unwrap_or(0))),
+            generation: AtomicU64::new(keys.generation()?.unwrap_or(0)),
+            checkpoint: Mutex::new(CheckpointState::read(&keys)?),
             keys,
-            started,
-            generation,
-            gc_lock,
-            lost,
-            saved_clock: saved,
-            sums,
-            scans,
-            quotas,
+            gc_lock: RwLock::default(),
+            lost: Notify::new(),
+            saved_clock: AtomicU64::new(u64::MAX),
+            sums: Mutex::default(),
+            scans: AtomicU64::new(0),
+            quotas: UploadQuotas::default(),
             grace,
-            new_chunks,
-            checkpoint,
+            // The flag can start as `false`, because the first full scan finds the chunks left by an earlier run.
+            new_chunks: AtomicBool::new(false),
             epochs: Mutex::default(),
             oldest_waiting: AtomicU64::new(u64::MAX),
             writer: Mutex::default(),
@@ -208,7 +201,7 @@ impl ReferenceTable {
         let clock = Bytes::copy_from_slice(&time.0.to_be_bytes());
         let applied = rebuild.finish(&[CLOCK, WHOLE].map(|name| (name.into(), clock.clone())))?;
         if applied {
-            self.inner.checkpoint.clear();
+            *lock(&self.inner.checkpoint) = CheckpointState::Absent;
             self.inner.generation.store(generation, Ordering::Release);
             self.mark_whole();
         }
@@ -481,11 +474,6 @@ impl ReferenceTable {
         let evicted = to_delete.len() as u64;
         self.inner.store.remove(to_delete).await?;
         Ok(evicted)
-    }
-
-    fn sums(&self) -> MutexGuard<'_, SumCache> {
-        // A panic under the lock only leaves a stale bucket, which is recomputed.
-        self.inner.sums.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Saves the local clock. If a crash loses unsaved running time, grace periods merely end later. Blocks.

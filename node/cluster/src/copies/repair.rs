@@ -29,16 +29,18 @@ mod unreadable;
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
 };
 
 use p2p_node_platform::clock::until_counted_sleep;
 use p2p_node_store::{Store, StoreError};
 use p2p_node_util::{
-    blocking::{BlockingError, BlockingPool},
+    blocking::BlockingPool,
+    lock,
     runner::{self, now},
     worker::{TaskGroup, WorkerHandle},
 };
+pub use p2p_protocol::replication::repair_loop::ChunkRole;
 use p2p_protocol::{
     PeerId,
     catalogue::Publication,
@@ -56,7 +58,7 @@ use self::{
     table_check::RepairSenders, unreadable::UnreadableVersions,
 };
 pub use self::{
-    query::{CopyKind, RepairOverview},
+    query::RepairOverview,
     table_check::{MissingReplicas, TableDrift},
 };
 use super::{
@@ -110,10 +112,10 @@ pub struct RepairService {
     /// Channels to the state machines, set once they run.
     senders: Arc<Mutex<Option<RepairSenders>>>,
     /// Incremented whenever the pin records change.
-    pins: Arc<watch::Sender<u64>>,
+    pins: watch::Sender<u64>,
     index_progress: SharedIndexProgress,
     unreadable: UnreadableVersions,
-    acquaintances: Arc<watch::Sender<PeerAcquaintance>>,
+    acquaintances: watch::Sender<PeerAcquaintance>,
 }
 
 /// Information about peers that comes from earlier runs or from other machines.
@@ -177,59 +179,58 @@ pub struct RepairDeps {
 }
 
 impl RepairDeps {
-    /// Runs blocking background work, then pauses if the node is busy with foreground work.
-    async fn run_throttled<T: Send + 'static>(
+    /// Runs `work` with the reference table on a blocking thread.
+    async fn with_table<T: Send + 'static>(
         &self,
-        work: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, BlockingError> {
+        work: impl FnOnce(&ReferenceTable) -> Result<T, StoreError> + Send + 'static,
+    ) -> Result<T, StoreError> {
+        let table = self.references.clone();
+        self.blocking.run(move || work(&table)).await?
+    }
+
+    /// Like [`with_table`](Self::with_table), but pauses afterwards if the node is busy with foreground work.
+    async fn with_table_throttled<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&ReferenceTable) -> Result<T, StoreError> + Send + 'static,
+    ) -> Result<T, StoreError> {
         let began = now();
-        let done = self.blocking.run(work).await;
+        let done = self.with_table(work).await;
         self.transfer.throttle().pause_if_busy(now().saturating_duration_since(began)).await;
         done
     }
 
     /// Reads the first page of rows in a key range.
     async fn rows(&self, range: KeyRange) -> Result<RowPage, StoreError> {
-        let references = self.references.clone();
-        self.blocking.run(move || references.rows(&range)).await?
+        self.with_table(move |table| table.rows(&range)).await
     }
 }
 
 impl RepairService {
     /// Starts the service. `storing` is whether this node accepts chunks; `seed` seeds the random generator.
     pub fn start(deps: RepairDeps, settings: RepairConfig, storing: bool, seed: u64, workers: &TaskGroup) -> Self {
-        let health = Arc::<Mutex<RepairHealth>>::default();
-        let (task_health, task_deps) = (health.clone(), deps.clone());
         let (queries, mut query_rx) = mpsc::channel(QUERY_QUEUE);
-        let senders = Arc::<Mutex<Option<RepairSenders>>>::default();
-        let task_senders = senders.clone();
-        let pins = Arc::new(watch::Sender::new(0));
-        let task_pins = pins.clone();
-        let index_progress = SharedIndexProgress::default();
-        let task_progress = index_progress.clone();
-        let unreadable = UnreadableVersions::default();
-        let task_unreadable = unreadable.clone();
-        let acquaintances = Arc::new(watch::Sender::default());
-        let task_acquaintances = acquaintances.subscribe();
+        let service = Self {
+            health: Arc::default(),
+            deps,
+            settings,
+            queries,
+            senders: Arc::default(),
+            pins: watch::Sender::new(0),
+            index_progress: SharedIndexProgress::default(),
+            unreadable: UnreadableVersions::default(),
+            acquaintances: watch::Sender::default(),
+        };
+        let running = service.clone();
         workers.spawn("upkeep", |work| async move {
-            let (deps, mut rng) = (task_deps, SeededRng::new(seed));
+            let mut rng = SeededRng::new(seed);
             loop {
-                let channels = RepairShared {
-                    health: &task_health,
-                    senders: &task_senders,
-                    pins: &task_pins,
-                    index_progress: &task_progress,
-                    unreadable: &task_unreadable,
-                    acquaintances: task_acquaintances.clone(),
-                };
-                let ended = run_until_lost(&deps, settings, storing, &mut rng, channels, &mut query_rx, &work).await;
-                if let Err(error) = ended {
+                if let Err(error) = run_until_lost(&running, storing, &mut rng, &mut query_rx, &work).await {
                     work.failed(error.into());
                     tokio::time::sleep(RETRY_DELAY).await;
                 }
             }
         });
-        Self { health, deps, settings, queries, senders, pins, index_progress, unreadable, acquaintances }
+        service
     }
 
     /// Returns whether manifests are being read into the reference table.
@@ -260,12 +261,12 @@ impl RepairService {
     }
 
     fn senders(&self) -> Option<RepairSenders> {
-        self.senders.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        lock(&self.senders).clone()
     }
 
     /// Returns the latest state of the assigned chunks.
     pub fn health(&self) -> RepairHealth {
-        *self.health.lock().unwrap_or_else(PoisonError::into_inner)
+        *lock(&self.health)
     }
 
     /// Marks long-standing storing peers from an earlier run as established, which gives each its own upload quota.
@@ -285,34 +286,21 @@ impl RepairService {
     }
 }
 
-/// What the service shares with each run of the state machines.
-struct RepairShared<'a> {
-    health: &'a Arc<Mutex<RepairHealth>>,
-    senders: &'a Mutex<Option<RepairSenders>>,
-    pins: &'a watch::Sender<u64>,
-    index_progress: &'a SharedIndexProgress,
-    unreadable: &'a UnreadableVersions,
-    acquaintances: watch::Receiver<PeerAcquaintance>,
-}
-
 /// Runs the indexer and the repair loop until the reference table is lost, or until a system suspend makes their clock
 /// diverge from the table's clock.
 async fn run_until_lost(
-    deps: &RepairDeps,
-    settings: RepairConfig,
+    service: &RepairService,
     storing: bool,
     rng: &mut SeededRng,
-    RepairShared { health, senders, pins, index_progress, unreadable, acquaintances }: RepairShared<'_>,
     queries: &mut mpsc::Receiver<RepairQuery>,
     work: &WorkerHandle,
 ) -> Result<(), StoreError> {
-    let RepairDeps { references, locate, catalogue, blocking, .. } = deps;
-    let table = references.clone();
-    blocking.run(move || table.discard_if_overflowed()).await??;
+    let (deps, settings) = (&service.deps, service.settings);
+    let RepairDeps { references, locate, catalogue, .. } = deps;
+    deps.with_table(|table| table.discard_if_overflowed()).await?;
     if !references.is_built() {
         tracing::debug!("rebuilding the reference table");
-        let table = references.clone();
-        if !blocking.run(move || table.rebuild()).await?? {
+        if !deps.with_table(|table| table.rebuild()).await? {
             // Repair needs the table, so the rebuild is retried until the index is back.
             tokio::time::sleep(RETRY_DELAY).await;
             return Ok(());
@@ -336,20 +324,12 @@ async fn run_until_lost(
     // The subscription precedes the catalogue read so that no change is missed.
     let liveness: broadcast::Receiver<_> = catalogue.subscribe_live();
     let (check_tx, checks) = mpsc::channel(table_check::CHECK_QUEUE);
-    *senders.lock().unwrap_or_else(PoisonError::into_inner) =
-        Some(RepairSenders { repair_loop: inputs.clone(), indexer: check_tx });
+    *lock(&service.senders) = Some(RepairSenders { repair_loop: inputs.clone(), indexer: check_tx });
     let copy_rules = catalogue.ledger().copy_rules.subscribe();
-    let receivers = indexer_driver::IndexerReceivers { liveness, copy_rules, ranks, checks, pins: pins.subscribe() };
-    let indexer_driver = IndexerDriver::new(
-        deps.clone(),
-        inputs.clone(),
-        receivers,
-        previous,
-        index_progress.clone(),
-        unreadable.clone(),
-    )?;
-    let channels = driver::RepairChannels { inputs, incoming, rank, acquaintances };
-    let driver = RepairDriver::new(deps.clone(), settings, channels, health.clone(), queries, work);
+    let pins = service.pins.subscribe();
+    let receivers = indexer_driver::IndexerReceivers { liveness, copy_rules, ranks, checks, pins };
+    let indexer_driver = IndexerDriver::new(service, inputs, receivers, previous)?;
+    let driver = RepairDriver::new(service, incoming, rank, queries, work);
     // Both state machines are dropped together, so the repair loop's channel is open while the indexer runs.
     tokio::select! {
         () = runner::run(indexer, indexer_driver) => {}

@@ -26,14 +26,14 @@ use std::{
     collections::{HashMap, HashSet},
     path::PathBuf,
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+        Arc, Mutex, OnceLock,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
 };
 
 use p2p_node_store::{Store, StoreError};
-use p2p_node_util::{boxed, worker::TaskGroup};
+use p2p_node_util::{boxed, lock, worker::TaskGroup};
 use p2p_protocol::{Chunk, PeerId};
 use tokio::{
     sync::{Semaphore, watch},
@@ -151,23 +151,14 @@ struct ReplicaBackoff {
 }
 
 impl ReplicateInner {
-    fn takes_copies(&self) -> bool {
-        self.store.takes_copies()
-    }
-
-    fn lock_backoffs(&self) -> MutexGuard<'_, HashMap<PeerId, ReplicaBackoff>> {
-        // Nothing under this lock panics.
-        self.backoffs.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns the error that caused the peer's backoff, if that is active.
     fn backoff_error(&self, peer: &PeerId) -> Option<TransferError> {
-        let backoff = self.lock_backoffs();
+        let backoff = lock(&self.backoffs);
         backoff.get(peer).filter(|backoff| backoff.until > Instant::now()).map(|backoff| backoff.error.clone())
     }
 
     fn start_backoff(&self, peer: PeerId, error: &TransferError) {
-        let (mut backoff, now) = (self.lock_backoffs(), Instant::now());
+        let (mut backoff, now) = (lock(&self.backoffs), Instant::now());
         // Expired records are pruned here, so the map is bounded by the number of ranked peers.
         backoff.retain(|_, backoff| backoff.until + backoff.duration > now);
         let before = backoff.get(&peer);
@@ -210,11 +201,11 @@ impl ReplicateInner {
     }
 
     fn is_proven(&self, peer: &PeerId) -> bool {
-        self.proven.lock().unwrap_or_else(PoisonError::into_inner).contains(peer)
+        lock(&self.proven).contains(peer)
     }
 
     fn mark_proven(&self, peer: PeerId) {
-        let mut proven = self.proven.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut proven = lock(&self.proven);
         if proven.len() >= MAX_PROVEN {
             proven.clear();
         }
@@ -268,7 +259,7 @@ impl ReplicateInner {
         next.release(result.is_ok().then_some(peer), chosen_source.get().copied().flatten());
         match &result {
             Ok(()) => {
-                self.lock_backoffs().remove(&peer);
+                lock(&self.backoffs).remove(&peer);
                 self.mark_proven(peer);
             }
             Err(error) => self.start_backoff(peer, error),
@@ -335,7 +326,7 @@ impl ReplicateService {
     /// Starts the job of an add. Waits for the first discovery round unless `options.local` is set.
     #[boxed]
     pub async fn begin(&self, options: ReplicationOptions) -> ReplicationJob {
-        let local_copies = if self.shared.takes_copies() { LocalCopies::All } else { LocalCopies::Assigned };
+        let local_copies = if self.shared.store.takes_copies() { LocalCopies::All } else { LocalCopies::Assigned };
         self.begin_with(options, local_copies).await
     }
 
@@ -380,7 +371,7 @@ impl ReplicateService {
     pub async fn settle_failed_jobs(&self) {
         let mut giving_up = self.shared.giving_up.subscribe();
         let _others_keep_failing = timeout(MAX_SETTLING, giving_up.wait_for(|count| *count == 0)).await;
-        self.shared.lock_backoffs().retain(|_, backoff| !matches!(backoff.error, TransferError::NoSpace { .. }));
+        lock(&self.shared.backoffs).retain(|_, backoff| !matches!(backoff.error, TransferError::NoSpace { .. }));
     }
 
     /// Returns whether `peer` was recently marked as slow for delaying a background save.

@@ -12,11 +12,8 @@ mod verify;
 use std::{sync::Arc, time::Duration};
 
 use futures::future::pending;
-use p2p_node_store::{Store, StoreError};
-use p2p_node_util::{
-    blocking::BlockingPool,
-    worker::{TaskGroup, WorkerHandle},
-};
+use p2p_node_store::StoreError;
+use p2p_node_util::worker::{TaskGroup, WorkerHandle};
 use p2p_protocol::{Key, Multihash, PeerId};
 use tokio::{
     sync::Mutex,
@@ -30,9 +27,7 @@ use self::{
 };
 use super::{
     holders::HolderFinder,
-    locate::LocateService,
-    repair::{CopyKind, RepairError, RepairService},
-    transfer::TransferService,
+    repair::{ChunkRole, RepairDeps, RepairError, RepairService},
 };
 
 /// Payload bytes per step. Chunks are read one at a time, and the disk is free for other work within milliseconds.
@@ -53,36 +48,18 @@ const PASS: &[u8] = b"pass";
 /// Detects damaged local chunks. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct ScrubService {
-    inner: Arc<ScrubInner>,
-}
-
-#[derive(Debug)]
-struct ScrubInner {
-    store: Store,
     repair: RepairService,
-    transfer: TransferService,
-    locate: LocateService,
-    blocking: BlockingPool,
     /// `None` disables the periodic scrub.
     pace: Option<ScrubPace>,
     /// Locked while chunks are read.
-    pass: Mutex<ScrubProgress>,
+    pass: Arc<Mutex<ScrubProgress>>,
 }
 
 impl ScrubService {
     /// Starts the workers. Every chunk is re-read within `period`; zero disables that.
-    pub fn start(
-        store: Store,
-        repair: RepairService,
-        transfer: TransferService,
-        locate: LocateService,
-        blocking: BlockingPool,
-        period: Duration,
-        workers: &TaskGroup,
-    ) -> Self {
+    pub fn start(repair: RepairService, period: Duration, workers: &TaskGroup) -> Self {
         let pace = (!period.is_zero()).then_some(ScrubPace { period });
-        let pass = Mutex::new(ScrubProgress::default());
-        let scrub = Self { inner: Arc::new(ScrubInner { store, repair, transfer, locate, blocking, pace, pass }) };
+        let scrub = Self { repair, pace, pass: Arc::default() };
         let (reading, checking) = (scrub.clone(), scrub.clone());
         workers.spawn("scrub", |worker| async move { reading.run(&worker).await });
         workers.spawn("seeing to damage", |worker| async move { checking.watch_damage(&worker).await });
@@ -90,23 +67,22 @@ impl ScrubService {
     }
 
     async fn run(&self, worker: &WorkerHandle) {
-        let Some(pace) = self.inner.pace else { return pending().await };
+        let Some(pace) = self.pace else { return pending().await };
         match self.load_progress() {
-            Ok(saved) => {
-                if let Some(saved) = saved {
-                    if saved.is_running() && saved.chunks > 0 {
-                        let (chunks, bytes) = (saved.chunks, saved.bytes);
-                        tracing::debug!(chunks, bytes, "resuming the scrub");
-                    }
-                    *self.inner.pass.lock().await = saved;
+            Ok(Some(saved)) => {
+                if saved.is_running() && saved.chunks > 0 {
+                    let (chunks, bytes) = (saved.chunks, saved.bytes);
+                    tracing::debug!(chunks, bytes, "resuming the scrub");
                 }
+                *self.pass.lock().await = saved;
             }
+            Ok(None) => {}
             Err(error) => tracing::warn!(%error, "cannot load the progress of the stored data check"),
         }
         let mut saved_at = Instant::now();
         loop {
-            let mut pass = self.inner.pass.lock().await;
-            let now = self.inner.repair.local_time();
+            let mut pass = self.pass.lock().await;
+            let now = self.repair.local_time();
             if let Some(delay) = pass.idle_time(&pace, now) {
                 drop(pass);
                 let until = Instant::now() + delay;
@@ -114,7 +90,7 @@ impl ScrubService {
                 sleep_until(until).await;
                 continue;
             }
-            let usage = self.inner.store.usage();
+            let usage = self.repair.deps().store.usage();
             let remaining = usage.bytes.saturating_sub(pass.bytes);
             worker.working(pass.bytes, Some(usage.bytes.max(pass.bytes)));
             let began = Instant::now();
@@ -142,7 +118,7 @@ impl ScrubService {
             let done = !pass.is_running();
             drop(pass);
             if done {
-                self.inner.repair.check_table().await;
+                self.repair.check_table().await;
             }
             sleep(wait).await;
         }
@@ -151,13 +127,13 @@ impl ScrubService {
     /// Reads about `bytes` more bytes, starting a new pass if none is running. Returns the bytes read.
     async fn step(&self, pass: &mut ScrubProgress, bytes: u64) -> Result<u64, StoreError> {
         if !pass.is_running() {
-            *pass = ScrubProgress::begin(self.inner.repair.local_time());
+            *pass = ScrubProgress::begin(self.repair.local_time());
         }
-        let step = self.inner.store.scrub_step(pass.position, bytes).await?;
+        let step = self.repair.deps().store.scrub_step(pass.position, bytes).await?;
         pass.record_step(&step);
         if !step.damaged.is_empty() {
             let damaged = step.damaged.iter().map(|entry| entry.cid.hash).collect();
-            self.inner.repair.rescan(damaged).await;
+            self.repair.rescan(damaged).await;
         }
         if !pass.is_running() && pass.chunks > 0 {
             let ScrubProgress { chunks, bytes, damaged, .. } = *pass;
@@ -167,13 +143,13 @@ impl ScrubService {
     }
 
     fn load_progress(&self) -> Result<Option<ScrubProgress>, StoreError> {
-        let saved = self.inner.store.meta(TREE)?;
+        let saved = self.repair.deps().store.meta(TREE)?;
         Ok(saved.iter().find(|(key, _)| key == PASS).and_then(|(_, value)| ScrubProgress::from_bytes(value)))
     }
 
     /// Saves the position. A failure only causes some chunks to be read again.
     fn save_progress(&self, pass: &ScrubProgress) {
-        if let Err(error) = self.inner.store.set_meta(TREE, PASS, &pass.to_bytes()) {
+        if let Err(error) = self.repair.deps().store.set_meta(TREE, PASS, &pass.to_bytes()) {
             tracing::debug!(%error, "cannot save the scrub position");
         }
     }
@@ -183,11 +159,8 @@ impl ScrubService {
         let (mut wait, mut before) = (DAMAGE_CHECK_INTERVAL, 0);
         loop {
             // References are unknown until the repair loop is running.
-            let checked = if self.inner.repair.is_running() {
-                self.triage_damage().await
-            } else {
-                Ok(RemainingDamage::default())
-            };
+            let checked =
+                if self.repair.is_running() { self.triage_damage().await } else { Ok(RemainingDamage::default()) };
             match checked {
                 Ok(remaining) => {
                     let same = remaining.damaged == before && remaining.damaged > 0;
@@ -207,27 +180,23 @@ impl ScrubService {
     async fn triage_damage(&self) -> Result<RemainingDamage, RepairError> {
         let mut remaining = RemainingDamage::default();
         let mut after = None;
-        let mut holders = HolderFinder::new(self.inner.transfer.clone(), self.inner.locate.clone());
+        let RepairDeps { store, transfer, locate, blocking, .. } = self.repair.deps();
+        let mut holders = HolderFinder::new(transfer.clone(), locate.clone());
         loop {
-            let store = self.inner.store.clone();
-            let page = self
-                .inner
-                .blocking
-                .run(move || store.damaged(after, DAMAGED_PAGE))
-                .await
-                .map_err(StoreError::from)??;
+            let reading = store.clone();
+            let page = blocking.run(move || reading.damaged(after, DAMAGED_PAGE)).await.map_err(StoreError::from)??;
             let page: Vec<Multihash> = page.into_iter().map(|entry| entry.cid.hash).collect();
             let Some(last) = page.last() else { return Ok(remaining) };
             after = Some(Key::from(last));
             let (mut done, mut caches, mut copies) = (Vec::new(), Vec::new(), 1);
-            for (hash, (role, wanted)) in page.iter().zip(&self.inner.repair.copy_kinds(page.clone()).await?) {
+            for (hash, (role, wanted)) in page.iter().zip(&self.repair.copy_kinds(page.clone()).await?) {
                 match role {
-                    CopyKind::Pending => done.push(*hash),
-                    CopyKind::Cache => {
+                    ChunkRole::Unreferenced => done.push(*hash),
+                    ChunkRole::Cached => {
                         caches.push(*hash);
                         copies = copies.max(*wanted);
                     }
-                    CopyKind::Replica => remaining.assigned.push(*hash),
+                    ChunkRole::Assigned => remaining.assigned.push(*hash),
                 }
             }
             let held: Vec<Vec<PeerId>> = holders.find(&caches, copies).await;
@@ -235,7 +204,7 @@ impl ScrubService {
             remaining.damaged += (page.len() - done.len()) as u64;
             remaining.assigned.truncate(verify::MAX_TRACKED);
             if !done.is_empty() {
-                self.inner.store.remove(done).await?;
+                store.remove(done).await?;
             }
         }
     }

@@ -25,7 +25,7 @@ use std::{
     collections::HashMap,
     fmt,
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock,
+        Arc, Mutex, OnceLock,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
@@ -148,6 +148,8 @@ pub struct TransferService {
 }
 
 /// State shared by all transfer sessions of this node.
+#[derive(derive_more::Debug)]
+#[debug("Transfer({protocol:?})")]
 struct TransferInner {
     network: Network,
     store: Store,
@@ -178,12 +180,6 @@ struct TransferInner {
     workers: TaskGroup,
 }
 
-impl fmt::Debug for TransferInner {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Transfer").field("protocol", &self.protocol).finish_non_exhaustive()
-    }
-}
-
 /// The session that this node opened to one peer.
 #[derive(Default)]
 struct TransferSlot {
@@ -193,12 +189,8 @@ struct TransferSlot {
 }
 
 impl TransferSlot {
-    fn session(&self) -> MutexGuard<'_, Option<Arc<TransferSession>>> {
-        lock(&self.session)
-    }
-
     fn usable_session(&self, epoch: Option<u64>) -> Option<Arc<TransferSession>> {
-        self.session().as_ref().filter(|session| session.is_usable(epoch)).cloned()
+        lock(&self.session).as_ref().filter(|session| session.is_usable(epoch)).cloned()
     }
 }
 
@@ -283,12 +275,12 @@ impl TransferInner {
             return Err(error.clone());
         }
         // The old session is dropped here. Its pending requests complete before it closes.
-        *slot.session() = None;
+        *lock(&slot.session) = None;
         // The future is boxed, because opening is rare and would otherwise enlarge every request's future.
         match Box::pin(TransferSession::open(self, peer)).await {
             Ok(session) => {
                 *failed = None;
-                *slot.session() = Some(session.clone());
+                *lock(&slot.session) = Some(session.clone());
                 Ok(session)
             }
             Err(error) => {
@@ -417,17 +409,8 @@ impl TransferService {
     /// Stores a chunk on the peer and waits until it is synced there. A large chunk is not uploaded if the peer has it
     /// or can fetch it from `source`, which is awaited only when needed. Cancel-safe: the peer may still store the
     /// chunk.
-    pub async fn store(
-        &self,
-        peer: PeerId,
-        chunk: Chunk,
-        source: impl Future<Output = Option<PeerId>>,
-    ) -> Result<(), TransferError> {
-        self.store_unless_held(peer, chunk, false, source).await
-    }
-
-    /// Like [`store`](Self::store), but if `may_exist` is set, first asks whether the peer already has the chunk even
-    /// if it is small.
+    ///
+    /// A small chunk is sent without asking whether the peer has it, unless `may_exist` is set.
     pub async fn store_unless_held(
         &self,
         peer: PeerId,
@@ -484,12 +467,8 @@ impl TransferService {
         self.scaled_session(peer).await?.offer(ChunkRef { cid, length }).await
     }
 
-    /// Uploads a chunk without an offer and waits until the peer has synced it. Cancel-safe.
-    pub async fn put(&self, peer: PeerId, chunk: Chunk) -> Result<(), TransferError> {
-        self.scaled_session(peer).await?.put(chunk).await
-    }
-
-    /// Like [`put`](Self::put), but lets the peer use the space that it reserves for the versions that removals write.
+    /// Uploads a chunk without an offer and waits until the peer has synced it. The peer may use the space that it
+    /// reserves for the versions that removals write. Cancel-safe.
     pub(crate) async fn put_in_reserve(&self, peer: PeerId, chunk: Chunk) -> Result<(), TransferError> {
         self.shared.session(peer).await?.put_in_reserve(chunk).await
     }

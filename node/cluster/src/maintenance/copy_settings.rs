@@ -7,8 +7,10 @@ use std::time::Duration;
 
 use p2p_node_util::worker::{NextRound, RoundOutcome, TaskGroup, Worker, WorkerPlan};
 
-use super::trash::check_interval;
-use crate::{copies::repair::RepairService, names::trash_clock::TrashClock};
+use crate::{
+    copies::repair::RepairService,
+    names::trash_clock::{TrashClock, check_interval},
+};
 
 struct CopySettingsWorker {
     repair: RepairService,

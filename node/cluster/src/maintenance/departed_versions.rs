@@ -23,13 +23,13 @@ use p2p_protocol::{
 
 use super::{
     timers::SavedTimers,
-    trash::{DAY, check_interval, surplus_key},
+    trash::{DAY, surplus_key},
 };
 use crate::{
     copies::repair::{RepairDeps, RepairService},
     names::{
         catalogue::{Catalogue, PublishError, excluded::SurplusVersion, now_milliseconds},
-        trash_clock::TrashClock,
+        trash_clock::{TrashClock, check_interval},
     },
 };
 

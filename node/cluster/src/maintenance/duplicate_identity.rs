@@ -61,6 +61,8 @@ pub struct DuplicateDetector {
     shared: Arc<DuplicateDetectorState>,
 }
 
+#[derive(derive_more::Debug)]
+#[debug("DuplicateDetector({protocol})")]
 struct DuplicateDetectorState {
     network: Network,
     protocol: String,
@@ -80,12 +82,6 @@ struct InstanceStream {
     id: u64,
     run: RunId,
     frames: mpsc::Sender<IdentityFrame>,
-}
-
-impl std::fmt::Debug for DuplicateDetectorState {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("DuplicateDetector").field("protocol", &self.protocol).finish_non_exhaustive()
-    }
 }
 
 impl DuplicateDetector {

@@ -10,7 +10,7 @@
 
 use std::{collections::HashMap, time::Duration};
 
-use crate::names::trash_clock::{OverdueTrash, TrashClock};
+use crate::names::trash_clock::{OverdueTrash, TrashClock, check_interval};
 use bytes::Bytes;
 use p2p_node_store::{RecordKind, RecordTable, StoreError, StoredFormats};
 use p2p_node_util::worker::{NextRound, RoundOutcome, Setback, TaskGroup, Worker, WorkerPlan, WorstSetback};
@@ -37,16 +37,6 @@ pub(crate) const FORMATS: StoredFormats = &[&TIMERS];
 
 /// Minimum time for which every edit is kept.
 pub(super) const DAY: Duration = Duration::from_secs(25 * 3600);
-
-/// Number of trash checks per trash period. The resulting interval is clamped to `MIN_INTERVAL..=MAX_INTERVAL`.
-const CHECKS_PER_PERIOD: u32 = 24;
-const MIN_INTERVAL: Duration = Duration::from_secs(1);
-const MAX_INTERVAL: Duration = Duration::from_secs(3600);
-
-/// Returns the interval between checks for a trash period of length `period`.
-pub(super) fn check_interval(period: Duration) -> Duration {
-    (period / CHECKS_PER_PERIOD).clamp(MIN_INTERVAL, MAX_INTERVAL)
-}
 
 /// Caches the surplus versions of locked-out machines, grouped by entry, because finding them scans the whole
 /// catalogue.

@@ -40,7 +40,6 @@ mod tests;
 
 use std::{
     cmp::Reverse,
-    ops::Deref,
     sync::{
         Arc, Mutex,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -115,16 +114,8 @@ pub struct Catalogue {
 ///
 /// Only [`Catalogue::start`] returns this type, and the node gives it only to the file system, so that every change of
 /// a name goes through the file system's commit.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, derive_more::Deref)]
 pub struct CataloguePublisher(Catalogue);
-
-impl Deref for CataloguePublisher {
-    type Target = Catalogue;
-
-    fn deref(&self) -> &Catalogue {
-        &self.0
-    }
-}
 
 /// Number of gossip messages received since startup, by verdict.
 #[derive(Default, Debug)]
@@ -208,13 +199,13 @@ impl Catalogue {
     /// Like [`caught_up`](Self::caught_up), but waits for at most `limit`.
     pub async fn caught_up_within(&self, limit: Duration) {
         // After a timeout the caller proceeds with the catalogue as it is.
-        let _ = timeout(limit, self.ledger.caught_up().wait_for(|caught_up| *caught_up)).await;
+        let _ = timeout(limit, self.ledger.caught_up.subscribe().wait_for(|caught_up| *caught_up)).await;
     }
 
     /// Returns the progress of the first catalogue sync since startup. If a sync has begun, waits up to 10 s for it to
     /// finish.
     pub async fn first_catalogue_sync(&self) -> FirstCatalogueSync {
-        let mut stage = self.ledger.first_catalogue_sync();
+        let mut stage = self.ledger.first_catalogue_sync.subscribe();
         let _ = timeout(CATALOGUE_SYNC_TIMEOUT, stage.wait_for(|stage| *stage != FirstCatalogueSync::Begun)).await;
         *stage.borrow()
     }
@@ -222,7 +213,7 @@ impl Catalogue {
     /// Returns whether the catalogue has been synced with every connected peer, so that [`caught_up`](Self::caught_up)
     /// would return immediately.
     pub fn is_caught_up(&self) -> bool {
-        *self.ledger.caught_up().borrow()
+        *self.ledger.caught_up.borrow()
     }
 
     /// Returns the live publications of a root, current or earlier: this node's first, then newest first.
@@ -357,7 +348,7 @@ async fn receive_gossip(
 async fn validate_gossip(ledger: &Ledger, limiter: &mut GossipLimiter, message: &GossipMessage) -> GossipVerdict {
     match announce::signed_bytes(&message.data) {
         Ok(bytes) if ledger.contains(bytes) => return GossipVerdict::Ignore,
-        _ if !limiter.allow_forwarder(message.from, now()) => return GossipVerdict::Ignore,
+        _ if !limiter.forwarders.try_take(message.from, now()) => return GossipVerdict::Ignore,
         Ok(bytes) if SignedMembershipNote::is_note(bytes) => {
             let is_new = ledger.receive_note(bytes).await == Some(true);
             return if is_new { GossipVerdict::Accept } else { GossipVerdict::Ignore };
@@ -365,7 +356,7 @@ async fn validate_gossip(ledger: &Ledger, limiter: &mut GossipLimiter, message: 
         _ => {}
     }
     match announce::decode(ledger.network_name(), &message.data) {
-        Ok(signed) if !limiter.allow_publisher(signed.publication().publisher, now()) => GossipVerdict::Ignore,
+        Ok(signed) if !limiter.publishers.try_take(signed.publication().publisher, now()) => GossipVerdict::Ignore,
         Ok(signed) => match ledger.receive(signed).await {
             MergeOutcome::Accepted { .. } => GossipVerdict::Accept,
             MergeOutcome::Duplicate | MergeOutcome::Obsolete | MergeOutcome::Refused => GossipVerdict::Ignore,

@@ -131,79 +131,44 @@ pub async fn start(
             why: Box::new(why),
         })?;
     let (served, served_rx) = mpsc::channel(SERVED_QUEUE_LEN);
-    let refused = Arc::new(RefusalCache::new());
-    let (completed, (requests, requests_rx)) =
-        (broadcast::Sender::new(CHANNEL_CAPACITY), mpsc::channel(CHANNEL_CAPACITY));
-    let server = CatalogueSyncServer {
-        ledger: ledger.clone(),
-        is_established,
-        member_store: member_store.clone(),
-        blocking: blocking.clone(),
-        network: network.clone(),
-        served,
-        requests: requests.clone(),
-        declined: DeclinedComparisons::default(),
-        has_asked_back: false,
-        completed: completed.clone(),
-    };
-    workers.spawn("catch-up, served", |work| serve::run(server, inbound, work));
+    let (requests, requests_rx) = mpsc::channel(CHANNEL_CAPACITY);
     let mut peers = network.peers();
     peers.mark_changed();
-    let handle = CatalogueSyncService {
-        ledger: ledger.clone(),
-        network: network.clone(),
-        protocol: protocol.clone(),
-        completed: completed.clone(),
+    let scheduler = CatalogueSyncScheduler::new(ledger.local(), SeededRng::new(seed), now());
+    let service = CatalogueSyncService {
+        joining: joining::load(&ledger, workers),
+        ledger,
+        network,
+        protocol,
+        completed: broadcast::Sender::new(CHANNEL_CAPACITY),
         requests,
         member_store,
-        refused: refused.clone(),
-        blocking: blocking.clone(),
+        refused: Arc::new(RefusalCache::new()),
+        blocking,
         timing: DurationHistogram::default(),
         limiter: ExchangeLimiter::default(),
-        joining: joining::load(&ledger, workers),
     };
-    let timing = handle.timing.clone();
-    let introducing = handle.clone();
-    workers.spawn("introductions", |work| fresh::run(introducing, work));
-    let scheduler = CatalogueSyncScheduler::new(ledger.local(), SeededRng::new(seed), now());
+    let declined = DeclinedComparisons::default();
+    let server =
+        CatalogueSyncServer { service: service.clone(), is_established, served, declined, has_asked_back: false };
+    workers.spawn("catch-up, served", |work| serve::run(server, inbound, work));
+    workers.spawn("introductions", |work| fresh::run(service.clone(), work));
     workers.spawn("catch-up", |work| {
-        let sessions = FuturesUnordered::new();
-        runner::run(
-            scheduler,
-            CatalogueSyncDriver {
-                ledger,
-                refused,
-                blocking,
-                network,
-                protocol,
-                peers,
-                served_rx,
-                completed,
-                requests_rx,
-                sessions,
-                timing,
-                opened: 0,
-                work,
-            },
-        )
+        let (service, sessions) = (service.clone(), FuturesUnordered::new());
+        let driver = CatalogueSyncDriver { service, peers, served_rx, requests_rx, sessions, opened: 0, work };
+        runner::run(scheduler, driver)
     });
-    Ok(handle)
+    Ok(service)
 }
 
 /// The scheduler's I/O: the peer table, ledger notifications and outbound sessions.
 struct CatalogueSyncDriver {
-    ledger: Arc<Ledger>,
-    refused: Arc<RefusalCache>,
-    blocking: BlockingPool,
-    network: Network,
-    protocol: ProtocolNames,
+    service: CatalogueSyncService,
     peers: watch::Receiver<Arc<PeerTable>>,
     served_rx: mpsc::Receiver<PeerId>,
-    completed: broadcast::Sender<CompletedCatalogueSync>,
     requests_rx: mpsc::Receiver<PeerId>,
     /// Running sessions, bounded by the scheduler.
     sessions: FuturesUnordered<BoxFuture<'static, CatalogueSyncInput>>,
-    timing: DurationHistogram,
     /// Number of sessions opened since startup.
     opened: u64,
     work: WorkerHandle,
@@ -212,30 +177,28 @@ struct CatalogueSyncDriver {
 impl StateMachineIo<CatalogueSyncScheduler> for CatalogueSyncDriver {
     fn execute(&mut self, CatalogueSyncOutput::Open(peer): CatalogueSyncOutput) {
         self.opened += 1;
-        let (ledger, network, protocol) = (self.ledger.clone(), self.network.clone(), self.protocol.clone());
-        let (blocking, refused) = (self.blocking.clone(), self.refused.clone());
-        let (completed, timing, started) = (self.completed.clone(), self.timing.clone(), now());
+        let (service, started) = (self.service.clone(), now());
         let session = async move {
-            let mut outcome = run_session(&ledger, &refused, &blocking, &network, peer, &protocol).await;
+            let mut outcome = service.run_session(peer, &service.refused).await;
             if outcome.is_ok() {
-                ledger.advance_first_catalogue_sync(FirstCatalogueSync::Finished);
+                service.ledger.advance_first_catalogue_sync(FirstCatalogueSync::Finished);
             }
             for pause in WITHHELD_RETRY_DELAYS {
                 let Some(before) = outcome.as_ref().ok().filter(|summary| summary.withheld).copied() else { break };
                 tokio::time::sleep(pause).await;
-                let again = run_session(&ledger, &refused, &blocking, &network, peer, &protocol).await;
+                let again = service.run_session(peer, &service.refused).await;
                 outcome = again.map(|summary| summary.combine(before));
             }
             // A completed sync permits garbage collection. A session that returned conflicting publications to the peer
             // therefore does not count as completed, because the peer has yet to republish them.
             let returned = outcome.as_ref().is_ok_and(|summary| summary.returned);
             if outcome.is_ok() && !returned {
-                timing.record_since(started);
+                service.timing.record_since(started);
                 // There may be no subscribers.
-                let _ = completed.send(CompletedCatalogueSync { peer, started });
+                let _ = service.completed.send(CompletedCatalogueSync { peer, started });
             }
             let outdated = outcome.as_ref().is_ok_and(|summary| summary.outdated);
-            let retry = handle_outcome(&ledger, &network, peer, outcome).await || returned;
+            let retry = service.handle_outcome(peer, outcome).await || returned;
             if outdated && !retry {
                 CatalogueSyncInput::EndedOutdated(peer)
             } else {
@@ -246,27 +209,28 @@ impl StateMachineIo<CatalogueSyncScheduler> for CatalogueSyncDriver {
     }
 
     async fn next_input(&mut self) -> Option<CatalogueSyncInput> {
+        let CatalogueSyncService { ledger, protocol, .. } = &self.service;
         tokio::select! {
             changed = self.peers.changed() => {
                 changed.ok()?;
-                Some(CatalogueSyncInput::Peers(capable_peers(&self.peers.borrow_and_update(), &self.protocol)))
+                Some(CatalogueSyncInput::Peers(capable_peers(&self.peers.borrow_and_update(), protocol)))
             }
-            () = self.ledger.wait_for_new() => Some(CatalogueSyncInput::NewPublication),
+            () = ledger.new_publications.notified() => Some(CatalogueSyncInput::NewPublication),
             Some(peer) = self.served_rx.recv() => {
                 // Only the opener of a session can return conflicting publications, so this node opens its own session
                 // if it has any for the peer.
-                Some(if self.ledger.conflicts_of(&peer).is_empty() { CatalogueSyncInput::Served(peer) } else { CatalogueSyncInput::Request(peer) })
+                Some(if ledger.conflicts_of(&peer).is_empty() { CatalogueSyncInput::Served(peer) } else { CatalogueSyncInput::Request(peer) })
             }
-            Some(peer) = self.ledger.next_conflict() => Some(CatalogueSyncInput::Request(peer)),
+            Some(peer) = ledger.next_conflict() => Some(CatalogueSyncInput::Request(peer)),
             Some(peer) = self.requests_rx.recv() => Some(CatalogueSyncInput::Request(peer)),
             Some(ended) = self.sessions.next() => Some(ended),
         }
     }
 
     fn on_idle(&mut self, scheduler: &CatalogueSyncScheduler) {
-        self.ledger.set_caught_up(scheduler.is_caught_up());
+        self.service.ledger.set_caught_up(scheduler.is_caught_up());
         if !scheduler.is_caught_up() {
-            self.ledger.advance_first_catalogue_sync(FirstCatalogueSync::Begun);
+            self.service.ledger.advance_first_catalogue_sync(FirstCatalogueSync::Begun);
         }
         match scheduler.running() as u64 {
             0 => self.work.idle(),
@@ -278,79 +242,78 @@ impl StateMachineIo<CatalogueSyncScheduler> for CatalogueSyncDriver {
     }
 }
 
-async fn run_session(
-    ledger: &Arc<Ledger>,
-    refused: &RefusalCache,
-    blocking: &BlockingPool,
-    network: &Network,
-    peer: PeerId,
-    protocol: &ProtocolNames,
-) -> Result<CatalogueSyncSummary, SessionError> {
-    let timeout = |_| SessionError::Timeout;
-    let opening = tokio::time::timeout(OPEN_TIMEOUT, network.open_versioned(peer, protocol));
-    let (version, stream) = opening.await.map_err(timeout)??;
-    tracing::debug!(%peer, version, "opened a catch-up session");
-    let started = ledger.position();
-    let session = session::catalogue_sync(ledger, (peer, refused), blocking, hello(network), stream);
-    let summary = tokio::time::timeout(SESSION_TIMEOUT, session).await.map_err(timeout)??;
-    ledger.on_compared(started).await;
-    Ok(summary)
-}
+impl CatalogueSyncService {
+    /// Opens a session and syncs the catalogue with `peer`, skipping the publications in `refused`.
+    async fn run_session(&self, peer: PeerId, refused: &RefusalCache) -> Result<CatalogueSyncSummary, SessionError> {
+        let timeout = |_| SessionError::Timeout;
+        let opening = tokio::time::timeout(OPEN_TIMEOUT, self.network.open_versioned(peer, &self.protocol));
+        let (version, stream) = opening.await.map_err(timeout)??;
+        tracing::debug!(%peer, version, "opened a catch-up session");
+        let started = self.ledger.position();
+        let session = session::catalogue_sync(self, peer, refused, stream);
+        let summary = tokio::time::timeout(SESSION_TIMEOUT, session).await.map_err(timeout)??;
+        self.ledger.on_compared(started).await;
+        Ok(summary)
+    }
 
-/// Returns this node's handshake message.
-fn hello(network: &Network) -> Hello {
-    let dialect = network.protocol_support();
-    Hello { version: dialect.catalogue.newest(), features: dialect.features }
-}
+    /// Returns this node's handshake message.
+    fn hello(&self) -> Hello {
+        let dialect = self.network.protocol_support();
+        Hello { version: dialect.catalogue.newest(), features: dialect.features }
+    }
 
-/// Handles the outcome of a session and returns whether it failed transiently.
-async fn handle_outcome(
-    ledger: &Ledger,
-    network: &Network,
-    peer: PeerId,
-    outcome: Result<CatalogueSyncSummary, SessionError>,
-) -> bool {
-    match outcome {
-        Ok(summary) => {
-            if summary.pulled > 0 || summary.pushed > 0 {
-                tracing::debug!(%peer, pulled = summary.pulled, pushed = summary.pushed, "caught up");
+    /// Turns the error of an exchange with `peer` into text, and bans the peer if it violated the protocol.
+    async fn ban_if_hostile<T>(&self, peer: PeerId, outcome: Result<T, SessionError>) -> Result<T, String> {
+        match outcome {
+            Ok(done) => Ok(done),
+            Err(SessionError::Hostile(reason)) => {
+                self.network.ban(peer, BAN_DURATION, reason.clone()).await;
+                Err(reason)
             }
-            if summary.pulled > 0 {
-                ledger.notify_new();
+            Err(error) => Err(error.to_string()),
+        }
+    }
+
+    /// Handles the outcome of a session and returns whether it failed transiently.
+    async fn handle_outcome(&self, peer: PeerId, outcome: Result<CatalogueSyncSummary, SessionError>) -> bool {
+        match outcome {
+            Ok(summary) => {
+                if summary.pulled > 0 || summary.pushed > 0 {
+                    tracing::debug!(%peer, pulled = summary.pulled, pushed = summary.pushed, "caught up");
+                }
+                if summary.pulled > 0 {
+                    self.ledger.notify_new();
+                }
+                false
             }
-            false
-        }
-        Err(SessionError::Hostile(reason)) => {
-            tracing::warn!(%peer, reason, "a machine violated the catch-up protocol and is refused for an hour");
-            network.ban(peer, BAN_DURATION, reason).await;
-            false
-        }
-        Err(SessionError::Unsupported | SessionError::Net(NetError::Unsupported { .. } | NetError::Stopped)) => false,
-        Err(error) => {
-            tracing::debug!(%peer, %error, "could not catch up");
-            true
+            Err(SessionError::Hostile(reason)) => {
+                tracing::warn!(%peer, reason, "a machine violated the catch-up protocol and is refused for an hour");
+                self.network.ban(peer, BAN_DURATION, reason).await;
+                false
+            }
+            Err(SessionError::Unsupported | SessionError::Net(NetError::Unsupported { .. } | NetError::Stopped)) => {
+                false
+            }
+            Err(error) => {
+                tracing::debug!(%peer, %error, "could not catch up");
+                true
+            }
         }
     }
 }
 
 /// Serves inbound catalogue sync sessions.
 struct CatalogueSyncServer {
-    ledger: Arc<Ledger>,
+    service: CatalogueSyncService,
     /// Returns whether a peer is an established storing peer, whose sessions have priority.
     is_established: PeerPredicate,
-    member_store: Arc<MemberStore>,
-    blocking: BlockingPool,
-    network: Network,
     /// Reports to the scheduler each peer whose session completed.
     served: mpsc::Sender<PeerId>,
-    /// Asks the scheduler to open a session with a peer, for example after declining that peer's session.
-    requests: mpsc::Sender<PeerId>,
     declined: DeclinedComparisons,
     /// Whether this node has already requested an outbound session to confirm its first sync, which was inbound. It
     /// does so only once, because two peers whose sessions keep failing would otherwise trigger each other without
     /// pause.
     has_asked_back: bool,
-    completed: broadcast::Sender<CompletedCatalogueSync>,
 }
 
 impl SessionHandler for CatalogueSyncServer {
@@ -368,16 +331,14 @@ impl SessionHandler for CatalogueSyncServer {
         stream: Stream,
         budget: Arc<CatalogueSyncBudget>,
     ) -> BoxFuture<'static, Result<CatalogueSyncSummary, SessionError>> {
-        let (ledger, member_store, blocking) = (self.ledger.clone(), self.member_store.clone(), self.blocking.clone());
-        let own = hello(&self.network);
-        let started = ledger.position();
+        let service = self.service.clone();
+        let started = service.ledger.position();
         async move {
-            let summary =
-                session::serve_session(&ledger, &member_store, &blocking, own, (peer, stream), &budget).await?;
+            let summary = session::serve_session(&service, peer, stream, &budget).await?;
             // An inbound session counts as a completed sync only if the catalogues were already equal. Otherwise it may
             // have been interrupted with a difference left, which only its opener knows.
             if summary.was_equal {
-                ledger.on_compared(started).await;
+                service.ledger.on_compared(started).await;
             }
             Ok(summary)
         }
@@ -385,8 +346,9 @@ impl SessionHandler for CatalogueSyncServer {
     }
 
     async fn on_ended(&mut self, peer: PeerId, started: Instant, outcome: Result<CatalogueSyncSummary, SessionError>) {
+        let CatalogueSyncService { ledger, requests, completed, .. } = &self.service;
         if let Ok(CatalogueSyncSummary { declined: Some(message), .. }) = outcome
-            && let Ok(request) = self.requests.try_reserve()
+            && let Ok(request) = requests.try_reserve()
             && self.declined.record(peer, message)
         {
             request.send(peer);
@@ -396,18 +358,18 @@ impl SessionHandler for CatalogueSyncServer {
         // The acceptor cannot tell a broken stream from a closed one, so it knows that no difference remains only if
         // the catalogues were equal from the start.
         let was_equal = outcome.as_ref().is_ok_and(|summary| summary.was_equal);
-        handle_outcome(&self.ledger, &self.network, peer, outcome).await;
+        self.service.handle_outcome(peer, outcome).await;
         if was_equal {
-            self.ledger.advance_first_catalogue_sync(FirstCatalogueSync::Finished);
+            ledger.advance_first_catalogue_sync(FirstCatalogueSync::Finished);
         }
-        let lacks_first = *self.ledger.first_catalogue_sync().borrow() != FirstCatalogueSync::Finished;
+        let lacks_first = *ledger.first_catalogue_sync.borrow() != FirstCatalogueSync::Finished;
         if reconciled && lacks_first && !self.has_asked_back {
-            self.has_asked_back = self.requests.try_send(peer).is_ok();
+            self.has_asked_back = requests.try_send(peer).is_ok();
         } else if reconciled {
             // A dropped report costs one redundant session.
             let _ = self.served.try_send(peer);
-            if was_equal && self.ledger.conflicts_of(&peer).is_empty() {
-                let _ = self.completed.send(CompletedCatalogueSync { peer, started });
+            if was_equal && ledger.conflicts_of(&peer).is_empty() {
+                let _ = completed.send(CompletedCatalogueSync { peer, started });
             }
         }
     }

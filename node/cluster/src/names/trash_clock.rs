@@ -13,6 +13,17 @@ use serde::{Deserialize, Serialize};
 /// Running time that must pass before the wall clock alone can end a period.
 const MIN_RUNNING: Duration = Duration::from_secs(86_400);
 
+/// Number of checks per trash period. The resulting interval is clamped to `MIN_INTERVAL..=MAX_INTERVAL`.
+const CHECKS_PER_PERIOD: u32 = 24;
+const MIN_INTERVAL: Duration = Duration::from_secs(1);
+const MAX_INTERVAL: Duration = Duration::from_secs(3600);
+
+/// Returns the interval between checks for a trash period of length `period`. Content may be retained longer by this
+/// interval.
+pub(crate) fn check_interval(period: Duration) -> Duration {
+    (period / CHECKS_PER_PERIOD).clamp(MIN_INTERVAL, MAX_INTERVAL)
+}
+
 /// For each other publisher, the trashed names whose period has ended by this node's timer, but which only that
 /// publisher can withdraw.
 pub type OverdueTrash = BTreeMap<PeerId, BTreeSet<String>>;

@@ -15,7 +15,7 @@ use p2p_node_net::{Stream, StreamAcceptor};
 use p2p_node_util::{runner::now, worker::WorkerHandle};
 use tokio::{
     task::{Id, JoinSet},
-    time::timeout,
+    time::{sleep, timeout},
 };
 
 use super::SessionError;
@@ -75,6 +75,13 @@ pub(crate) trait SessionBudget: Default + Send + Sync + 'static {
 
     /// Returns whether the budget is fully refilled.
     fn is_full(&self) -> bool;
+}
+
+/// Waits for the `time` that a token bucket demands. Skips a zero-length sleep, which would still take a timer tick.
+pub(crate) async fn wait_for_tokens(time: Duration) {
+    if !time.is_zero() {
+        sleep(time).await;
+    }
 }
 
 /// Serves inbound sessions until the network stops.

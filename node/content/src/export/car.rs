@@ -122,7 +122,7 @@ impl<S: ChunkSource> CarStream<S> {
                 return fetched;
             }
             let Some((arrived, fetched)) = self.fetching.next().await else { return Err(FetchError::Stopped) };
-            let lease = self.window.lease(length(&fetched) as u64);
+            let lease = self.window.lease(fetched.as_ref().map_or(0, Chunk::len) as u64);
             self.ahead.insert(arrived, (lease, Some(fetched)));
         }
     }
@@ -142,8 +142,4 @@ impl<S: ChunkSource> CarStream<S> {
             self.fetching.push(fetching.boxed());
         }
     }
-}
-
-fn length(fetched: &CarFetchResult) -> usize {
-    fetched.as_ref().map_or(0, Chunk::len)
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::{
     FutureExt as _, StreamExt as _,
-    future::BoxFuture,
+    future::{BoxFuture, OptionFuture},
     stream::{self, BoxStream, FuturesOrdered},
 };
 use p2p_node_cluster::copies::fetch::{ChunkSource, FetchError};
@@ -96,15 +96,9 @@ impl<S: ChunkSource> CatStream<S> {
             if self.ahead.is_empty() && self.inner.is_none() {
                 return Ok(None);
             }
-            let inner = async {
-                match &mut self.inner {
-                    Some(inner) => inner.await,
-                    None => std::future::pending().await,
-                }
-            };
             tokio::select! {
                 Some((_lease, bytes)) = self.ahead.next() => self.piece = bytes?,
-                node = inner => {
+                Some(node) = OptionFuture::from(self.inner.as_mut()) => {
                     self.inner = None;
                     let (chunk, _) = node.map_err(|why| fetch_error(&self.reference, &why))?;
                     self.walker.expand(&chunk).map_err(|why| dag_error(&self.reference, why))?;

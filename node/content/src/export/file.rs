@@ -19,6 +19,7 @@ use p2p_protocol::{
 use super::{
     ChunkPermit, ContentWriter, ExportJob, Result, WINDOW_CHUNKS,
     reuse::{ExistingFile, FilePieces, find_piece},
+    tree::NODE_BYTES,
 };
 use crate::record::RecordedPiece;
 
@@ -138,9 +139,8 @@ pub(super) async fn write<S: ChunkSource>(
 }
 
 pub(super) async fn fetch_node<S: ChunkSource>(job: &ExportJob<S>, cid: Cid) -> Result<Chunk> {
-    let bytes = 64 * 1024;
-    let _permit = job.permit(bytes).await?;
-    job.chunk(cid, bytes).await
+    let _permit = job.permit(NODE_BYTES).await?;
+    job.chunk(cid, NODE_BYTES).await
 }
 
 /// A fetched leaf that has not been written yet.

@@ -200,11 +200,8 @@ fn shorten(name: &str) -> String {
     let hash = blake3::hash(name.as_bytes()).to_hex();
     let (stem, end) = split_extension(name);
     // The margin leaves space for the hash and a numeric suffix.
-    let mut max_len = MAX_NAME_BYTES - MAX_EXTENSION_BYTES - 20;
-    while !stem.is_char_boundary(max_len.min(stem.len())) {
-        max_len -= 1;
-    }
-    format!("{}~{}{end}", &stem[..max_len.min(stem.len())], &hash[..8])
+    let max_len = MAX_NAME_BYTES - MAX_EXTENSION_BYTES - 20;
+    format!("{}~{}{end}", &stem[..stem.floor_char_boundary(max_len)], &hash[..8])
 }
 
 #[cfg(test)]

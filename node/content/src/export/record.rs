@@ -5,14 +5,10 @@
 //! After an interrupted update both apply, because the destination is then a mix of the two. The destination itself is
 //! stored as the only entry of a directory that has the root's id.
 
-use std::{
-    io,
-    path::Path,
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{io, path::Path, sync::Mutex, time::Duration};
 
 use bytes::Bytes;
+use p2p_node_util::lock;
 
 use super::{ExportError, Result};
 use crate::record::{FolderRecord, PathId, RecordUse, RecordedBlock, RecordedDirectory, RecordedEntry};
@@ -85,7 +81,7 @@ impl ExportRecord {
     }
 
     pub(super) fn found(&self, id: PathId) -> Option<RecordedDirectory> {
-        self.file().as_ref()?.load(id)
+        lock(&self.file).as_ref()?.load(id)
     }
 
     pub(super) fn written(&self, id: PathId) -> Option<RecordedDirectory> {
@@ -112,40 +108,36 @@ impl ExportRecord {
     /// written entries.
     pub(super) fn begin_update(&self, verified_at: Duration) -> io::Result<()> {
         self.save_note(self.root.child(STATE), UPDATING);
-        self.file().as_mut().map_or(Ok(()), |file| file.checkpoint(verified_at.as_secs()))
+        lock(&self.file).as_mut().map_or(Ok(()), |file| file.checkpoint(verified_at.as_secs()))
     }
 
     /// Saves and unlocks the record of a finished `get` to `path`.
     pub(super) fn commit(&self, path: &Path, verified_at: Duration) {
         self.save_note(self.root.child(STATE), &directory_identity(path));
-        if let Some(file) = self.file().take() {
+        if let Some(file) = lock(&self.file).take() {
             file.commit(verified_at.as_secs());
         }
     }
 
     /// Unlocks the record and drops the unsaved changes. A running survey then ends.
     pub(super) fn close(&self) {
-        self.file().take();
+        lock(&self.file).take();
     }
 
     pub(super) fn is_open(&self) -> bool {
-        self.file().is_some()
+        lock(&self.file).is_some()
     }
 
     fn save(&self, id: PathId, block: RecordedBlock) {
-        if let Some(file) = &mut *self.file() {
+        if let Some(file) = &mut *lock(&self.file) {
             file.save(id, block, None);
         }
     }
 
     fn save_note(&self, id: PathId, note: &[u8]) {
-        if let Some(file) = &mut *self.file() {
+        if let Some(file) = &mut *lock(&self.file) {
             file.save_note(id, note);
         }
-    }
-
-    fn file(&self) -> MutexGuard<'_, Option<FolderRecord>> {
-        self.file.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

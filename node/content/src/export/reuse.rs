@@ -7,11 +7,12 @@
 use std::{
     collections::HashMap,
     fs::File,
-    sync::{Arc, Mutex, OnceLock, PoisonError},
+    sync::{Arc, Mutex, OnceLock},
 };
 
 use p2p_node_cluster::copies::fetch::ChunkSource;
 use p2p_node_platform::{Dir, FileHandle as _, FileKind, FileStatus, PositionedIo as _};
+use p2p_node_util::lock;
 use p2p_protocol::{
     Chunk, Cid, MAX_CHUNK_BYTES,
     chunker::{Chunker, ChunkerKind, CutStyle},
@@ -35,7 +36,7 @@ pub(super) struct FilePieces(Mutex<Vec<(u64, RecordedPiece)>>);
 
 impl FilePieces {
     pub(super) fn push(&self, offset: u64, piece: RecordedPiece) {
-        let mut pieces = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pieces = lock(&self.0);
         if pieces.len() <= MAX_PIECES {
             pieces.push((offset, piece));
         }
@@ -43,7 +44,7 @@ impl FilePieces {
 
     /// Returns the pieces in file order, or an empty list if there were more than `MAX_PIECES`.
     pub(super) fn take(&self) -> Vec<RecordedPiece> {
-        let mut pieces = std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner));
+        let mut pieces = std::mem::take(&mut *lock(&self.0));
         pieces.sort_by_key(|(offset, _)| *offset);
         if pieces.len() > MAX_PIECES { Vec::new() } else { pieces.into_iter().map(|(_, piece)| piece).collect() }
     }

@@ -77,7 +77,7 @@ pub(super) struct ExportTarget {
     /// The directory that holds the partial and any replaced files.
     parent: Arc<Dir>,
     parent_path: PathBuf,
-    path: PathBuf,
+    pub(super) path: PathBuf,
     pub(super) name: String,
     /// The name that the file system rejected, if `name` is a substitute.
     pub(super) renamed_from: Option<String>,
@@ -197,11 +197,7 @@ fn partial_name(name: &str, root: &Cid) -> String {
     let cid = root.to_string();
     let cid = &cid[cid.len().saturating_sub(CID_CHARACTERS)..];
     let max_len = MAX_FILE_NAME_BYTES - ".".len() - ".".len() - CID_CHARACTERS - PARTIAL_SUFFIX.len();
-    let mut end = name.len().min(max_len);
-    while !name.is_char_boundary(end) {
-        end -= 1;
-    }
-    format!(".{}.{cid}{PARTIAL_SUFFIX}", &name[..end])
+    format!(".{}.{cid}{PARTIAL_SUFFIX}", &name[..name.floor_char_boundary(max_len)])
 }
 
 impl ExportTarget {
@@ -249,7 +245,7 @@ impl ExportTarget {
         // A link to a device or pipe is not replaced either, because it may belong to the OS.
         let followed = platform::status(&target.path).map(|found| found.kind);
         if followed.is_ok_and(|kind| !matches!(kind, FileKind::Directory | FileKind::File)) {
-            return Err(ExportError::SpecialFile(target.path().display().to_string()));
+            return Err(ExportError::SpecialFile(target.path.display().to_string()));
         }
         if merges || spec.directory && there == Some(FileKind::Directory) {
             target.prepare_merge().map_err(|why| ExportError::Directory {
@@ -288,7 +284,7 @@ impl ExportTarget {
             || into.status()?.id.device != self.parent.status()?.id.device
             || !platform::is_writable(&self.parent_path)
         {
-            (self.parent, self.parent_path) = (into.clone(), self.path());
+            (self.parent, self.parent_path) = (into.clone(), self.path.clone());
         }
         self.merge_into = Some(into);
         Ok(())
@@ -301,10 +297,6 @@ impl ExportTarget {
             Some(into) => (into.clone(), ".".to_owned()),
             None => (self.parent.clone(), self.name.clone()),
         })
-    }
-
-    pub(super) fn path(&self) -> PathBuf {
-        self.path.clone()
     }
 
     pub(super) fn partial_path(&self) -> PathBuf {
@@ -322,13 +314,13 @@ impl ExportTarget {
     }
 
     fn lock(&self, partial: &impl FileHandle) -> Result<()> {
-        if partial.claim() { Ok(()) } else { Err(ExportError::Busy(self.path().display().to_string())) }
+        if partial.claim() { Ok(()) } else { Err(ExportError::Busy(self.path.display().to_string())) }
     }
 
     fn partial_error(&self, why: &io::Error) -> ExportError {
         let path = self.partial_path();
         if why.kind() == io::ErrorKind::AlreadyExists || platform::is_other_kind(why) {
-            let (target, partial) = (self.path().display().to_string(), path.display().to_string());
+            let (target, partial) = (self.path.display().to_string(), path.display().to_string());
             return ExportError::ForeignPartial { target, partial };
         }
         write_error(&path.display().to_string(), why, &path)
@@ -349,7 +341,7 @@ impl ExportTarget {
     /// Syncs the partial and moves it to the target. Returns the target path and the path of any files that were moved
     /// aside. Blocks.
     pub(super) fn commit(self, finished: FinishedPartial) -> Result<(PathBuf, Option<PathBuf>)> {
-        let error = |why: io::Error| write_error(&self.path().display().to_string(), &why, &self.partial_path());
+        let error = |why: io::Error| write_error(&self.path.display().to_string(), &why, &self.partial_path());
         match (&self.tree, &self.merge_into) {
             (Some(tree), Some(into)) => open_databases::check_tree(tree, into, &finished.extras).map_err(error)?,
             _ => open_databases::check_entry(&self.parent, &self.name).map_err(error)?,
@@ -363,7 +355,7 @@ impl ExportTarget {
             None
         } else if self.existing == OverwritePolicy::Refuse {
             let renamed = self.parent.rename_new(&self.partial, &self.name);
-            renamed.map_err(|why| if is_taken(&why) { already_exists(&self.path()) } else { error(why) })?;
+            renamed.map_err(|why| if is_taken(&why) { already_exists(&self.path) } else { error(why) })?;
             None
         } else if let (Some(tree), Some(into)) = (&self.tree, &self.merge_into) {
             self.merge(tree, into, finished).map_err(error)?
@@ -372,7 +364,7 @@ impl ExportTarget {
         };
         self.parent.sync().map_err(error)?;
         self.record.commit(&self.path, verified_at);
-        Ok((self.path(), aside.map(|name| self.parent_path.join(name))))
+        Ok((self.path.clone(), aside.map(|name| self.parent_path.join(name))))
     }
 
     /// Syncs the partial and gives it the target's final metadata. For a symbolic link, creates the link under the
@@ -459,10 +451,7 @@ impl ExportTarget {
 
     /// Returns an unused name for replaced files.
     fn aside_name(&self) -> String {
-        let mut end = self.name.len().min(MAX_FILE_NAME_BYTES - ".replaced-".len() - 20);
-        while !self.name.is_char_boundary(end) {
-            end -= 1;
-        }
+        let end = self.name.floor_char_boundary(MAX_FILE_NAME_BYTES - ".replaced-".len() - 20);
         let lacks = |directory: &Dir, name: &str| directory.status_of(name).is_err();
         // The name must also be unused in the partial, because a merge can move the partial's entries into this same
         // directory.

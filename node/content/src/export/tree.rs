@@ -11,7 +11,7 @@ use std::{
     collections::{BTreeMap, HashSet},
     io,
     path::Path,
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, OnceLock},
 };
 
 use futures::{
@@ -29,7 +29,7 @@ use p2p_protocol::{
 
 pub(super) use self::hard_links::FirstNames;
 use super::{
-    ExportError, ExportJob, OverwritePolicy, Result, WINDOW_ENTRIES, modes::unlock, names::NameRules,
+    ExportError, ExportJob, OverwritePolicy, Result, WINDOW_ENTRIES, file::fetch_node, modes::unlock, names::NameRules,
     wanted::WantedState,
 };
 use crate::{
@@ -139,7 +139,7 @@ impl OutputDir {
     }
 
     fn contents(&self) -> MutexGuard<'_, OutputContents> {
-        self.contents.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.contents)
     }
 
     /// Returns the descriptor, reopening it if it was closed. Blocks.
@@ -147,7 +147,7 @@ impl OutputDir {
         let mut closed = Vec::new();
         let mut at = self;
         let mut descriptor = loop {
-            if let Some(open) = &*at.descriptor.lock().unwrap_or_else(PoisonError::into_inner) {
+            if let Some(open) = &*lock(&at.descriptor) {
                 break open.clone();
             }
             closed.push(at);
@@ -156,7 +156,7 @@ impl OutputDir {
         while let Some(dir) = closed.pop() {
             descriptor = Arc::new(descriptor.open_directory(&dir.name)?);
         }
-        *self.descriptor.lock().unwrap_or_else(PoisonError::into_inner) = Some(descriptor.clone());
+        *lock(&self.descriptor) = Some(descriptor.clone());
         Ok(descriptor)
     }
 
@@ -172,7 +172,7 @@ impl OutputDir {
     fn close(&self) {
         // The root stays open, because all other directories are reopened through it.
         if self.parent.is_some() {
-            self.descriptor.lock().unwrap_or_else(PoisonError::into_inner).take();
+            lock(&self.descriptor).take();
         }
     }
 
@@ -432,8 +432,7 @@ impl<'a, S: ChunkSource> TreeWriter<'a, S> {
                 let job = self.job;
                 let dir = frame.dir.clone();
                 let shard = async move {
-                    let _permit = job.permit(NODE_BYTES).await?;
-                    match job.chunk(cid, NODE_BYTES).await {
+                    match fetch_node(job, cid).await {
                         Ok(chunk) => Ok(TreeWriteEvent::Shard(id, chunk)),
                         Err(why) => {
                             lost::skip_shard(job, &dir, why)?;

@@ -2,21 +2,15 @@
 
 use std::sync::Arc;
 
-use futures::future::BoxFuture;
 use p2p_node_util::{blocking::BlockingPool, io_reason::reason};
 use p2p_protocol::{
-    Chunk, Cid, Codec,
+    Codec,
     catalogue::ContentKind,
     dag::{ChunkWalker, DagError, DagLink, DagScope},
 };
 
 use super::{AddError, BatchReader, IngestBatch, ReaderOutcome, Result};
-
-/// Local chunks that can be read by CID.
-pub trait BlockSource: Send + Sync + 'static {
-    /// Reads and verifies a chunk. Blocks.
-    fn read(&self, cid: &Cid) -> std::io::Result<Chunk>;
-}
+use crate::import::SpooledBlocks;
 
 /// Describes a complete DAG that is about to be added.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -30,15 +24,15 @@ pub struct CompleteDag {
 }
 
 /// Reads an existing DAG in batches.
-pub(super) struct DagReader<B> {
-    blocks: Arc<B>,
+pub(super) struct DagReader {
+    blocks: Arc<SpooledBlocks>,
     dag: CompleteDag,
     walker: ChunkWalker,
     done: bool,
 }
 
-impl<B: BlockSource> DagReader<B> {
-    pub(super) fn new(blocks: Arc<B>, dag: CompleteDag) -> Self {
+impl DagReader {
+    pub(super) fn new(blocks: Arc<SpooledBlocks>, dag: CompleteDag) -> Self {
         let walker = ChunkWalker::new(&[], dag.link.cid, DagScope::All, false);
         Self { blocks, dag, walker, done: false }
     }
@@ -64,23 +58,17 @@ impl<B: BlockSource> DagReader<B> {
     }
 }
 
-impl<B: BlockSource> BatchReader for DagReader<B> {
-    fn next(mut self, blocking: BlockingPool) -> BoxFuture<'static, Result<(Self, IngestBatch)>> {
-        Box::pin(async move {
-            let step = move || {
-                let mut batch = IngestBatch::default();
-                self.read(&mut batch).map(|()| (self, batch))
-            };
-            blocking.run(step).await?
-        })
+impl BatchReader for DagReader {
+    async fn next(mut self, blocking: BlockingPool) -> Result<(Self, IngestBatch)> {
+        let step = move || {
+            let mut batch = IngestBatch::default();
+            self.read(&mut batch).map(|()| (self, batch))
+        };
+        blocking.run(step).await?
     }
 
     fn done(&self) -> bool {
         self.done
-    }
-
-    fn current(&self) -> Option<String> {
-        None
     }
 
     fn total_bytes(&self) -> Option<u64> {

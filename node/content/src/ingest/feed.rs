@@ -6,7 +6,6 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
 use p2p_node_cluster::copies::replicate::{ReplicationOptions, UploadPace};
 use p2p_node_platform::FileHandle as _;
 use p2p_node_util::{blocking::BlockingPool, boxed, io_reason::reason, lock, progress::JobProgress};
@@ -19,8 +18,8 @@ use p2p_protocol::{
 use tokio::sync::watch;
 
 use super::{
-    AddError, BatchReader, IngestBatch, IngestChunkSet, IngestService, NoPreviousVersion, PreviousVersion,
-    ReaderOutcome, Result, SentCopies, finish,
+    BatchReader, IngestBatch, IngestChunkSet, IngestService, NoPreviousVersion, PreviousVersion, ReaderOutcome, Result,
+    SentCopies, finish, new_chunker,
     open_file::{FileReadStep, KEEPS_CHANGING, OpenFile},
     store_error, submit_content,
 };
@@ -101,12 +100,12 @@ impl FeedReader {
 }
 
 impl BatchReader for FeedReader {
-    fn next(mut self, blocking: BlockingPool) -> BoxFuture<'static, Result<(Self, IngestBatch)>> {
+    async fn next(mut self, blocking: BlockingPool) -> Result<(Self, IngestBatch)> {
         let step = move || {
             let batch = self.read();
             (self, batch)
         };
-        Box::pin(async move { Ok(blocking.run(step).await?) })
+        Ok(blocking.run(step).await?)
     }
 
     fn done(&self) -> bool {
@@ -115,10 +114,6 @@ impl BatchReader for FeedReader {
 
     fn current(&self) -> Option<String> {
         self.file.as_ref().map(|file| file.name.clone())
-    }
-
-    fn total_bytes(&self) -> Option<u64> {
-        None
     }
 
     /// Returns the outcome of an empty file, because the feed has already received the real roots.
@@ -143,8 +138,7 @@ impl IngestService {
         pace: Arc<UploadPace>,
         progress: &watch::Sender<JobProgress>,
     ) -> Result<Option<SentCopies>> {
-        let chunker = Chunker::new(cuts);
-        let chunker = chunker.map_err(|why| AddError::BadChunker { shown: shown.to_owned(), why: why.to_string() })?;
+        let chunker = new_chunker(cuts, shown)?;
         let mut reader = FeedReader { feed, chunker, inlines: cuts == ChunkerKind::Adaptive, profile, file: None };
         let Some(replication) = replication else {
             while !reader.done() {

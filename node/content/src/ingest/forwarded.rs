@@ -6,7 +6,6 @@
 use std::path::Path;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
-use futures::future::BoxFuture;
 use p2p_node_util::{
     blocking::BlockingPool,
     io_reason::{SkippedEntry, reason},
@@ -207,27 +206,17 @@ impl ForwardedReader {
 }
 
 impl BatchReader for ForwardedReader {
-    fn next(mut self, blocking: BlockingPool) -> BoxFuture<'static, Result<(Self, IngestBatch)>> {
-        Box::pin(async move {
-            let mut bytes = BytesMut::with_capacity(BATCH_BYTES);
-            while bytes.len() < BATCH_BYTES && !self.ended {
-                let read = self.content.read_buf(&mut bytes).await.map_err(|why| self.failed(reason(&why)))?;
-                self.ended = read == 0;
-            }
-            blocking.run(move || self.parse(&bytes).map(|batch| (self, batch))).await?
-        })
+    async fn next(mut self, blocking: BlockingPool) -> Result<(Self, IngestBatch)> {
+        let mut bytes = BytesMut::with_capacity(BATCH_BYTES);
+        while bytes.len() < BATCH_BYTES && !self.ended {
+            let read = self.content.read_buf(&mut bytes).await.map_err(|why| self.failed(reason(&why)))?;
+            self.ended = read == 0;
+        }
+        blocking.run(move || self.parse(&bytes).map(|batch| (self, batch))).await?
     }
 
     fn done(&self) -> bool {
         self.ended
-    }
-
-    fn current(&self) -> Option<String> {
-        None
-    }
-
-    fn total_bytes(&self) -> Option<u64> {
-        None
     }
 
     fn outcome(self) -> Result<ReaderOutcome> {

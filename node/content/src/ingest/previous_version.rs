@@ -66,8 +66,10 @@ impl FallbackReader {
     pub(super) fn new(tree: TreeReader, previous: Arc<dyn PreviousVersion>) -> Self {
         Self { tree, previous }
     }
+}
 
-    async fn read(mut self, blocking: BlockingPool) -> Result<(Self, IngestBatch)> {
+impl BatchReader for FallbackReader {
+    async fn next(mut self, blocking: BlockingPool) -> Result<(Self, IngestBatch)> {
         let step = move || {
             let mut batch = IngestBatch::default();
             self.tree.read(&mut batch);
@@ -81,12 +83,6 @@ impl FallbackReader {
             this.tree.supply(found, &mut batch);
         }
         Ok((this, batch))
-    }
-}
-
-impl BatchReader for FallbackReader {
-    fn next(self, blocking: BlockingPool) -> BoxFuture<'static, Result<(Self, IngestBatch)>> {
-        self.read(blocking).boxed()
     }
 
     fn done(&self) -> bool {

@@ -2,7 +2,6 @@
 
 use std::io;
 
-use futures::future::BoxFuture;
 use p2p_node_util::{blocking::BlockingPool, io_reason::reason};
 use p2p_protocol::{
     Cid,
@@ -12,7 +11,7 @@ use p2p_protocol::{
 };
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
-use super::{AddError, BatchReader, IngestBatch, ReadOptions, ReaderOutcome, Result, leaves::LeafHasher};
+use super::{AddError, BatchReader, IngestBatch, ReadOptions, ReaderOutcome, Result, leaves::LeafHasher, new_chunker};
 
 /// Creates a file's annotation. It is called after the last byte has been read, so that the annotation can include a
 /// checksum.
@@ -34,10 +33,13 @@ impl StreamReader {
     pub(super) fn new(reader: Box<dyn AsyncRead + Send + Unpin>, options: ReadOptions) -> Result<Self> {
         let profile = options.profile();
         let leaves = Some(LeafHasher::new(FileMetadata::default(), profile.clone()));
-        Ok(Self { reader, chunker: chunker(&options)?.starting_small(), profile, leaves, root: None, annotation: None })
+        let chunker = new_chunker(options.chunker, "-")?.starting_small();
+        Ok(Self { reader, chunker, profile, leaves, root: None, annotation: None })
     }
+}
 
-    async fn read(mut self, blocking: BlockingPool) -> Result<(Self, IngestBatch)> {
+impl BatchReader for StreamReader {
+    async fn next(mut self, blocking: BlockingPool) -> Result<(Self, IngestBatch)> {
         let mut leaves =
             self.leaves.take().unwrap_or_else(|| LeafHasher::new(FileMetadata::default(), self.profile.clone()));
         let mut ended = false;
@@ -72,23 +74,9 @@ impl StreamReader {
         };
         blocking.run(step).await?
     }
-}
-
-impl BatchReader for StreamReader {
-    fn next(self, blocking: BlockingPool) -> BoxFuture<'static, Result<(Self, IngestBatch)>> {
-        Box::pin(self.read(blocking))
-    }
 
     fn done(&self) -> bool {
         self.root.is_some()
-    }
-
-    fn current(&self) -> Option<String> {
-        None
-    }
-
-    fn total_bytes(&self) -> Option<u64> {
-        None
     }
 
     fn outcome(self) -> Result<ReaderOutcome> {
@@ -99,9 +87,9 @@ impl BatchReader for StreamReader {
     }
 }
 
-/// Computes the root of the bytes from a blocking reader.
-pub(super) fn hash_only(reader: &mut dyn io::Read, options: ReadOptions) -> Result<Cid> {
-    let mut chunker = chunker(&options)?;
+/// Computes the root CID of a file whose content is everything that `reader` yields. Blocks.
+pub fn hash_only_stream(reader: &mut dyn io::Read, options: ReadOptions) -> Result<Cid> {
+    let mut chunker = new_chunker(options.chunker, "-")?;
     let mut leaves = LeafHasher::new(FileMetadata::default(), options.profile());
     loop {
         match reader.read(chunker.spare()) {
@@ -120,10 +108,6 @@ pub(super) fn hash_only(reader: &mut dyn io::Read, options: ReadOptions) -> Resu
     }
     chunker.finish().into_iter().for_each(|leaf| leaves.push(leaf));
     Ok(leaves.finish(&mut IngestBatch::default()).cid)
-}
-
-fn chunker(options: &ReadOptions) -> Result<Chunker> {
-    Chunker::new(options.chunker).map_err(|why| AddError::BadChunker { shown: "-".to_owned(), why: why.to_string() })
 }
 
 fn stream_error(why: &io::Error) -> AddError {

@@ -28,8 +28,8 @@ use p2p_protocol::{
 use self::directory::{ReadFrame, RepositoryRead};
 use super::{
     AddError, IngestBatch, PreviousEntry, ReadOptions, ReaderOutcome, Result, SCRATCH, ScanOptions, TreeScan,
-    WalkFinding, WalkGuide, batch::BatchPosition, chunk_set::IngestMarker, database::DatabaseFile, open_file::OpenFile,
-    read_failures::ReadFailures, scratch, walk_stats::WalkStats,
+    WalkFinding, WalkGuide, batch::BatchPosition, chunk_set::IngestMarker, database::DatabaseFile, new_chunker,
+    open_file::OpenFile, read_failures::ReadFailures, scratch, walk_stats::WalkStats,
 };
 use crate::scanner::{
     EntryScanner, EntryVerdict, FolderFilter, ListedName, NOT_UTF8, PatternList, companions, is_temporary_in_repository,
@@ -73,12 +73,12 @@ pub(super) struct TreeReader {
     /// directory below it.
     place: PathBuf,
     inside: Vec<String>,
-    stats: WalkStats,
+    pub(super) stats: WalkStats,
     failures: ReadFailures,
     /// Entries of the current directory to be looked up in the previous version.
     unreadable: Vec<UnreadableEntry>,
     /// File names that a dry run has found but not yet reported.
-    names: Vec<String>,
+    pub(super) names: Vec<String>,
     root: Option<(DagLink, ContentKind, Option<Cid>)>,
     pub(super) scan: Option<TreeScan>,
     pub(super) guide: Option<Arc<dyn WalkGuide>>,
@@ -132,8 +132,7 @@ impl TreeReader {
     /// Starts a walk of `path`. `shown` names the path in messages. Refuses a path inside the data directory
     /// `own_data`.
     pub(super) fn open(path: &Path, shown: &str, options: ReadOptions, own_data: Option<&Path>) -> Result<Self> {
-        let chunker = Chunker::new(options.chunker)
-            .map_err(|why| AddError::BadChunker { shown: shown.to_owned(), why: why.to_string() })?;
+        let chunker = new_chunker(options.chunker, shown)?;
         if let Some(data) = own_data
             && let (Ok(data), Ok(path)) = (data.canonicalize(), path.canonicalize())
             && path.starts_with(&data)
@@ -253,14 +252,14 @@ impl TreeReader {
         }
     }
 
-    /// Returns the file names that a dry run has found since the last call.
-    pub(super) fn take_names(&mut self) -> Vec<String> {
-        std::mem::take(&mut self.names)
-    }
-
-    /// Returns the counts of entries visited and excluded so far.
-    pub(super) fn stats(&self) -> &WalkStats {
-        &self.stats
+    /// Reads the next batch of a tree that has no previous version.
+    pub(super) fn read_without_previous(&mut self) -> IngestBatch {
+        let mut batch = IngestBatch::default();
+        self.read(&mut batch);
+        while !self.unreadable.is_empty() {
+            self.supply(None, &mut batch);
+        }
+        batch
     }
 
     /// Returns the path of the current file, for progress output.

@@ -10,13 +10,13 @@ use std::{
     fs::File,
     io,
     path::Path,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
 };
 
 use futures::future::join_all;
 use p2p_node_cluster::copies::{baseline::Baseline, replicate::ReplicationJob};
 use p2p_node_platform::PositionedIo as _;
-use p2p_node_util::blocking::BlockingPool;
+use p2p_node_util::{blocking::BlockingPool, lock};
 use p2p_protocol::{
     Chunk, ChunkRef, Cid,
     manifest::{ChunkListing, ManifestDiff, ManifestForm},
@@ -132,7 +132,7 @@ impl NodeSpool {
     }
 
     fn append(&self, nodes: &[Chunk]) -> io::Result<()> {
-        let mut places = self.places.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut places = lock(&self.places);
         let (end, mut bytes) = (self.file.metadata()?.len(), Vec::new());
         for node in nodes {
             places.insert(*node.cid(), (end + bytes.len() as u64, node.len()));
@@ -142,7 +142,7 @@ impl NodeSpool {
     }
 
     fn read(&self, cid: Cid) -> io::Result<Option<Chunk>> {
-        let place = self.places.lock().unwrap_or_else(PoisonError::into_inner).get(&cid).copied();
+        let place = lock(&self.places).get(&cid).copied();
         let Some((offset, length)) = place else { return Ok(None) };
         let mut bytes = vec![0; length];
         self.file.read_exact_at(&mut bytes, offset)?;

@@ -4,33 +4,26 @@
 //! The children of an unavailable node are skipped unless a manifest lists them, and local copies count only after
 //! their hash is verified. Links and listings are processed in key order, in bounded batches.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 use futures::{StreamExt as _, stream};
 use p2p_node_cluster::copies::{
-    fetch::{ChunkSource, FetchError, FetchJob, FetchPurpose},
+    fetch::{ChunkSource as _, FetchError, FetchJob, FetchPurpose},
     holders::HolderFinder,
 };
 use p2p_node_store::StoreError;
 use p2p_node_util::{boxed, progress::JobProgress};
-use p2p_protocol::{
-    Chunk, ChunkRef, Cid, Codec, Key, Multihash, PeerId,
-    catalogue::Publication,
-    dag::{DagNode, decode, links},
-    manifest::ChunkListing,
-};
+use p2p_protocol::{ChunkRef, Cid, Key, Multihash, PeerId, catalogue::Publication, manifest::ChunkListing};
 use tokio::sync::watch::Sender;
 
 use super::{
-    FETCH_CONCURRENCY, Inspect, ReadError, ResolvedNode, Result, dag_error, fetch_error,
-    level_walk::{MAX_LEVEL_WIDTH, MAX_LEVELS, NODE_BYTES},
+    BATCH, Inspect, ReadError, Result, fetch_error,
+    level_walk::{WalkScope, walk},
     listing::{ListingCursor, PublicationChunks},
     lost::{self, LostFiles, MissingChunks},
 };
 use crate::distinct_chunks::{DistinctChunks, SortedChunks};
 
-/// Chunks per query: the capacity of one request.
-const BATCH: usize = 1024;
 /// Maximum number of distinct listings compared per root. Honest listings are identical.
 const MAX_LISTINGS: usize = 4;
 /// Number of local copies verified concurrently.
@@ -120,72 +113,66 @@ impl Inspect {
             tokio::task::yield_now().await;
         }
     }
-}
 
-/// Checks the DAG rooted at `found`.
-pub(super) async fn check(
-    inspect: &Inspect,
-    found: &ResolvedNode,
-    reference: &str,
-    progress: &Sender<JobProgress>,
-) -> Result<DagCheck> {
-    let root = *found.chunk.cid();
-    let wanted = found.wanted.unwrap_or(inspect.replicas);
-    let mut distinct = DistinctChunks::new(&inspect.scratch);
-    let complete = walk(&found.source, found.listed_roots().collect(), reference, |cid, bytes| {
-        progress.send_modify(|now| {
-            now.chunks += 1;
-            now.total_bytes = found.stated_bytes;
-        });
-        // This call writes to disk only once per 65,536 chunks.
-        distinct
-            .push(&cid, u32::try_from(bytes).unwrap_or(u32::MAX))
-            .map_err(|why| ReadError::scratch(&inspect.scratch, &why))
-    })
-    .await?;
-    let sorted = inspect
-        .blocking
-        .run(move || distinct.sorted())
-        .await?
-        .map_err(|why| ReadError::scratch(&inspect.scratch, &why))?;
-    let mut listings: Vec<(ChunkListing, u64)> = Vec::new();
-    // Versions with the same content can differ in their attributes.
-    let attributes = found.listed_roots().nth(1);
-    let publications = inspect.catalogue.by_root(&found.source.stored_cid(root)).into_iter();
-    for publication in publications.filter(|version| version.lineage.attributes == attributes) {
-        let listing = (publication.listing, publication.chunks);
-        if !listings.contains(&listing) && listings.len() < MAX_LISTINGS {
-            listings.push(listing);
+    /// Checks that a DAG is complete: follows its links, compares them with its publications' listings, queries the
+    /// expected holders and verifies the local copies. Cancel-safe.
+    #[boxed]
+    pub async fn check(&self, reference: &str, progress: &Sender<JobProgress>) -> Result<DagCheck> {
+        let found = self.resolve(reference).await?;
+        self.locate.discovered().await;
+        let root = *found.chunk.cid();
+        let wanted = found.wanted.unwrap_or(self.replicas);
+        let mut distinct = DistinctChunks::new(&self.scratch);
+        let visit = |cid, bytes| {
+            progress.send_modify(|now| {
+                now.chunks += 1;
+                now.total_bytes = found.stated_bytes;
+            });
+            distinct.push_visited(cid, bytes)
+        };
+        let roots = Vec::from_iter(found.listed_roots());
+        let complete = walk(&found.source, &roots, reference, WalkScope::AvailableChunks, visit).await?.is_complete;
+        let sorted = self.sort(distinct).await?;
+        let mut listings: Vec<(ChunkListing, u64)> = Vec::new();
+        // Versions with the same content can differ in their attributes.
+        let attributes = found.listed_roots().nth(1);
+        let publications = self.catalogue.by_root(&found.source.stored_cid(root)).into_iter();
+        for publication in publications.filter(|version| version.lineage.attributes == attributes) {
+            let listing = (publication.listing, publication.chunks);
+            if !listings.contains(&listing) && listings.len() < MAX_LISTINGS {
+                listings.push(listing);
+            }
         }
+        let listing = (!listings.is_empty()).then(ListingDiff::default);
+        let report = DagCheck {
+            root: found.source.stored_cid(root),
+            chunks: 0,
+            bytes: 0,
+            damaged: 0,
+            damaged_hashes: Vec::new(),
+            missing: 0,
+            lost: LostFiles::default(),
+            under_replicated: 0,
+            wanted,
+            holders: BTreeMap::new(),
+            listing,
+        };
+        let holders = HolderFinder::new(self.transfer.clone(), self.locate.clone());
+        let mut checker =
+            DagChecker { inspect: self, reference, progress, holders, missing: MissingChunks::default(), report };
+        checker.check_all(sorted, &listings, &found.source).await?;
+        if let Some(diff) = &mut checker.report.listing
+            && !complete
+        {
+            // The surplus chunks may all be descendants of an unavailable node.
+            diff.surplus = 0;
+        }
+        if checker.report.missing > 0 || !complete {
+            checker.report.lost =
+                lost::find(&found.source, root, checker.report.chunks, &checker.missing, reference).await?;
+        }
+        Ok(checker.report)
     }
-    let listing = (!listings.is_empty()).then(ListingDiff::default);
-    let report = DagCheck {
-        root: found.source.stored_cid(root),
-        chunks: 0,
-        bytes: 0,
-        damaged: 0,
-        damaged_hashes: Vec::new(),
-        missing: 0,
-        lost: LostFiles::default(),
-        under_replicated: 0,
-        wanted,
-        holders: BTreeMap::new(),
-        listing,
-    };
-    let holders = HolderFinder::new(inspect.transfer.clone(), inspect.locate.clone());
-    let mut checker = DagChecker { inspect, reference, progress, holders, missing: MissingChunks::default(), report };
-    checker.check_all(sorted, &listings, &found.source).await?;
-    if let Some(diff) = &mut checker.report.listing
-        && !complete
-    {
-        // The surplus chunks may all be descendants of an unavailable node.
-        diff.surplus = 0;
-    }
-    if checker.report.missing > 0 || !complete {
-        checker.report.lost =
-            lost::find(&found.source, root, checker.report.chunks, &checker.missing, reference).await?;
-    }
-    Ok(checker.report)
 }
 
 struct DagChecker<'a> {
@@ -210,16 +197,8 @@ impl DagChecker<'_> {
         let (mut linked, mut ended) = (VecDeque::new(), false);
         loop {
             if linked.len() < BATCH && !ended {
-                let (rest, batch) = self
-                    .inspect
-                    .blocking
-                    .run(move || {
-                        let batch = sorted.take(BATCH);
-                        (sorted, batch)
-                    })
-                    .await?;
+                let (rest, batch) = self.inspect.next_batch(sorted).await?;
                 sorted = rest;
-                let batch = batch.map_err(|why| ReadError::scratch(&self.inspect.scratch, &why))?;
                 ended = batch.len() < BATCH;
                 linked.extend(batch.into_iter().map(|entry| (entry.key(), entry)));
             }
@@ -320,58 +299,4 @@ impl DagChecker<'_> {
     fn read_error(&self, why: &FetchError) -> ReadError {
         fetch_error(self.reference, why)
     }
-}
-
-/// Visits the `roots` and each descendant at least once, with its length if known. Raw leaves are not fetched. Returns
-/// `false` if a node is unavailable; that node is visited, but its children are not.
-async fn walk<S: ChunkSource>(
-    source: &S,
-    roots: BTreeSet<Cid>,
-    reference: &str,
-    mut visit: impl FnMut(Cid, u64) -> Result<()>,
-) -> Result<bool> {
-    let mut visit = |cid, bytes| visit(source.stored_cid(cid), bytes);
-    let (mut level, mut complete) = (roots, true);
-    for _ in 0..MAX_LEVELS {
-        if level.is_empty() {
-            return Ok(complete);
-        }
-        let mut next = BTreeSet::new();
-        let mut nodes = stream::iter(std::mem::take(&mut level))
-            .map(async |cid| (source.chunk(cid, NODE_BYTES).await, cid))
-            .buffer_unordered(FETCH_CONCURRENCY);
-        while let Some((got, cid)) = nodes.next().await {
-            let chunk = match got {
-                Ok((chunk, _)) => chunk,
-                Err(FetchError::NotFound { .. }) => {
-                    complete = false;
-                    visit(cid, 0)?;
-                    continue;
-                }
-                Err(why) => return Err(fetch_error(reference, &why)),
-            };
-            visit(cid, chunk.len() as u64)?;
-            for (cid, bytes) in child_links(&chunk, reference)? {
-                if cid.codec == Codec::Raw {
-                    visit(cid, bytes)?;
-                } else {
-                    next.insert(cid);
-                }
-            }
-            if next.len() > MAX_LEVEL_WIDTH {
-                return Err(ReadError::TooWide { reference: reference.to_owned(), most: MAX_LEVEL_WIDTH });
-            }
-        }
-        level = next;
-    }
-    Err(ReadError::TooDeep { reference: reference.to_owned(), most: MAX_LEVELS })
-}
-
-/// Returns a node's links with their stated sizes, which for raw leaves are the chunk lengths.
-fn child_links(chunk: &Chunk, reference: &str) -> Result<Vec<(Cid, u64)>> {
-    if let DagNode::File { parts, .. } = decode(chunk).map_err(|why| dag_error(reference, why))? {
-        return Ok(parts.iter().map(|part| (part.cid, part.size)).collect());
-    }
-    let links = links(chunk).map_err(|why| dag_error(reference, why))?;
-    Ok(links.into_iter().map(|link| (link.cid, link.tsize)).collect())
 }

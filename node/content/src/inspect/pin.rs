@@ -13,7 +13,7 @@ use p2p_protocol::{
 
 use super::{
     Inspect, ReadError, ResolvedNode, Result, kind,
-    level_walk::walk,
+    level_walk::{WalkScope, walk},
     resolve::{ContentPathBase, find_by_name},
 };
 use crate::distinct_chunks::{DistinctChunks, SortedChunks};
@@ -110,19 +110,13 @@ impl Inspect {
     async fn walk_unpublished(&self, reference: &str) -> Result<WalkedDag> {
         // An unknown name fails here with the proper error.
         let found = self.resolve(reference).await?;
-        let scratch_error = |why| ReadError::scratch(&self.scratch, &why);
         let root = *found.chunk.cid();
         let mut distinct = DistinctChunks::new(&self.scratch);
         // A stored encrypted chunk is longer than its plaintext.
         let overhead = if found.source.decrypts() { OVERHEAD_BYTES as u64 } else { 0 };
-        let size = walk(&found.source, root, reference, true, |cid, bytes| {
-            // This call writes to disk only once per 65,536 chunks.
-            distinct
-                .push(&cid, u32::try_from(bytes.saturating_add(overhead)).unwrap_or(u32::MAX))
-                .map_err(scratch_error)
-        })
-        .await?;
-        let sorted = self.blocking.run(move || distinct.sorted()).await?.map_err(scratch_error)?;
+        let visit = |cid, bytes: u64| distinct.push_visited(cid, bytes.saturating_add(overhead));
+        let size = walk(&found.source, &[root], reference, WalkScope::AllChunks, visit).await?.size;
+        let sorted = self.sort(distinct).await?;
         Ok(WalkedDag { content: self.describe(&found, size), sorted })
     }
 

@@ -4,13 +4,15 @@ use std::collections::BTreeMap;
 
 use futures::future::join_all;
 use p2p_node_cluster::copies::fetch::{ChunkSource as _, FetchError};
-use p2p_protocol::{Cid, Key, Multihash, PeerId, catalogue::ContentKind};
+use p2p_node_util::boxed;
+use p2p_protocol::{ChunkRef, Cid, Key, Multihash, PeerId, catalogue::ContentKind};
 
-use super::{Inspect, ReadError, ResolvedNode, Result, fetch_error, kind, level_walk};
+use super::{
+    Inspect, ReadError, Result, fetch_error, kind,
+    level_walk::{WalkScope, walk},
+};
 use crate::distinct_chunks::DistinctChunks;
 
-/// Chunks per query: the capacity of one request.
-const BATCH: usize = 1024;
 /// Maximum rows in a result, which is built in memory at up to a kilobyte per row including its JSON.
 const MAX_ROWS: usize = 100_000;
 
@@ -50,86 +52,67 @@ pub struct ChunkCopies {
     pub cached: Vec<PeerId>,
 }
 
-/// Queries the network for the copies of the DAG rooted at `found`.
-pub(super) async fn stat(inspect: &Inspect, found: &ResolvedNode, reference: &str, placement: bool) -> Result<DagStat> {
-    let root = *found.chunk.cid();
-    let mut distinct = DistinctChunks::new(&inspect.scratch);
-    let scratch_error = |why| ReadError::scratch(&inspect.scratch, &why);
-    let mut sizes = Vec::new();
-    for root in found.listed_roots() {
-        // This call writes to disk only once per 65,536 chunks.
-        let count = |cid, bytes| distinct.push(&cid, u32::try_from(bytes).unwrap_or(u32::MAX)).map_err(scratch_error);
-        sizes.push(level_walk::walk(&found.source, root, reference, true, count).await?);
+impl Inspect {
+    /// Returns a DAG's size, chunk count and copies, querying every reachable storing peer. Stores nothing.
+    /// Cancel-safe.
+    #[boxed]
+    pub async fn stat(&self, reference: &str, placement: bool) -> Result<DagStat> {
+        let found = self.resolve(reference).await?;
+        self.locate.discovered().await;
+        let root = *found.chunk.cid();
+        let mut distinct = DistinctChunks::new(&self.scratch);
+        let mut sizes = Vec::new();
+        for root in found.listed_roots() {
+            let visit = |cid, bytes| distinct.push_visited(cid, bytes);
+            sizes.push(walk(&found.source, &[root], reference, WalkScope::AllChunks, visit).await?.size);
+        }
+        let mut sorted = self.sort(distinct).await?;
+        let mut peers = self.locate.sources(&root.hash, usize::MAX).await;
+        peers.retain(|peer| *peer != self.network.local());
+        let mut stat = DagStat {
+            root: found.source.stored_cid(root),
+            kind: kind(found.node()),
+            size: sizes[0],
+            chunks: 0,
+            wanted: found.wanted.unwrap_or(self.replicas),
+            min: 0,
+            max: 0,
+            holders: BTreeMap::new(),
+            placement: placement.then(Vec::new),
+        };
+        loop {
+            let (rest, batch) = self.next_batch(sorted).await?;
+            sorted = rest;
+            if batch.is_empty() {
+                return Ok(stat);
+            }
+            let copies = query_holders(self, &mut peers, &batch).await.map_err(|why| fetch_error(reference, &why))?;
+            for (entry, holders) in batch.into_iter().zip(copies) {
+                stat.add(entry.cid, entry.length, holders);
+            }
+            if stat.placement.as_ref().is_some_and(|rows| rows.len() > MAX_ROWS) {
+                return Err(ReadError::TooManyChunks { reference: reference.to_owned(), most: MAX_ROWS });
+            }
+        }
     }
-    let size = sizes[0];
-    let mut sorted = inspect.blocking.run(move || distinct.sorted()).await?.map_err(scratch_error)?;
-    let mut peers = inspect.locate.sources(&root.hash, usize::MAX).await;
-    peers.retain(|peer| *peer != inspect.network.local());
-    let wanted = found.wanted.unwrap_or(inspect.replicas);
-    let mut tally = CopyTally::default();
-    loop {
-        let (rest, batch) = inspect
-            .blocking
-            .run(move || {
-                let batch = sorted.take(BATCH);
-                (sorted, batch)
-            })
-            .await?;
-        sorted = rest;
-        let batch = batch.map_err(scratch_error)?;
-        let batch: Vec<_> = batch.into_iter().map(|entry| (entry.cid, entry.length)).collect();
-        if batch.is_empty() {
-            break;
-        }
-        let copies = query_holders(inspect, &mut peers, &batch).await.map_err(|why| fetch_error(reference, &why))?;
-        for ((cid, bytes), copies) in batch.iter().zip(copies) {
-            tally.add(*cid, *bytes, copies, wanted, placement);
-        }
-        if placement && tally.rows.len() > MAX_ROWS {
-            return Err(ReadError::TooManyChunks { reference: reference.to_owned(), most: MAX_ROWS });
-        }
-    }
-    Ok(DagStat {
-        root: found.source.stored_cid(root),
-        kind: kind(found.node()),
-        size,
-        chunks: tally.chunks,
-        wanted,
-        min: count(tally.min.unwrap_or(0)),
-        max: count(tally.max),
-        holders: tally.holders,
-        placement: placement.then_some(tally.rows),
-    })
 }
 
-fn count(copies: usize) -> u8 {
-    u8::try_from(copies).unwrap_or(u8::MAX)
-}
-
-#[derive(Default)]
-struct CopyTally {
-    chunks: u64,
-    min: Option<usize>,
-    max: usize,
-    holders: BTreeMap<PeerId, u64>,
-    rows: Vec<ChunkCopies>,
-}
-
-impl CopyTally {
+impl DagStat {
     /// Counts one chunk. Its holders are the `wanted` nearest peers that have it, so a substitute for a full peer
     /// counts too.
-    fn add(&mut self, cid: Cid, bytes: u32, mut holders: Vec<PeerId>, wanted: u8, placement: bool) {
-        self.chunks += 1;
+    fn add(&mut self, cid: Cid, bytes: u32, mut holders: Vec<PeerId>) {
         let key = Key::from(&cid.hash);
         holders.sort_by_cached_key(|peer| Key::from(peer).distance(&key));
-        let cached = holders.split_off(holders.len().min(usize::from(wanted)));
-        self.min = Some(self.min.map_or(holders.len(), |min| min.min(holders.len())));
-        self.max = self.max.max(holders.len());
+        let copies = u8::try_from(holders.len()).unwrap_or(u8::MAX).min(self.wanted);
+        let cached = holders.split_off(usize::from(copies));
+        self.min = if self.chunks == 0 { copies } else { self.min.min(copies) };
+        self.max = self.max.max(copies);
+        self.chunks += 1;
         for holder in &holders {
             *self.holders.entry(*holder).or_default() += 1;
         }
-        if placement {
-            self.rows.push(ChunkCopies { cid, bytes, holders, cached });
+        if let Some(rows) = &mut self.placement {
+            rows.push(ChunkCopies { cid, bytes, holders, cached });
         }
     }
 }
@@ -138,14 +121,14 @@ impl CopyTally {
 async fn query_holders(
     inspect: &Inspect,
     peers: &mut Vec<PeerId>,
-    batch: &[(Cid, u32)],
-) -> std::result::Result<Vec<Vec<PeerId>>, FetchError> {
-    let hashes: Vec<Multihash> = batch.iter().map(|(cid, _)| cid.hash).collect();
+    batch: &[ChunkRef],
+) -> Result<Vec<Vec<PeerId>>, FetchError> {
+    let hashes: Vec<Multihash> = batch.iter().map(|entry| entry.cid.hash).collect();
     let local = inspect.network.local();
     let (store, own) = (inspect.store.clone(), hashes.clone());
     let own = inspect
         .blocking
-        .run(move || own.iter().map(|hash| store.lookup(hash)).collect::<std::result::Result<Vec<_>, _>>())
+        .run(move || own.iter().map(|hash| store.lookup(hash)).collect::<Result<Vec<_>, _>>())
         .await
         .map_err(|why| FetchError::Store(why.to_string()))??;
     let mut copies: Vec<Vec<PeerId>> =
@@ -181,18 +164,29 @@ mod tests {
         let peers: Vec<PeerId> = (1..4)
             .map(|seed| Keypair::ed25519_from_bytes([seed; 32]).expect("32 bytes are a key").public().to_peer_id())
             .collect();
-        let mut tally = CopyTally::default();
         let cid = |number: u8| Cid::of(Codec::Raw, &[number]);
+        let mut tally = DagStat {
+            root: cid(0),
+            kind: ContentKind::File,
+            size: 0,
+            chunks: 0,
+            wanted: 2,
+            min: 0,
+            max: 0,
+            holders: BTreeMap::new(),
+            placement: Some(Vec::new()),
+        };
         let copies = |held: &[usize]| held.iter().map(|at| peers[*at]).collect::<Vec<_>>();
-        tally.add(cid(1), 1, copies(&[0, 1, 2]), 2, true);
-        tally.add(cid(2), 1, copies(&[2]), 2, true);
-        assert_eq!((tally.chunks, tally.min, tally.max), (2, Some(1), 2));
+        tally.add(cid(1), 1, copies(&[0, 1, 2]));
+        tally.add(cid(2), 1, copies(&[2]));
+        assert_eq!((tally.chunks, tally.min, tally.max), (2, 1, 2));
         let key = Key::from(&cid(1).hash);
         let farthest = peers.iter().max_by_key(|peer| Key::from(*peer).distance(&key)).expect("three");
-        assert_eq!(tally.rows[0].cached, vec![*farthest], "the nearest hold it");
-        assert_eq!((tally.rows[1].holders.len(), tally.rows[1].cached.len()), (1, 0));
+        let rows = tally.placement.take().expect("they were requested");
+        assert_eq!(rows[0].cached, vec![*farthest], "the nearest hold it");
+        assert_eq!((rows[1].holders.len(), rows[1].cached.len()), (1, 0));
         assert_eq!(tally.holders.values().sum::<u64>(), 3);
-        tally.add(cid(3), 1, Vec::new(), 2, false);
-        assert_eq!((tally.min, tally.rows.len()), (Some(0), 2));
+        tally.add(cid(3), 1, Vec::new());
+        assert_eq!((tally.min, tally.placement), (0, None));
     }
 }

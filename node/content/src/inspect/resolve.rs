@@ -2,12 +2,12 @@
 
 use std::{borrow::Cow, ffi::OsStr, path::Path, sync::Arc};
 
-use p2p_node_cluster::copies::archive::HeldVersion;
 use p2p_node_cluster::copies::{
+    archive::HeldVersion,
     fetch::{ChunkSource, DecodedChunk, FetchJob},
     repair::pins::load_pins,
 };
-use p2p_node_util::plain_text;
+use p2p_node_util::{boxed, plain_text};
 use p2p_protocol::{
     Chunk, Cid, CidError, Codec, PeerId,
     catalogue::{BaseVersion, ContentKind, MIN_ADDRESS_BYTES, Publication, SharedName, Timeline},
@@ -69,24 +69,29 @@ impl<S> ResolvedNode<S> {
         stated_bytes: Option<u64>,
         source: S,
     ) -> Result<Self, DagError> {
-        let (node, roots) = (Arc::new(decode(&chunk)?), vec![*chunk.cid()]);
-        Ok(Self {
+        let node = Arc::new(decode(&chunk)?);
+        Ok(Self { stated_bytes, ..Self::of_decoded(DecodedChunk { chunk, from, node }, label, source) })
+    }
+
+    /// Wraps a node that belongs to no version and has no path.
+    fn of_decoded(DecodedChunk { chunk, from, node }: DecodedChunk, label: String, source: S) -> Self {
+        Self {
+            roots: vec![*chunk.cid()],
             chunk,
             from,
             label,
             origin: None,
             base: None,
-            stated_bytes,
+            stated_bytes: None,
             wanted: None,
             attributes: None,
             is_trusted: false,
             path: Vec::new(),
             source,
-            roots,
             path_chunks: Vec::new(),
             entry_tsize: None,
             node,
-        })
+        }
     }
 
     /// Returns the roots of the DAGs whose chunks the version lists: this node and, if the reference has no path, the
@@ -155,21 +160,13 @@ pub(super) trait CatalogueQueries {
     /// Returns the versions of a name from all publishers.
     fn named(&self, name: &str) -> SharedName;
     /// Returns the versions of a timeline that only snapshots keep.
-    fn snapshots(&self, _line: &Timeline) -> Vec<Publication> {
-        Vec::new()
-    }
+    fn snapshots(&self, line: &Timeline) -> Vec<Publication>;
     /// Returns the versions that this machine has pinned, which stay available after they are pruned from the history.
-    fn pinned(&self) -> Vec<Publication> {
-        Vec::new()
-    }
+    fn pinned(&self) -> Vec<Publication>;
     /// Returns the versions of a name that were dropped from the catalogue, but that this machine keeps as an archive.
-    fn held(&self, _name: &str) -> Vec<Publication> {
-        Vec::new()
-    }
+    fn held(&self, name: &str) -> Vec<Publication>;
     /// Returns whether a publisher is this machine or a member of its private network.
-    fn trusts(&self, _publisher: &PeerId) -> bool {
-        false
-    }
+    fn trusts(&self, publisher: &PeerId) -> bool;
     /// Returns the text that denotes a publisher in `MACHINE/NAME`.
     fn machine(&self, publisher: &PeerId) -> String;
 }
@@ -431,31 +428,6 @@ fn looks_like_cid(text: &str) -> bool {
     alphanumeric && (text.starts_with("baf") || (text.starts_with("Qm") && text.len() >= MIN_ADDRESS_BYTES))
 }
 
-/// Resolves a root and path without a catalogue, for tests.
-#[cfg(test)]
-pub(crate) async fn resolve_root<S: ChunkSource>(
-    root: Cid,
-    path: &[&str],
-    label: &str,
-    source: S,
-) -> Result<ResolvedNode<S>> {
-    let path = path.iter().map(|&name| name.to_owned()).collect();
-    let target = ReferenceTarget {
-        root,
-        publishers: Vec::new(),
-        wanted: None,
-        sealed: false,
-        wrapped_key: None,
-        attributes: None,
-        label: label.to_owned(),
-        origin: None,
-        base: None,
-        stated_bytes: None,
-        path,
-    };
-    follow_path("it", target, source).await
-}
-
 /// Follows a target's path from its root.
 pub(super) async fn follow_path<S: ChunkSource>(
     reference: &str,
@@ -502,11 +474,7 @@ pub(super) async fn follow_path<S: ChunkSource>(
         label = entry.name;
         stated_bytes = None;
     }
-    let DecodedChunk { chunk, from, node } = at;
     Ok(ResolvedNode {
-        chunk,
-        from,
-        label,
         origin,
         base,
         stated_bytes,
@@ -514,11 +482,10 @@ pub(super) async fn follow_path<S: ChunkSource>(
         attributes: attributes.map(|(root, _)| root),
         is_trusted: attributes.is_some_and(|(_, is_trusted)| is_trusted),
         path: spelled,
-        source,
         roots,
         path_chunks,
         entry_tsize,
-        node,
+        ..ResolvedNode::of_decoded(at, label, source)
     })
 }
 
@@ -559,32 +526,28 @@ async fn fetch_node<S: ChunkSource>(reference: &str, cid: Cid, source: &S) -> Re
     Ok(decoded)
 }
 
-/// Resolves one entry of a resolved directory.
-pub(super) async fn resolve_child(
-    parent: &ResolvedNode,
-    entry: DirectoryEntry,
-    reference: &str,
-) -> Result<ResolvedNode> {
-    let (source, path) = (parent.source.clone(), [&parent.path[..], std::slice::from_ref(&entry.name)].concat());
-    let DecodedChunk { chunk, from, node } = fetch_node(reference, entry.cid, &source).await?;
-    Ok(ResolvedNode {
-        chunk,
-        from,
-        label: entry.name,
-        origin: None,
-        base: None,
-        stated_bytes: None,
-        wanted: parent.wanted,
-        attributes: parent.attributes,
-        is_trusted: parent.is_trusted,
-        path,
-        source,
-        roots: vec![entry.cid],
-        path_chunks: Vec::new(),
-        entry_tsize: Some(entry.tsize),
-        node,
-    })
+impl Inspect {
+    /// Resolves one entry of a resolved directory. `reference` names the entry in errors. Cancel-safe.
+    #[boxed]
+    pub async fn resolve_child(
+        &self,
+        parent: &ResolvedNode,
+        entry: DirectoryEntry,
+        reference: &str,
+    ) -> Result<ResolvedNode> {
+        let (source, path) = (parent.source.clone(), [&parent.path[..], std::slice::from_ref(&entry.name)].concat());
+        let child = fetch_node(reference, entry.cid, &source).await?;
+        Ok(ResolvedNode {
+            wanted: parent.wanted,
+            attributes: parent.attributes,
+            is_trusted: parent.is_trusted,
+            path,
+            roots: vec![entry.cid],
+            entry_tsize: Some(entry.tsize),
+            ..ResolvedNode::of_decoded(child, entry.name, source)
+        })
+    }
 }
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;

@@ -48,10 +48,7 @@ impl Inspect {
         let found = self.resolve(reference).await?;
         // A stored encrypted chunk is longer than its plaintext.
         let overhead = if found.source.decrypts() { OVERHEAD_BYTES as u64 } else { 0 };
-        let visit = |cid, bytes: u64| {
-            let bytes = u32::try_from(bytes.saturating_add(overhead)).unwrap_or(u32::MAX);
-            distinct.push(&cid, bytes).map_err(|why| ReadError::scratch(&self.scratch, &why))
-        };
+        let visit = |cid, bytes: u64| distinct.push_visited(cid, bytes.saturating_add(overhead));
         measure_dag(&found.source, root, reference, visit).await?;
         Ok(distinct)
     }

@@ -4,7 +4,7 @@ use std::fs;
 
 use p2p_protocol::dag::{self, DagLink, DirectoryBuilder, FileMetadata};
 
-use super::*;
+use super::{level_walk::WalkScope, *};
 use crate::{ingest::ReadOptions, memory_source::MemorySource};
 
 fn options() -> ReadOptions {
@@ -76,12 +76,13 @@ async fn exponentially_expanding_dag_is_measured_quickly() {
             .expect("two names");
     }
     let mut seen = 0;
-    let size = level_walk::walk(&memory, link.cid, "it", true, |_, _| {
+    let size = level_walk::walk(&memory, &[link.cid], "it", WalkScope::AllChunks, |_, _| {
         seen += 1;
         Ok(())
     })
     .await
-    .expect("valid input");
+    .expect("valid input")
+    .size;
     assert_eq!(size, 1 << 60);
     assert!(seen < 200, "each node is read once: {seen}");
 }
@@ -97,12 +98,13 @@ async fn walk_visits_every_chunk_and_counts_repeated_content() {
     let memory = MemorySource::default();
     let root = memory.add(&tree, options()).expect("it can be read");
     let mut seen = std::collections::BTreeMap::new();
-    let size = level_walk::walk(&memory, root, "it", true, |cid, bytes| {
+    let size = level_walk::walk(&memory, &[root], "it", WalkScope::AllChunks, |cid, bytes| {
         seen.insert(cid, bytes);
         Ok(())
     })
     .await
-    .expect("valid input");
+    .expect("valid input")
+    .size;
     assert_eq!(size, (6 << 20) + 5);
     assert_eq!(seen.keys().copied().collect::<Vec<_>>(), memory.cids());
     assert!(seen.iter().all(|(cid, bytes)| memory.chunk_now(cid).len() as u64 == *bytes));

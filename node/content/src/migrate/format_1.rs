@@ -233,11 +233,7 @@ impl Republisher {
         publication: &Publication,
     ) -> Result<DistinctChunks, Box<ReadError>> {
         let mut distinct = DistinctChunks::new(&self.scratch);
-        let visit = |cid, bytes: u64| {
-            distinct
-                .push(&cid, u32::try_from(bytes).unwrap_or(u32::MAX))
-                .map_err(|why| ReadError::scratch(&self.scratch, &why))
-        };
+        let visit = |cid, bytes| distinct.push_visited(cid, bytes);
         measure_dag(source, publication.root, &publication.label, visit).await?;
         Ok(distinct)
     }

@@ -239,13 +239,10 @@ impl Monitor {
     /// Returns the machine that serves links at `origin`, if its release is older than 0.4.
     pub(crate) fn older_server(&self, origin: &str) -> Option<libp2p::PeerId> {
         let record = self.record();
-        let mut machines = record.others.absences(self.now()).map(|(peer, _)| peer);
-        machines.find(|peer| {
-            let peer_report = record.others.peer_report(&peer.to_string());
-            peer_report.is_some_and(|peer_report| {
-                peer_report.trash_seconds.is_none() && peer_report.share_origin.as_deref() == Some(origin)
-            })
-        })
+        let (peer, _) = record.others.peer_reports().find(|(_, peer_report)| {
+            peer_report.trash_seconds.is_none() && peer_report.share_origin.as_deref() == Some(origin)
+        })?;
+        Some(peer)
     }
 
     pub(crate) fn review_soon(&self) {

@@ -37,7 +37,7 @@ const MAX_CODES: usize = 16;
 const MAX_LOGINS: usize = 100;
 
 /// A stored login of one device. Times are Unix seconds.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Default, Debug, Serialize, Deserialize)]
 struct DeviceLogin {
     hash: String,
     label: String,
@@ -48,7 +48,6 @@ struct DeviceLogin {
     code: String,
     /// The expiry time of the login's code, until the login is first used. Each code has at most one unused login, the
     /// latest.
-    #[serde(default)]
     unused_until: Option<u64>,
     #[serde(default)]
     kind: LoginKind,
@@ -69,6 +68,11 @@ struct OfferedLogin {
 }
 
 impl DeviceLogin {
+    fn new(hash: String, label: String, kind: LoginKind, scope: LoginScope) -> Self {
+        let now = unix_seconds();
+        Self { hash, label, created: now, last_seen: now, kind, scope, ..Self::default() }
+    }
+
     fn id(&self) -> &str {
         self.hash.get(..8).unwrap_or_default()
     }
@@ -147,18 +151,7 @@ impl DeviceLogins {
     /// Fails if the login cannot be saved. Otherwise the device's uploads would silently stop at the next restart.
     pub fn new_password(&self, salt: &str, label: String, scope: LoginScope) -> Result<(String, LoginLine)> {
         let password = typeable_password(rand::random()).to_string();
-        let now = unix_seconds();
-        let login = DeviceLogin {
-            hash: hash(salt, &password),
-            label,
-            created: now,
-            last_seen: now,
-            code: String::new(),
-            unused_until: None,
-            kind: LoginKind::Drive,
-            meter: LoginMeter::default(),
-            scope,
-        };
+        let login = DeviceLogin::new(hash(salt, &password), label, LoginKind::Drive, scope);
         let line = login.line();
         self.logins.send_modify(|logins| login.add_to(logins));
         if let Err(why) = self.save() {
@@ -175,17 +168,9 @@ impl DeviceLogins {
         let code = hash(salt, code);
         let offer = lock(&self.codes).iter().find(|offer| offer.hash == code && now < offer.until).cloned()?;
         let secret = new_secret();
-        let login = DeviceLogin {
-            hash: hash(salt, &secret),
-            label: offer.label.unwrap_or(label),
-            created: now,
-            last_seen: now,
-            code,
-            unused_until: Some(offer.until),
-            kind: LoginKind::Browser,
-            scope: offer.scope,
-            meter: LoginMeter::default(),
-        };
+        let login =
+            DeviceLogin::new(hash(salt, &secret), offer.label.unwrap_or(label), LoginKind::Browser, offer.scope);
+        let login = DeviceLogin { code, unused_until: Some(offer.until), ..login };
         let is_added = self.logins.send_if_modified(|logins| {
             if logins.iter().any(|other| other.code == login.code && other.unused_until.is_none()) {
                 return false;

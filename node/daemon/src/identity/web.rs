@@ -2,7 +2,6 @@
 
 use std::{
     collections::BTreeSet,
-    fmt,
     net::{IpAddr, SocketAddr},
     path::Path,
     sync::Mutex,
@@ -33,7 +32,8 @@ static UPDATE_LOCK: Mutex<()> = Mutex::new(());
 pub type ReplacedAccess = watch::Sender<Option<DashboardAccess>>;
 
 /// The dashboard's token and address. The token grants the owner's rights.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, derive_more::Debug, Serialize, Deserialize)]
+#[debug("DashboardAccess {{ address: {address:?}, .. }}")]
 pub struct DashboardAccess {
     /// 256 random bits in hex, safe for URLs and headers.
     pub token: Zeroizing<String>,
@@ -105,12 +105,6 @@ pub(super) fn typeable_password(secret: [u8; 32]) -> Zeroizing<String> {
 /// Restores the canonical form of a generated password that the user has retyped, for example from paper.
 pub fn password_as_made(typed: &[u8]) -> Option<String> {
     retyped_password(str::from_utf8(typed).ok()?, 5, 5)
-}
-
-impl fmt::Debug for DashboardAccess {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("DashboardAccess").field("address", &self.address).finish_non_exhaustive()
-    }
 }
 
 /// Converts a machine's host name and label to DNS host names, cutting each at its first dot and dropping any that is

@@ -113,7 +113,7 @@ impl RecurringCondition {
     }
 }
 
-#[derive(Debug)]
+#[derive(Default, Debug)]
 struct TrackedMachine {
     name: String,
     absence: RecurringCondition,
@@ -152,7 +152,7 @@ impl ChangeLog {
         joined: bool,
         key_version: usize,
     ) -> Self {
-        let away = |name| TrackedMachine { name, absence: RecurringCondition::default(), repair_reported: false };
+        let away = |name| TrackedMachine { name, ..TrackedMachine::default() };
         Self {
             delay,
             report_new_after: if joined { now + delay } else { now },
@@ -194,12 +194,7 @@ impl ChangeLog {
                 machine.repair_reported = false;
                 back.extend(machine.absence.clear(now).map(|_| name.clone()));
             } else if self.machines.len() < MAX_MACHINES {
-                let machine = TrackedMachine {
-                    name: name.clone(),
-                    absence: RecurringCondition::default(),
-                    repair_reported: false,
-                };
-                self.machines.insert(*peer, machine);
+                self.machines.insert(*peer, TrackedMachine { name: name.clone(), ..TrackedMachine::default() });
                 new.extend((now >= self.report_new_after).then(|| name.clone()));
             }
         }

@@ -10,7 +10,7 @@ use std::{
 
 use p2p_node_cluster::{maintenance::peer_cache, names::catalogue_sync};
 use p2p_node_content::ingest;
-use p2p_node_store::{Store, StoreError, format_1};
+use p2p_node_store::{Store, format_1};
 use p2p_node_util::boxed;
 use p2p_protocol::admission::{Admission, Membership};
 
@@ -35,12 +35,12 @@ const PUBLICATIONS: &[u8] = b"publication/";
 impl LocalNode {
     /// Returns the directory for this run's temporary files.
     pub fn scratch(&self) -> PathBuf {
-        ingest::scratch(Some(&self.inner.data_dir))
+        ingest::scratch(Some(self.data_dir()))
     }
 
     /// Returns whether the settings specify the network, so that the next start would return to it.
     pub fn is_network_set(&self) -> bool {
-        self.inner.is_network_set
+        self.inner.settings.network.is_some()
     }
 
     /// Asks the host program to move this node into `network`: to stop it, call [`enter_network`] and start it again.
@@ -50,7 +50,7 @@ impl LocalNode {
     pub fn request_network(&self, network: SavedNetwork) -> Result<()> {
         let store = &self.inner.services.store;
         if !is_empty(store)? {
-            return Err(other_network_error(&self.inner.data_dir, store, &network)?);
+            return Err(other_network_error(self.data_dir(), store, &network)?);
         }
         self.inner.requested.send_replace(Some(network));
         Ok(())
@@ -60,15 +60,8 @@ impl LocalNode {
     #[boxed]
     pub async fn requested_network(&self) -> SavedNetwork {
         let mut requested = self.inner.requested.subscribe();
-        loop {
-            if let Some(network) = requested.borrow_and_update().clone() {
-                return network;
-            }
-            // The sender lives as long as this node.
-            if requested.changed().await.is_err() {
-                std::future::pending::<()>().await;
-            }
-        }
+        let network = requested.wait_for(Option::is_some).await.ok().and_then(|network| network.clone());
+        network.expect("the sender lives as long as this node")
     }
 }
 
@@ -271,7 +264,5 @@ pub async fn enter_network(directory: &Path, network: SavedNetwork) -> Result<()
         }
         Ok(())
     };
-    let entered = entered.await;
-    let closed: Result<(), StoreError> = store.close().await;
-    entered.and(closed.map_err(NodeError::from))
+    network_move::close_after(&store, entered.await).await
 }

@@ -79,8 +79,7 @@ pub async fn move_into(
             }
             Ok::<_, NodeError>(())
         };
-        let (moved, closed) = (moved.await, store.close().await);
-        moved.and(closed.map_err(NodeError::from))?;
+        close_after(&store, moved.await).await?;
     }
     enter_network(directory, network).await?;
     Ok(content)
@@ -90,20 +89,26 @@ pub async fn move_into(
 pub(super) async fn open_store(directory: &Path, capacity_bytes: Option<u64>) -> Result<Store> {
     let path = directory.to_owned();
     let opened = tokio::task::spawn_blocking(move || {
-        super::make_directory(&path)?;
+        p2p_node_platform::create_private_directory(&path)
+            .map_err(|why| NodeError::Directory { path: path.clone(), why })?;
         Ok::<_, NodeError>(Store::open(&path, capacity_bytes)?)
     });
     let store = opened.await.map_err(|_| NodeError::Opening)??;
     match finish(directory, &store).await {
         Ok(()) => {}
         Err(error @ NodeError::NotMoved(_)) => tracing::warn!("{error}"),
-        Err(error) => {
-            // The earlier error takes precedence over a failure to close.
-            let _ = store.close().await;
-            return Err(error);
-        }
+        Err(error) => return close_after(&store, Err(error)).await,
     }
     Ok(store)
+}
+
+/// Closes the store, which releases the data directory's lock, and returns `outcome`. An error in `outcome` takes
+/// precedence over a failure to close.
+pub(super) async fn close_after<T>(store: &Store, outcome: Result<T>) -> Result<T> {
+    let closed = store.close().await;
+    let value = outcome?;
+    closed?;
+    Ok(value)
 }
 
 /// Checks that the content can be migrated, and records the pending move.

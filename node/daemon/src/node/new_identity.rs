@@ -15,7 +15,7 @@ use p2p_node_util::boxed;
 use super::{LocalNode, NodeError, Result};
 use crate::{
     identity,
-    identity::{IdentityError, network},
+    identity::{io_error, network},
     report::NewIdentity,
 };
 
@@ -54,7 +54,7 @@ impl LocalNode {
     /// Fails if the data directory cannot be written.
     #[boxed]
     pub async fn renew(&self) -> Result<IdentityChange> {
-        let directory = self.inner.data_dir.clone();
+        let directory = self.data_dir().to_owned();
         let next = tokio::task::spawn_blocking(move || identity::create_next(&directory));
         let next = next.await.map_err(|_| NodeError::Opening)??;
         self.inner.restart.cancel();
@@ -82,9 +82,7 @@ pub async fn renew_identity(directory: &Path) -> Result<IdentityChange> {
         let now = activate_pending(directory, &store, keypair.clone()).await?;
         Ok(IdentityChange { before: keypair.public().to_peer_id(), now: now.public().to_peer_id() })
     };
-    let renewed = renewed.await;
-    let closed: Result<(), StoreError> = store.close().await;
-    renewed.and_then(|renewed| closed.map(|()| renewed).map_err(NodeError::from))
+    super::network_move::close_after(&store, renewed.await).await
 }
 
 /// Switches `directory` to its pending identity and returns it. Returns `keypair` if none is pending.
@@ -118,11 +116,7 @@ pub(super) fn is_renewed(store: &Store, peer: &PeerId) -> Result<bool> {
 
 /// Returns whether the data directory was copied or restored from a backup since `peer` first started.
 pub(super) async fn has_moved(directory: &Path, store: &Store, peer: &PeerId) -> Result<bool> {
-    let location = location_hash(directory).map_err(|why| IdentityError::Io {
-        doing: "read",
-        path: directory.join(identity::FILE),
-        why,
-    })?;
+    let location = location_hash(directory).map_err(|why| io_error("read", &directory.join(identity::FILE), why))?;
     match LOCATION.get_readable(store, LOCATION.prefix())? {
         Some((known, first)) if known == *peer => Ok(first != location),
         _ => {

@@ -5,7 +5,7 @@ use crate::{
     error::{Error, Result},
     messages::machines,
     report::MachineState::{Draining, Excluded, NotStoring},
-    settings::{MachineRole, SettingChange},
+    settings::{MachineRole, SettingChange, save_changes},
 };
 
 impl LocalNode {
@@ -68,7 +68,7 @@ impl LocalNode {
         if self.inner.requested_change.borrow().is_some() {
             return Err(Error::refused("Another setting is being changed").hint("try again in a moment"));
         }
-        self.inner.settings_files.save(&change)?;
+        save_changes(&change, &self.inner.settings, &self.inner.options)?;
         self.inner.requested_change.send_replace(Some(change));
         Ok(())
     }

@@ -80,7 +80,7 @@ impl LocalNode {
         {
             tracing::warn!(%error, "some folders may show an earlier version: a locked-out machine changed them last");
         }
-        let (directory, name) = (self.inner.data_dir.clone(), self.network_name().to_owned());
+        let (directory, name) = (self.data_dir().to_owned(), self.network_name().to_owned());
         let written = next.clone();
         tokio::task::spawn_blocking(move || save_keys(&directory, &name, &written))
             .await

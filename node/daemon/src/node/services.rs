@@ -287,29 +287,21 @@ impl Services {
             };
             ArchiveService::start(deps, &workers.group())
         });
-        let scrub = ScrubService::start(
-            store.clone(),
-            repair.clone(),
-            transfer.clone(),
-            locate.clone(),
-            blocking.clone(),
-            scrub_period,
-            &workers.group(),
-        );
-        let inspect = Inspect::new(
-            network.clone(),
-            store.clone(),
-            transfer.clone(),
-            locate.clone(),
-            fetch.for_purpose(FetchPurpose::Read),
-            catalogue.clone(),
-            catalogue_sync.clone(),
+        let scrub = ScrubService::start(repair.clone(), scrub_period, &workers.group());
+        let inspect = Inspect {
+            network: network.clone(),
+            store: store.clone(),
+            transfer: transfer.clone(),
+            locate: locate.clone(),
+            fetch: fetch.for_purpose(FetchPurpose::Read),
+            catalogue: catalogue.clone(),
+            catalogue_sync: catalogue_sync.clone(),
             replicas,
-            keyring.clone(),
-            scratch.clone(),
-            blocking.clone(),
-        )
-        .with_archive(archive_records.clone());
+            keyring: keyring.clone(),
+            archive: archive_records.clone(),
+            scratch: scratch.clone(),
+            blocking: blocking.clone(),
+        };
         let pin = PinService::new(store.clone(), repair.clone(), fetch.clone(), inspect.clone(), blocking.clone());
         let export = ExportService::new(
             inspect.clone(),

@@ -88,13 +88,14 @@ pub struct BackupProgress {
 }
 
 /// Output of `backup add --json`, and of `backup rm --json`.
-#[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Default, derive_more::Debug, Serialize, Deserialize)]
 pub struct BackupAccess {
     /// Name of the backup.
     pub name: String,
     /// Location of the backup, without credentials.
     pub target: String,
     /// The backup's password if p2p-node generated it; otherwise `null`.
+    #[debug(skip)]
     pub password: Option<String>,
     /// True if this command created the repository.
     pub created: bool,
@@ -104,12 +105,6 @@ pub struct BackupAccess {
     pub every: u64,
     /// The stored files and folders that are backed up. Empty if everything is.
     pub only: Vec<String>,
-}
-
-impl std::fmt::Debug for BackupAccess {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("BackupAccess").field("name", &self.name).finish_non_exhaustive()
-    }
 }
 
 /// Output of `backup run --json`.

@@ -5,10 +5,8 @@ use std::{
     io::{ErrorKind, Read as _, Write as _},
     path::{Path, PathBuf},
     str::FromStr,
-    time::Duration,
 };
 
-use libp2p::Multiaddr;
 use p2p_node_util::{plain_text, similar::most_similar};
 use serde::{Deserialize, Deserializer, de::Error as _};
 
@@ -112,15 +110,16 @@ enum OneOrMany {
 }
 
 impl OneOrMany {
-    fn into_vec(self) -> Vec<String> {
-        match self {
+    fn parse_each<T>(self, key: &str, parser: impl Fn(&str) -> Result<T, String>) -> Result<Vec<T>, String> {
+        let texts = match self {
             Self::One(text) => vec![text],
             Self::Many(list) => list,
-        }
+        };
+        texts.iter().map(|text| parser(text).map_err(|why| format!("{key}: {why}"))).collect()
     }
 }
 
-#[derive(Deserialize)]
+#[derive(derive_more::Display, Deserialize)]
 #[serde(untagged, expecting = "a number of bytes, or a size such as \"10GiB\" in quotes")]
 enum SizeValue {
     Bytes(u64),
@@ -256,8 +255,8 @@ fn parse(text: &str) -> Result<PartialSettings, String> {
     let code = file.join_file.as_deref().map(read_join_file).transpose()?;
     let join = file.join.as_deref().or(code.as_ref().map(|code| code.as_str()));
     let partial = PartialSettings {
-        listen: file.listen.map(|list| addresses("listen", list)).transpose()?,
-        bootstrap: file.bootstrap.map(|list| addresses("bootstrap", list)).transpose()?,
+        listen: file.listen.map(|list| list.parse_each("listen", multiaddr)).transpose()?,
+        bootstrap: file.bootstrap.map(|list| list.parse_each("bootstrap", multiaddr)).transpose()?,
         mdns: file.no_mdns.map(|off| !off),
         relay: file.relay,
         archive: file.archive,
@@ -265,86 +264,56 @@ fn parse(text: &str) -> Result<PartialSettings, String> {
         keep_going: file.keep_going,
         ephemeral: file.ephemeral,
         append_only: file.append_only,
-        repair_delay: duration("repair-delay", file.repair_delay)?,
-        repair_rate: size("repair-rate", file.repair_rate)?,
-        audit_interval: duration("audit-interval", file.audit_interval)?,
-        gc_grace: duration("gc-grace", file.gc_grace)?,
-        scrub_period: period("scrub-period", file.scrub_period)?,
-        trash_period: period("trash-period", file.trash_period)?,
+        repair_delay: parse_key("repair-delay", file.repair_delay, parse_duration)?,
+        repair_rate: parse_key("repair-rate", file.repair_rate, parse_size)?,
+        audit_interval: parse_key("audit-interval", file.audit_interval, parse_duration)?,
+        gc_grace: parse_key("gc-grace", file.gc_grace, parse_duration)?,
+        scrub_period: parse_key("scrub-period", file.scrub_period, parse_period)?,
+        trash_period: parse_key("trash-period", file.trash_period, parse_period)?,
         catalogue_entries: file.catalogue_entries,
         network: admission(file.network.as_deref(), join)?,
         label: file.label,
-        http: parsed("http", file.http)?,
-        http_origin: file.http_origin.map(origins).transpose()?,
+        http: parse_key("http", file.http, str::parse)?,
+        http_origin: file.http_origin.map(|list| list.parse_each("http-origin", str::parse)).transpose()?,
         https: file.https,
         https_cert: file.https_cert,
         https_key: file.https_key,
-        outside_address: file
-            .outside_address
-            .as_deref()
-            .map(super::HttpOrigin::parse_outside)
-            .transpose()
-            .map_err(|why| format!("outside-address: {why}"))?,
-        gateway: parsed("gateway", file.gateway)?,
-        gateway_timeout: duration("gateway-timeout", file.gateway_timeout)?,
-        metrics: parsed("metrics", file.metrics)?,
-        share_listen: parsed("share-listen", file.share_listen)?,
-        share_origin: parsed("share-origin", file.share_origin)?,
-        log_format: parsed("log-format", file.log_format)?,
+        outside_address: parse_key("outside-address", file.outside_address, HttpOrigin::parse_outside)?,
+        gateway: parse_key("gateway", file.gateway, str::parse)?,
+        gateway_timeout: parse_key("gateway-timeout", file.gateway_timeout, parse_duration)?,
+        metrics: parse_key("metrics", file.metrics, str::parse)?,
+        share_listen: parse_key("share-listen", file.share_listen, str::parse)?,
+        share_origin: parse_key("share-origin", file.share_origin, str::parse)?,
+        log_format: parse_key("log-format", file.log_format, str::parse)?,
         group: file.group,
         mount_check: file.mount_check,
-        role: parsed("role", file.role)?,
-        on_alert: parsed("on-alert", file.on_alert)?,
-        alert_url: parsed("alert-url", file.alert_url)?,
-        heartbeat_url: parsed("heartbeat-url", file.heartbeat_url)?,
+        role: parse_key("role", file.role, str::parse)?,
+        on_alert: parse_key("on-alert", file.on_alert, str::parse)?,
+        alert_url: parse_key("alert-url", file.alert_url, str::parse)?,
+        heartbeat_url: parse_key("heartbeat-url", file.heartbeat_url, str::parse)?,
         desktop_alerts: file.desktop_alerts,
         ..PartialSettings::default()
     };
     Ok(partial.with_amounts(
-        amount("capacity", file.capacity)?,
-        amount("upload-rate", file.upload_rate)?,
-        amount("download-rate", file.download_rate)?,
+        parse_key("capacity", file.capacity, str::parse)?,
+        parse_key("upload-rate", file.upload_rate, str::parse)?,
+        parse_key("download-rate", file.download_rate, str::parse)?,
     ))
 }
 
-fn size(key: &str, size: Option<SizeValue>) -> Result<Option<u64>, String> {
-    match size {
-        None => Ok(None),
-        Some(SizeValue::Bytes(bytes)) => Ok(Some(bytes)),
-        Some(SizeValue::Text(text)) => parse_size(&text).map(Some).map_err(|why| format!("{key}: {why}")),
-    }
-}
-
-fn amount<T: FromStr<Err = String>>(key: &str, value: Option<SizeValue>) -> Result<Option<T>, String> {
-    let text = value.map(|value| match value {
-        SizeValue::Bytes(bytes) => bytes.to_string(),
-        SizeValue::Text(text) => text,
-    });
-    parsed(key, text)
-}
-
-fn parsed<T: FromStr<Err = String>>(key: &str, text: Option<String>) -> Result<Option<T>, String> {
-    text.map(|text| text.parse().map_err(|why| format!("{key}: {why}"))).transpose()
-}
-
-fn duration(key: &str, text: Option<String>) -> Result<Option<Duration>, String> {
-    text.map(|text| parse_duration(&text).map_err(|why| format!("{key}: {why}"))).transpose()
-}
-
-fn period(key: &str, text: Option<String>) -> Result<Option<Duration>, String> {
-    text.map(|text| parse_period(&text).map_err(|why| format!("{key}: {why}"))).transpose()
-}
-
-fn origins(list: OneOrMany) -> Result<Vec<HttpOrigin>, String> {
-    list.into_vec().iter().map(|text| text.parse().map_err(|why| format!("http-origin: {why}"))).collect()
-}
-
-fn addresses(key: &str, list: OneOrMany) -> Result<Vec<Multiaddr>, String> {
-    list.into_vec().iter().map(|text| multiaddr(text).map_err(|why| format!("{key}: {why}"))).collect()
+/// Parses the value of `key`, if it is set. An error names the key.
+fn parse_key<T>(
+    key: &str,
+    value: Option<impl ToString>,
+    parser: impl Fn(&str) -> Result<T, String>,
+) -> Result<Option<T>, String> {
+    value.map(|value| parser(&value.to_string()).map_err(|why| format!("{key}: {why}"))).transpose()
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use p2p_protocol::admission::Admission;
 
     use super::*;

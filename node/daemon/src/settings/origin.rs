@@ -1,10 +1,11 @@
 //! Parses the web origins at which the dashboard is reached and that the user must configure, such as a proxy's URL or
 //! a DNS name.
 
-use std::{fmt, str::FromStr};
+use std::str::FromStr;
 
 /// A web origin (RFC 6454), such as `https://nas.example.org`. A default port is omitted.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, derive_more::Display)]
+#[display("{}://{host}", if *secure { "https" } else { "http" })]
 pub struct HttpOrigin {
     secure: bool,
     host: String,
@@ -35,12 +36,6 @@ impl HttpOrigin {
     /// The `Host` header of requests to this origin.
     pub fn host(&self) -> &str {
         &self.host
-    }
-}
-
-impl fmt::Display for HttpOrigin {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}://{}", if self.secure { "https" } else { "http" }, self.host)
     }
 }
 

@@ -1,7 +1,6 @@
 //! Parses the destinations of alerts: a command or a URL. Either may contain a secret, so only part of it is displayed.
 
 use std::{
-    fmt,
     path::{Path, PathBuf},
     str::FromStr,
 };
@@ -10,7 +9,8 @@ use p2p_node_platform::shell;
 use url::Url;
 
 /// A program and its arguments. It is run directly, not through a shell.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, derive_more::Display)]
+#[display("{}", program.display())]
 pub struct AlertCommand {
     /// A path, or a name to look up in `PATH`.
     pub program: PathBuf,
@@ -31,14 +31,9 @@ impl FromStr for AlertCommand {
     }
 }
 
-impl fmt::Display for AlertCommand {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.program.display().fmt(f)
-    }
-}
-
 /// An HTTP or HTTPS address, which may have a user and a password.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, derive_more::Display)]
+#[display("{}", _0.origin().ascii_serialization())]
 pub struct AlertUrl(pub Url);
 
 impl FromStr for AlertUrl {
@@ -47,12 +42,6 @@ impl FromStr for AlertUrl {
     fn from_str(text: &str) -> Result<Self, String> {
         let url = Url::parse(text).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
         url.map(Self).ok_or_else(|| "this is not an address that begins with https:// or http://".to_owned())
-    }
-}
-
-impl fmt::Display for AlertUrl {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0.origin().ascii_serialization())
     }
 }
 

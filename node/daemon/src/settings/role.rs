@@ -1,11 +1,12 @@
 //! Defines a machine's role, which determines whether it stores copies for the other machines.
 
-use std::{fmt, str::FromStr};
+use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
 /// What a machine does for the network.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, derive_more::Display, Serialize, Deserialize)]
+#[display(rename_all = "lowercase")]
 #[serde(rename_all = "snake_case")]
 pub enum MachineRole {
     /// The machine stores its share of the copies.
@@ -22,15 +23,6 @@ impl MachineRole {
             Self::Full => "A full machine holds copies for the others.",
             Self::Light => "A light machine holds no copies for the others, and does not count as a copy.",
         }
-    }
-}
-
-impl fmt::Display for MachineRole {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Full => "full",
-            Self::Light => "light",
-        })
     }
 }
 

@@ -118,7 +118,7 @@ pub(super) struct ChangeInbox {
     pub(super) pattern_events: Mutex<HashSet<TreePath>>,
     pub(super) pattern_event: Notify,
     pub(super) renames: Mutex<ReportedRenames>,
-    pub(super) writers: Arc<OpenWriters>,
+    pub(super) writers: OpenWriters,
 }
 
 impl ChangeInbox {

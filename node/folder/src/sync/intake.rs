@@ -88,22 +88,14 @@ pub(super) enum IntakeVerdict {
 
 #[derive(Default, Debug)]
 pub(super) struct FileIntake {
-    /// Set while rounds are processing the files that an earlier round has deferred.
-    takes_large: bool,
+    /// Set while rounds are processing the files that an earlier round has deferred. Otherwise the next round defers
+    /// its large files to the round after it.
+    pub(super) takes_large: bool,
     pub(super) space: SpaceSearch,
     pub(super) renames: RenameTracker,
 }
 
 impl FileIntake {
-    /// Returns whether the next round defers its large files to the round after it.
-    pub(super) fn prefers_small(&self) -> bool {
-        !self.takes_large
-    }
-
-    pub(super) fn take_large(&mut self) {
-        self.takes_large = true;
-    }
-
     /// Decides whether the round reads a changed file. `waits` is set if the caller has its own reason to defer the
     /// file.
     pub(super) fn admit(&mut self, file: ChangedFile, waits: bool) -> IntakeVerdict {

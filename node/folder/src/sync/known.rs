@@ -11,15 +11,15 @@ use std::{
 };
 
 use bytes::Bytes;
-use p2p_node_cluster::names::catalogue::{LiveChange, now_milliseconds};
+use p2p_node_cluster::names::catalogue::now_milliseconds;
 use p2p_node_content::scanner::PatternMemory;
 use p2p_node_store::{RecordKind, RecordTable, StoredFormats};
 use p2p_node_util::plain_text::composed;
 use serde::{Deserialize, Serialize};
-use tokio::{sync::broadcast::error::RecvError, task::spawn_blocking};
 
 use super::{
     Result, SyncDeps, SyncOptions, memory_file::PatternMemoryFile, options::with_relative_forms, record::SyncRecord,
+    short_hex, unblock, worker::next_version,
 };
 
 /// The stopped folders, keyed by the hash of the path followed by the time of the stop.
@@ -55,7 +55,7 @@ impl KnownFolder {
     fn of(record: &SyncRecord) -> Self {
         let path = record.path().into_os_string().into_encoded_bytes();
         Self {
-            held: PatternMemoryFile::name_for(&path),
+            held: short_hex(&path),
             path,
             name: composed(&record.name).into_owned(),
             identity: record.identity,
@@ -106,7 +106,7 @@ pub(super) async fn recall(deps: &SyncDeps, running: &[SyncRecord], new: &SyncRe
 
     let matches: Vec<_> = found.iter().map(|folder| folder.options_at(&new.path())).collect();
     let files: Vec<_> = found.iter().map(|folder| PatternMemoryFile::named(deps, &folder.held)).collect();
-    let memories = blocking(move || files.iter().map(PatternMemoryFile::load).collect::<io::Result<Vec<_>>>()).await?;
+    let memories = unblock(move || files.iter().map(PatternMemoryFile::load).collect::<io::Result<Vec<_>>>()).await?;
     let has_patterns = matches.iter().chain([&new.options]).any(|options| !options.exclude.is_empty());
     let held = match memories.into_iter().flatten().reduce(PatternMemory::joined) {
         Some(held) => held,
@@ -119,7 +119,7 @@ pub(super) async fn recall(deps: &SyncDeps, running: &[SyncRecord], new: &SyncRe
 /// Saves the `held` patterns for a folder that is about to be synced, so that they stay in force.
 pub(super) async fn hand_over(deps: &SyncDeps, record: &SyncRecord, held: PatternMemory) -> Result<()> {
     let file = PatternMemoryFile::of(deps, record);
-    blocking(move || file.save(&held)).await
+    Ok(unblock(move || file.save(&held)).await?)
 }
 
 /// Saves the options of a folder that is stopped, or whose path now leads to another directory.
@@ -129,12 +129,12 @@ pub(super) async fn remember(deps: &SyncDeps, record: &SyncRecord) -> Result<()>
     let stopped_at =
         all.iter().filter_map(|(_, folder)| Some(folder.stopped_at? + 1)).fold(now_milliseconds(), u64::max);
     let key = Bytes::from([&record.key_in(&STOPPED)[..], &stopped_at.to_be_bytes()].concat());
-    let held = PatternMemoryFile::name_for(&key);
+    let held = short_hex(&key);
     let new = KnownFolder { held, stopped_at: Some(stopped_at), ..KnownFolder::of(record) };
 
     let source = PatternMemoryFile::of(deps, record);
     let target = PatternMemoryFile::named(deps, &new.held);
-    blocking(move || source.copy_to(&target)).await?;
+    unblock(move || source.copy_to(&target)).await?;
 
     let mut changes = vec![(key, Some(STOPPED.encode(&new)))];
     let mut outdated_files = Vec::new();
@@ -146,7 +146,7 @@ pub(super) async fn remember(deps: &SyncDeps, record: &SyncRecord) -> Result<()>
         }
     }
     deps.store.change_records(changes).await?;
-    blocking(move || outdated_files.iter().try_for_each(PatternMemoryFile::remove)).await
+    Ok(unblock(move || outdated_files.iter().try_for_each(PatternMemoryFile::remove)).await?)
 }
 
 /// Updates the name of each stopped folder whose stored folder was renamed with `mv`.
@@ -178,17 +178,6 @@ pub(super) async fn watch_renames(deps: SyncDeps) {
         if let Err(error) = follow_renames(&deps).await {
             tracing::warn!(%error, "cannot check whether the name of a stopped folder has changed");
         }
-        loop {
-            match changes.recv().await {
-                Ok(LiveChange::Added(version)) if version.removed => break,
-                Ok(_) => {}
-                Err(RecvError::Lagged(_)) => break,
-                Err(RecvError::Closed) => std::future::pending().await,
-            }
-        }
+        next_version(&mut changes, |version| version.removed).await;
     }
-}
-
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> Result<T> {
-    Ok(spawn_blocking(work).await.map_err(io::Error::from)??)
 }

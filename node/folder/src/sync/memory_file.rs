@@ -12,9 +12,9 @@ use std::{
 use p2p_node_content::scanner::{FolderFilter, PatternMemory};
 use p2p_node_store::{LocalStateFile, RecordPurpose, Store, StoredFormats};
 
-use super::{SyncDeps, record::SyncRecord};
+use super::{SyncDeps, record::SyncRecord, short_hex};
 
-const PURPOSE: RecordPurpose =
+pub(super) const PURPOSE: RecordPurpose =
     RecordPurpose { what: "a folder's exclusions", loss: "may send files that were excluded" };
 const FILES: LocalStateFile<PatternMemory> = LocalStateFile::json("left-out", PURPOSE);
 pub(crate) const FORMATS: StoredFormats = &[&FILES];
@@ -28,18 +28,13 @@ pub(super) struct PatternMemoryFile {
 }
 
 impl PatternMemoryFile {
-    /// Returns the name of the file that belongs to `key`.
-    pub(super) fn name_for(key: &[u8]) -> String {
-        blake3::hash(key).to_hex()[..32].to_owned()
-    }
-
     pub(super) fn named(deps: &SyncDeps, name: &str) -> Self {
         Self { path: deps.ingest.data_dir().map(|top| top.join(FILES.name).join(name)), store: deps.store.clone() }
     }
 
     /// Returns the file of a folder that is being synced.
     pub(super) fn of(deps: &SyncDeps, record: &SyncRecord) -> Self {
-        Self::named(deps, &Self::name_for(record.path().as_os_str().as_encoded_bytes()))
+        Self::named(deps, &short_hex(record.path().as_os_str().as_encoded_bytes()))
     }
 
     /// Loads the patterns. Fails if the file is damaged, because the folder could otherwise send files that must stay

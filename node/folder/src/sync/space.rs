@@ -191,7 +191,7 @@ impl<D> FolderWorker<D> {
         let free_bytes = self.deps.locate.free_bytes().await;
         let intake = &mut *lock(&self.intake);
         intake.space.fail(free_bytes);
-        intake.take_large();
+        intake.takes_large = true;
         true
     }
 }

@@ -66,6 +66,7 @@ use self::{
 use super::{
     changes::{ChangedPaths, FolderWatcher},
     save_watch::SaveWatch,
+    unblock,
     worker::FolderWorker,
 };
 
@@ -141,14 +142,6 @@ impl SharedFolder {
         let folder = self.0.clone();
         unblock(move || work(&mut lock(&folder))).await
     }
-}
-
-async fn unblock<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
-    let (reply, done) = tokio::sync::oneshot::channel();
-    // Boxed, so that the runtime's task code is compiled once.
-    let job: Box<dyn FnOnce() + Send> = Box::new(move || drop(reply.send(work())));
-    tokio::task::spawn_blocking(job).await?;
-    done.await.map_err(io::Error::other)?
 }
 
 fn child_path(directory: &[String], name: &str) -> TreePath {

@@ -221,7 +221,7 @@ impl FolderVerifier {
             return Err(FolderSyncError::Tree(p2p_node_vfs::FsError::Busy));
         }
         self.scan().await?;
-        let reasons = FolderReasons::of(&self.deps, self.folder());
+        let excused = excused_paths(&self.deps, self.folder());
         let scope = ChangedPaths::exactly(suspects.iter().map(|suspect| suspect.path.clone()));
         let second = self.compare(scope, Reading::All, &watch::Sender::default()).await?;
         comparison.equal += found.saturating_sub(second.differences.len() as u64);
@@ -231,7 +231,8 @@ impl FolderVerifier {
             // A difference that was already unexplained stays so, even if the folder now gives a reason such as a
             // pause.
             let is_known = reported.iter().any(|known| known.has_same_sides(&difference));
-            if is_known || is_unchanged && !reasons.explain(&difference.path) {
+            let is_excused = (0..=difference.path.len()).any(|end| excused.contains(&difference.path[..end]));
+            if is_known || is_unchanged && !is_excused {
                 comparison.unexplained.push(difference);
             } else {
                 comparison.waiting += 1;
@@ -302,25 +303,13 @@ impl FolderVerifier {
     }
 }
 
-/// The legitimate reasons why a folder differs from the store immediately after a full scan.
-struct FolderReasons {
-    /// Whether any difference is expected, because the folder is paused, awaits a confirmation, has failed, or is still
-    /// receiving.
-    covers_all: bool,
-    skipped: BTreeSet<TreePath>,
-}
-
-impl FolderReasons {
-    fn of(deps: &SyncDeps, folder: SyncedFolder) -> Self {
-        let is_running = matches!(folder.condition, FolderCondition::InStep | FolderCondition::Saving);
-        let is_merged = deps.fs.two_way_versions(&folder.name).is_none_or(|versions| versions.heads().count() == 1);
-        Self {
-            covers_all: !is_running || !is_merged || folder.pending > folder.skipped.len() as u64,
-            skipped: folder.skipped.iter().map(|entry| changed_path(&folder.path, Path::new(&entry.path))).collect(),
-        }
+/// Returns the paths at or below which a folder may legitimately differ from the store immediately after a full scan.
+fn excused_paths(deps: &SyncDeps, folder: SyncedFolder) -> BTreeSet<TreePath> {
+    let is_running = matches!(folder.condition, FolderCondition::InStep | FolderCondition::Saving);
+    let is_merged = deps.fs.two_way_versions(&folder.name).is_none_or(|versions| versions.heads().count() == 1);
+    // Any difference is expected if the folder is paused, awaits a confirmation, has failed, or is still receiving.
+    if !is_running || !is_merged || folder.pending > folder.skipped.len() as u64 {
+        return BTreeSet::from([TreePath::new()]);
     }
-
-    fn explain(&self, path: &[String]) -> bool {
-        self.covers_all || (0..=path.len()).any(|end| self.skipped.contains(&path[..end]))
-    }
+    folder.skipped.iter().map(|entry| changed_path(&folder.path, Path::new(&entry.path))).collect()
 }

@@ -24,7 +24,7 @@ use super::{
     verify::Difference,
 };
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Default, Debug)]
 pub(super) struct WorkerView {
     pub(super) record: SyncRecord,
     pub(super) condition: FolderCondition,
@@ -58,28 +58,7 @@ pub(super) struct WorkerView {
 
 impl WorkerView {
     pub(super) fn new(record: SyncRecord) -> Self {
-        Self {
-            record,
-            condition: FolderCondition::Saving,
-            since_milliseconds: now_milliseconds(),
-            skipped: Arc::default(),
-            unwatched: None,
-            pattern_warnings: Vec::new(),
-            mode_warning: None,
-            obeys_syncthing: false,
-            takes_all_names: false,
-            record_access: Arc::default(),
-            save_watch: Arc::default(),
-            lacks_room: false,
-            conflicts: 0,
-            pending: 0,
-            has_unsent: false,
-            is_only_reported: false,
-            has_had_round: false,
-            filter: FolderFilter::default(),
-            differences: Arc::default(),
-            unmerged: Vec::new(),
-        }
+        Self { record, since_milliseconds: now_milliseconds(), ..Self::default() }
     }
 
     /// Sets the folder's condition, and logs it if it is new and needs the user's attention.

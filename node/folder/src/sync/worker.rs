@@ -14,6 +14,7 @@ use p2p_node_cluster::names::catalogue::LiveChange;
 use p2p_node_platform::{self as platform, FileId};
 use p2p_node_util::{lock, plain_text::composed, progress::JobProgress};
 use p2p_node_vfs::{Receipt, tree::TreePath};
+use p2p_protocol::catalogue::Publication;
 use tokio::{
     sync::{broadcast, oneshot, watch},
     time::{Instant, sleep, sleep_until},
@@ -344,6 +345,8 @@ impl<D: SyncDirection> FolderWorker<D> {
     /// Waits until a round is due. Cancel-safe.
     pub(super) async fn wait_for(&mut self, work: AwaitedWork) -> RoundCause {
         let receives = self.record.is_two_way;
+        let name = &self.record.name;
+        let is_own = |version: &Publication| version.name.as_ref().is_some_and(|it| composed(it) == composed(name));
         let cause = loop {
             let times = lock(&self.inbox.pending).times;
             let may_be_echo = Instant::now() < self.echoes_until;
@@ -359,7 +362,7 @@ impl<D: SyncDirection> FolderWorker<D> {
                 biased;
                 () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => {}
                 () = sleep_until(self.echoes_until), if may_be_echo && times.is_some() => {}
-                () = next_version(&mut self.versions, &self.record.name), if receives => break RoundCause::Version,
+                () = next_version(&mut self.versions, is_own), if receives => break RoundCause::Version,
                 () = self.inbox.arrived.notified() => {}
             }
         };
@@ -467,12 +470,14 @@ impl<D: SyncDirection> FolderWorker<D> {
     }
 }
 
-/// Waits until `name` may have a new version. Cancel-safe.
-async fn next_version(changes: &mut broadcast::Receiver<LiveChange>, name: &str) {
-    let is_own = |other: &String| composed(other) == composed(name);
+/// Waits until there may be a new version for which `is_wanted` returns `true`. Cancel-safe.
+pub(super) async fn next_version(
+    changes: &mut broadcast::Receiver<LiveChange>,
+    is_wanted: impl Fn(&Publication) -> bool,
+) {
     loop {
         match changes.recv().await {
-            Ok(LiveChange::Added(version)) if version.name.as_ref().is_some_and(is_own) => return,
+            Ok(LiveChange::Added(version)) if is_wanted(&version) => return,
             Ok(_) => {}
             Err(broadcast::error::RecvError::Lagged(_)) => return,
             Err(broadcast::error::RecvError::Closed) => std::future::pending().await,

@@ -186,17 +186,7 @@ struct ApiResponse {
 impl ApiResponse {
     /// Returns the next bytes of the body, or `None` at its end.
     async fn next_bytes(&mut self) -> Result<Option<Bytes>> {
-        loop {
-            match self.body.body_mut().frame().await {
-                None => return Ok(None),
-                Some(Err(error)) => return Err(connection_error(error)),
-                Some(Ok(frame)) => {
-                    if let Ok(bytes) = frame.into_data() {
-                        return Ok(Some(bytes));
-                    }
-                }
-            }
-        }
+        self.body.body_mut().into_data_stream().try_next().await.map_err(connection_error)
     }
 
     /// Reads the error from a response whose status is not OK.

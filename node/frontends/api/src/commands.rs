@@ -66,8 +66,10 @@ use crate::encoding::ResponseItem;
 
 /// A command's results, in order. An error is the last item. Dropping the stream cancels the command.
 pub type ResponseStream<T> = BoxStream<'static, Result<T>>;
-/// Resolves to a command's results, or to an error that precedes the first item. Dropping it cancels the command.
-pub type ResponseFuture<T> = BoxFuture<'static, Result<ResponseStream<T>>>;
+/// A command's results, or an error that precedes the first item.
+pub type CommandResult<T> = Result<ResponseStream<T>>;
+/// Resolves to a command's results. Dropping it cancels the command.
+pub type ResponseFuture<T> = BoxFuture<'static, CommandResult<T>>;
 /// Content streamed along with a request.
 pub type RequestContent = Box<dyn AsyncRead + Send + Unpin>;
 
@@ -94,8 +96,9 @@ pub trait ApiCommand: Serialize + DeserializeOwned + Send + 'static {
         false
     }
 
-    /// Executes the command. Any setup that must precede the response is done before this returns.
-    fn execute(self, node: LocalNode, call: CommandContext) -> ResponseFuture<Self::Answer>;
+    /// Executes the command. Any setup that must precede the response is done before the future resolves.
+    fn execute(self, node: LocalNode, call: CommandContext)
+    -> impl Future<Output = CommandResult<Self::Answer>> + Send;
 }
 
 /// The progress channel and content that accompany a request.
@@ -123,7 +126,7 @@ impl CommandHandler for LocalNode {
     /// Runs the command, and fails it if the node stops first.
     fn handle_command<V: ApiCommand>(&self, command: V, call: CommandContext) -> ResponseFuture<V::Answer> {
         let stopping = self.stopping();
-        let response = command.execute(self.clone(), call);
+        let response = command.execute(self.clone(), call).boxed();
         async move {
             tokio::select! {
                 biased;
@@ -152,6 +155,10 @@ fn until_stopped<T: Send + 'static>(stopping: CancellationToken, items: Response
 
 fn stopping_error() -> Error {
     Error::failed("the daemon is stopping").hint("start it again and repeat the command")
+}
+
+fn no_content() -> Error {
+    Error::failed("nothing was sent")
 }
 
 /// A visitor over the command types.

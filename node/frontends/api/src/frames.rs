@@ -85,10 +85,7 @@ impl FrameDecoder {
             self.input = piece;
         } else {
             // The copy is rare: the leftover is a partial header or error.
-            let mut both = BytesMut::with_capacity(self.input.len() + piece.len());
-            both.extend_from_slice(&self.input);
-            both.extend_from_slice(&piece);
-            self.input = both.freeze();
+            self.input = [&self.input[..], &piece[..]].concat().into();
         }
     }
 

@@ -3,8 +3,10 @@
 use std::{
     collections::VecDeque,
     io::{self, Write},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
 };
+
+use p2p_node_util::lock;
 
 /// Number of lines to keep.
 const MAX_LINES: usize = 200;
@@ -18,11 +20,7 @@ pub struct LogBuffer(Arc<Mutex<VecDeque<String>>>);
 impl LogBuffer {
     /// Returns the lines, oldest first.
     pub fn lines(&self) -> Vec<String> {
-        self.lock().iter().cloned().collect()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, VecDeque<String>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0).iter().cloned().collect()
     }
 }
 
@@ -30,7 +28,7 @@ impl LogBuffer {
 impl Write for LogBuffer {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let text = String::from_utf8_lossy(&line[..line.len().min(MAX_LINE_BYTES)]);
-        let mut lines = self.lock();
+        let mut lines = lock(&self.0);
         if lines.len() == MAX_LINES {
             lines.pop_front();
         }

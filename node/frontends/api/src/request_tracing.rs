@@ -1,22 +1,20 @@
 //! Middleware that gives each request a numbered log span and measures its duration.
 
 use std::{
-    pin::Pin,
     sync::{
         LazyLock,
         atomic::{AtomicU64, Ordering},
     },
-    task::{Context, Poll},
     time::Instant,
 };
 
 use axum::{
-    body::{Body, Bytes, HttpBody},
+    body::Body,
     extract::{MatchedPath, Request},
     middleware::Next,
     response::Response,
 };
-use hyper::body::{Frame, SizeHint};
+use http_body_util::BodyExt as _;
 use p2p_node_util::timing::DurationHistogram;
 use prometheus_client::metrics::{family::Family, histogram::Histogram};
 use tracing::{Instrument as _, Span};
@@ -41,38 +39,24 @@ pub(super) async fn trace_request(request: Request, next: Next) -> Response {
     let span = tracing::info_span!("request", id, route);
     let began = Instant::now();
     let response = next.run(request).instrument(span.clone()).await;
-    response.map(|body| Body::new(TimedBody { body, route, began, span }))
+    let timer = RequestTimer { route, began, span };
+    // The body must own the timer. `map_err` keeps the body's size hint, and so its `Content-Length`; `map_frame` does
+    // not.
+    let hold_timer = move |error: axum::Error| {
+        let _dropped_with_the_body = &timer;
+        error
+    };
+    response.map(|body| Body::new(body.map_err(hold_timer)))
 }
 
-/// A response body that records the request's duration when it is dropped.
-struct TimedBody {
-    body: Body,
+/// Records a request's duration when it is dropped.
+struct RequestTimer {
     route: String,
     began: Instant,
     span: Span,
 }
 
-impl HttpBody for TimedBody {
-    type Data = Bytes;
-    type Error = axum::Error;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
-        Pin::new(&mut self.body).poll_frame(context)
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
-    }
-}
-
-impl Drop for TimedBody {
+impl Drop for RequestTimer {
     fn drop(&mut self) {
         let seconds = self.began.elapsed().as_secs_f64();
         DURATIONS.get_or_create(&[("route", std::mem::take(&mut self.route))]).observe(seconds);

@@ -20,6 +20,7 @@ use futures::{
     future::{BoxFuture, ready},
     poll, stream,
 };
+use itertools::Itertools as _;
 use p2p_node_daemon::{
     error::{Error, Kind, Result},
     report,
@@ -192,11 +193,8 @@ fn catch_panics<T>(stream: impl Stream<Item = Result<T>>) -> impl Stream<Item = 
     })
 }
 
-fn streaming_response(content_type: &'static str, pieces: mpsc::Receiver<Bytes>) -> Response {
-    let body = stream::unfold(pieces, |mut pieces| async move {
-        let piece = pieces.recv().await?;
-        Some((Ok::<_, std::convert::Infallible>(piece), pieces))
-    });
+fn streaming_response(content_type: &'static str, mut pieces: mpsc::Receiver<Bytes>) -> Response {
+    let body = stream::poll_fn(move |context| pieces.poll_recv(context)).map(Ok::<_, std::convert::Infallible>);
     ([(axum::http::header::CONTENT_TYPE, content_type)], Body::from_stream(body)).into_response()
 }
 
@@ -222,14 +220,8 @@ async fn pump<T: ResponseItem>(
             next = items.next() => match next {
                 None => events.push(ApiEvent::End {}),
                 Some(items) => {
-                    for item in items {
-                        let event = item.map_or_else(ApiEvent::Error, ApiEvent::Result);
-                        let failed = matches!(event, ApiEvent::Error(_));
-                        events.push(event);
-                        if failed {
-                            break;
-                        }
-                    }
+                    let items = items.into_iter().take_while_inclusive(Result::is_ok);
+                    events.extend(items.map(|item| item.map_or_else(ApiEvent::Error, ApiEvent::Result)));
                 }
             },
             _ = ticks.tick() => {

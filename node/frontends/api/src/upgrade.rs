@@ -7,17 +7,11 @@ use axum::{
     routing::post,
 };
 use hyper_util::rt::TokioIo;
-use tokio::io::{AsyncRead, AsyncWrite};
 
-use crate::wire;
-
-/// A stream of bytes in both directions.
-pub trait RawStream: AsyncRead + AsyncWrite + Send + Unpin {}
-
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> RawStream for T {}
+use crate::{server::HttpStream, wire};
 
 /// An upgraded connection.
-pub type RawConnection = Box<dyn RawStream>;
+pub type RawConnection = Box<dyn HttpStream>;
 
 /// Returns the route of `protocol`, which hands its connections to `accept`.
 pub fn router(protocol: &'static str, accept: impl Fn(RawConnection) + Clone + Send + Sync + 'static) -> Router {

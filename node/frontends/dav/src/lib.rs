@@ -247,6 +247,12 @@ impl DavCall {
         header_text(&self.request.headers, name)
     }
 
+    /// Returns the path on the drive to which a `COPY` or `MOVE` leads.
+    fn destination(&self) -> HttpResult<Vec<String>> {
+        let missing = || failure(StatusCode::BAD_REQUEST, "the destination is missing");
+        self.address.path_of(self.header("destination").ok_or_else(missing)?)
+    }
+
     fn is_rclone(&self) -> bool {
         self.client.kind == ClientKind::Rclone
     }

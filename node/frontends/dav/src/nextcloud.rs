@@ -166,7 +166,7 @@ impl NextcloudState {
                 call.check_scope(&call.path).await.map_err(HttpFailure::temporary)?;
             }
         }
-        let destination = call.header("destination").and_then(|to| call.address.path_of(to).ok());
+        let destination = call.destination().ok();
         let is_write = !matches!(method.as_str(), "OPTIONS" | "GET" | "HEAD" | "PROPFIND");
         self.epoch.renew(is_write).await;
         let answer = call.dispatch().await;

@@ -276,9 +276,7 @@ impl DavCall {
 
     /// Handles `COPY`, or `MOVE` if `moves` is set. No file content is read.
     pub(super) async fn transfer(&self, moves: bool) -> HttpResult {
-        let destination =
-            self.header("destination").ok_or_else(|| failure(StatusCode::BAD_REQUEST, "the destination is missing"))?;
-        let (to, tokens) = (self.address.path_of(destination)?, self.check_if().await?);
+        let (to, tokens) = (self.destination()?, self.check_if().await?);
         if is_within(&to, &self.path) || is_within(&self.path, &to) {
             return Err(failure(StatusCode::FORBIDDEN, "the source and the destination contain each other"));
         }

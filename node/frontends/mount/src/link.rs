@@ -1,7 +1,7 @@
 //! The client side of the connections between a mount and its daemon. Calls wait while the daemon restarts, but fail if
 //! it stays down.
 
-use std::{fmt, io, sync::Mutex, time::Duration};
+use std::{io, sync::Mutex, time::Duration};
 
 use bytes::Bytes;
 use futures::{FutureExt as _, future::BoxFuture};
@@ -35,6 +35,8 @@ const MAX_ANSWER_BYTES: usize = 1 << 30;
 type Dialer = dyn Fn() -> BoxFuture<'static, Result<RawConnection, Error>> + Send + Sync;
 
 /// A pool of connections to the daemon. Each call has its own connection, so that calls do not wait for each other.
+#[derive(derive_more::Debug)]
+#[debug("DaemonLink {{ .. }}")]
 pub struct DaemonLink {
     dial: Box<Dialer>,
     permits: Semaphore,
@@ -42,12 +44,6 @@ pub struct DaemonLink {
     away_since: Mutex<Option<Instant>>,
     /// Recently failed reads and lookups: the encoded request, its error and the time of the failure.
     failed: Mutex<Vec<(Bytes, MountFault, Instant)>>,
-}
-
-impl fmt::Debug for DaemonLink {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("DaemonLink").finish_non_exhaustive()
-    }
 }
 
 impl DaemonLink {

@@ -1,7 +1,7 @@
 //! Mounts a tree on a directory, and unmounts it.
 
 use std::{
-    fmt, fs, io,
+    fs, io,
     path::{Path, PathBuf},
     process::Command,
     sync::{Arc, OnceLock},
@@ -20,16 +20,12 @@ use crate::{
 };
 
 /// A tree that is mounted on a directory.
+#[derive(derive_more::Debug)]
+#[debug("KernelMount({:?})", directory)]
 pub struct KernelMount {
     directory: PathBuf,
     context: Arc<FuseContext>,
     session: JoinHandle<io::Result<()>>,
-}
-
-impl fmt::Debug for KernelMount {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("KernelMount").field("directory", &self.directory).finish_non_exhaustive()
-    }
 }
 
 impl KernelMount {

@@ -12,11 +12,16 @@ use p2p_node_vfs::ViewedEntry;
 use p2p_protocol::catalogue::ContentKind;
 use serde::{Deserialize, Serialize};
 
-use self::calendar::{MonthRun, clock_time};
+use self::calendar::clock_time;
 pub(crate) use self::listing::{FolderPage, FolderRow, OpenFolders, PageRequest, RowOrder};
 use crate::answer::{JsonAnswer, SentQuery, lines, query};
 
 const MAX_ROWS: usize = 1000;
+
+/// Returns the number of rows for a request that sets no limit.
+pub(crate) fn default_limit() -> usize {
+    200
+}
 
 #[derive(Deserialize)]
 struct BrowseQuery {
@@ -46,13 +51,8 @@ struct BrowsedEntry {
     own: BrowsedRow,
     /// The reason why this machine may not change the entry, if it may not.
     refusal: Option<String>,
-    total: usize,
-    pictures: usize,
-    videos: usize,
-    undated: usize,
-    install: Vec<&'static str>,
-    months: Vec<MonthRun>,
-    index: Option<usize>,
+    #[serde(flatten)]
+    page: FolderPage,
     entries: Vec<BrowsedRow>,
 }
 
@@ -94,11 +94,10 @@ async fn browse(
     if found.entry.kind == ContentKind::Directory && (request.limit > 0 || request.find.is_some()) {
         page = folders.page(&node, &found, &request).await?;
     }
-    let FolderPage { rows, total, pictures, videos, undated, install, months, index } = page;
     let refusal = found.refusal().map(|why| why.to_string());
-    let entries = rows.into_iter().map(BrowsedRow::from).collect();
+    let entries = std::mem::take(&mut page.rows).into_iter().map(BrowsedRow::from).collect();
     let own = own_row(found).await.into();
-    Ok(lines([BrowsedEntry { own, refusal, total, pictures, videos, undated, install, months, index, entries }]))
+    Ok(lines([BrowsedEntry { own, refusal, page, entries }]))
 }
 
 pub(crate) fn check_limit(rows: usize) -> Result<(), Error> {

@@ -3,7 +3,7 @@
 //! The page has the same address, access checks and token as the dashboard, so the browser stays logged in when the
 //! daemon takes over.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use axum::{Extension, Router, extract::State, middleware, routing::get};
 use p2p_node_api::server::{ServerShutdown, accept_loop};
@@ -17,14 +17,11 @@ use serde::Deserialize;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::{
-    BoundHttpListener,
+    BoundHttpListener, REQUEST_GRACE,
     answer::{JsonAnswer, SentJson, json, lines},
     guard::{self, DashboardGuard},
     login, page,
 };
-
-/// How long the last response may take to reach the browser when this server stops.
-const GRACE: Duration = Duration::from_secs(3);
 
 /// The choices that the user has submitted on the setup page.
 pub struct NetworkChoice {
@@ -76,7 +73,7 @@ pub async fn serve(
         .route("/api/v1/first-network", get(describe).post(choose).layer(Extension(stop.clone())).with_state(question))
         .merge(page::routes(page::FIRST_NETWORK))
         .layer(middleware::from_fn_with_state(guard, guard::check));
-    accept_loop(listener, router, stop, GRACE).await;
+    accept_loop(listener, router, stop, REQUEST_GRACE).await;
 }
 
 async fn describe(State(question): State<NetworkQuestion>, Extension(stop): Extension<ServerShutdown>) -> JsonAnswer {

@@ -63,61 +63,48 @@ use self::{
     guard::DashboardGuard,
 };
 
+/// Time for requests in flight to finish when a listener stops.
+pub const REQUEST_GRACE: Duration = Duration::from_secs(3);
 /// How long the dashboard waits for the first bytes of content from peers.
 const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Serves the public gateway, with shutdown as in [`serve`]. `first_byte_timeout` bounds the wait for peers.
 #[boxed]
-pub async fn serve_gateway(
-    listener: BoundHttpListener,
-    node: LocalNode,
-    first_byte_timeout: Duration,
-    stop: ServerShutdown,
-    grace: Duration,
-) {
-    let api = ApiState { node, stop: stop.clone() };
-    let router = Gateway { api, audience: Audience::Public, first_byte_timeout }.routes();
-    accept_loop(listener, router, stop, grace).await;
+pub async fn serve_gateway(listener: BoundHttpListener, api: ApiState<LocalNode>, first_byte_timeout: Duration) {
+    let router = Gateway { api: api.clone(), audience: Audience::Public, first_byte_timeout }.routes();
+    accept_loop(listener, router, api.stop, REQUEST_GRACE).await;
 }
 
 /// Serves share links and nothing else, with shutdown as in [`serve`].
 #[boxed]
-pub async fn serve_shares(
-    listener: BoundHttpListener,
-    node: LocalNode,
-    origin: Option<HttpOrigin>,
-    stop: ServerShutdown,
-    grace: Duration,
-) {
-    node.serve_shares_at(listener.address());
+pub async fn serve_shares(listener: BoundHttpListener, api: ApiState<LocalNode>, origin: Option<HttpOrigin>) {
+    api.node.serve_shares_at(listener.address());
     // Do not use a self-generated certificate for share links, because the recipients' browsers would not trust it.
-    let certificate = node.https().filter(|https| !https.is_own());
-    let router = share::routes(ApiState { node: node.clone(), stop: stop.clone() });
-    let router = https::require(router, certificate, Vec::from_iter(origin));
-    accept_loop(listener.with_certificate(certificate), router, stop, grace).await;
+    let certificate = api.node.https().filter(|https| !https.is_own());
+    let router = https::require(share::routes(api.clone()), certificate, Vec::from_iter(origin));
+    accept_loop(listener.with_certificate(certificate), router, api.stop, REQUEST_GRACE).await;
 }
 
 /// Serves the Prometheus metrics, with shutdown as in [`serve`].
 #[boxed]
-pub async fn serve_metrics(listener: BoundHttpListener, node: LocalNode, stop: ServerShutdown, grace: Duration) {
-    accept_loop(listener, metrics::routes(node), stop, grace).await;
+pub async fn serve_metrics(listener: BoundHttpListener, api: ApiState<LocalNode>) {
+    accept_loop(listener, metrics::routes(api.node), api.stop, REQUEST_GRACE).await;
 }
 
-/// Serves the dashboard until `stop.stopping`. Requests in flight then have `grace` to finish.
+/// Serves the dashboard until `api.stop.stopping`. Requests in flight then have [`REQUEST_GRACE`] to finish.
 #[boxed]
 pub async fn serve(
     listener: BoundHttpListener,
     (web, names): (&DashboardAccess, DashboardNames),
-    node: LocalNode,
+    api: ApiState<LocalNode>,
     machine: MachineInfo,
-    stop: ServerShutdown,
-    grace: Duration,
 ) {
+    let ApiState { node, stop } = api;
     let _preparing =
         AbortOnDropHandle::new(node.tasks().serve("thumbnails", photos::prepare_after_changes(node.clone())));
     let listener = listener.with_certificate(node.https());
     let router = router(listener.address(), (web, names), node, machine, &stop);
-    accept_loop(listener, router, stop, grace).await;
+    accept_loop(listener, router, stop, REQUEST_GRACE).await;
 }
 
 /// Builds the router for the dashboard's listener at `address`, including its access checks.

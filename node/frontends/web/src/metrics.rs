@@ -3,7 +3,7 @@
 //!
 //! `docs/reference/metrics.md` lists all metrics, and a test compares it with this file.
 
-use std::{collections::BTreeMap, fmt};
+use std::{collections::BTreeMap, fmt, iter::zip};
 
 use axum::{
     Router,
@@ -16,7 +16,7 @@ use p2p_node_api::request_tracing;
 use p2p_node_daemon::{
     health::NodeCounters,
     node::LocalNode,
-    report::{BackupLine, BackupState, StatusReport, SyncLine, SyncState},
+    report::{BackupLine, BackupState, StatusReport, SyncLine, SyncState, TaskReport},
 };
 use p2p_node_platform::process::ProcessStats;
 use prometheus_client::{
@@ -72,25 +72,33 @@ impl MetricsWriter<'_> {
     }
 
     /// Writes a metric with one value per label value.
-    fn labelled(
+    fn labelled<'v>(
         &mut self,
         name: &str,
         help: &str,
         unit: Option<&Unit>,
         label: &str,
-        values: &[(&str, &dyn EncodeMetric)],
+        values: impl IntoIterator<Item = (&'v str, impl EncodeMetric)>,
     ) -> fmt::Result {
+        let values = Vec::from_iter(values);
         let Some((_, first)) = values.first() else { return Ok(()) };
         let name = format!("{PREFIX}_{name}");
         let mut encoder = self.0.encode_descriptor(&name, help, unit, first.metric_type())?;
-        for (value, metric) in values {
+        for (value, metric) in &values {
             metric.encode(encoder.encode_family(&[(label, *value)])?)?;
         }
         Ok(())
     }
-}
 
-impl MetricsWriter<'_> {
+    /// Writes the sum of `value` over the background tasks of each name.
+    fn per_task(&mut self, name: &str, help: &str, tasks: &[TaskReport], value: fn(&TaskReport) -> i64) -> fmt::Result {
+        let mut sums = BTreeMap::<&str, i64>::new();
+        for task in tasks {
+            *sums.entry(&task.name).or_default() += value(task);
+        }
+        self.labelled(name, help, None, "work", sums.into_iter().map(|(task, sum)| (task, ConstGauge::new(sum))))
+    }
+
     fn backups(&mut self, backups: &[BackupLine]) -> fmt::Result {
         let seconds = |time: &Option<String>| {
             time.as_ref().and_then(|time| time.parse::<jiff::Timestamp>().ok()).unwrap_or_default().as_second()
@@ -139,13 +147,8 @@ impl Collector for MetricsSnapshot {
     fn encode(&self, encoder: DescriptorEncoder) -> fmt::Result {
         let (mut writer, status) = (MetricsWriter(encoder), &self.status);
         let (replication, counters) = (&status.replication, &self.counters);
-        writer.labelled(
-            "build",
-            "Version of the running program, always 1",
-            None,
-            "version",
-            &[(&status.version, &ConstGauge::new(1))],
-        )?;
+        let build = [(status.version.as_str(), ConstGauge::new(1_i64))];
+        writer.labelled("build", "Version of the running program, always 1", None, "version", build)?;
         writer.gauge("chunks", "Chunks on this disk", status.chunks)?;
         writer.bytes("chunks", "Size of the chunks on this disk", status.bytes)?;
         writer.bytes("chunks_disk", "Size of the chunks on this disk after compression", status.disk_bytes)?;
@@ -173,16 +176,16 @@ impl Collector for MetricsSnapshot {
         writer.gauge("damaged_chunks", "Damaged local chunks that are not repaired yet", status.damaged)?;
         writer.gauge("copies_in_flight", "Copies that are being made, by adds and by repair", replication.in_flight)?;
         let peers = [counters.direct, counters.relayed].map(|count| ConstGauge::new(count as i64));
-        writer.labelled("peers", "Connected peers", None, "path", &[("direct", &peers[0]), ("relayed", &peers[1])])?;
+        writer.labelled("peers", "Connected peers", None, "path", zip(["direct", "relayed"], peers))?;
         writer.gauge("storing_peers", "Peers that a chunk could be placed on now", status.known_peers as u64)?;
         writer.transfers(counters.transferred)?;
         let audits = &counters.audits;
         let compared = [audits.equal, audits.compared.saturating_sub(audits.equal)].map(ConstCounter::new);
-        let outcomes: [(&str, &dyn EncodeMetric); 2] = [("equal", &compared[0]), ("different", &compared[1])];
-        writer.labelled("audits", "Comparisons with neighbours", None, "outcome", &outcomes)?;
+        let outcomes = zip(["equal", "different"], compared);
+        writer.labelled("audits", "Comparisons with neighbours", None, "outcome", outcomes)?;
         let audited = [audits.compared_bytes, audits.proved_bytes].map(ConstCounter::new);
-        let parts: [(&str, &dyn EncodeMetric); 2] = [("comparing", &audited[0]), ("proving", &audited[1])];
-        writer.labelled("audit", "Bytes used by comparisons and proofs", Some(&Unit::Bytes), "part", &parts)?;
+        let parts = zip(["comparing", "proving"], audited);
+        writer.labelled("audit", "Bytes used by comparisons and proofs", Some(&Unit::Bytes), "part", parts)?;
         writer.gauge(
             "catalogue_full",
             "1 if the catalogue rejected entries because it is full",
@@ -204,13 +207,11 @@ impl Collector for MetricsSnapshot {
         writer.gauge("unpublished_names", "Names whose acknowledged writes cannot be published", unpublished)?;
         writer.backups(&status.backups)?;
         writer.gauge("alerts", "Open alerts, about any machine", status.alerts.len() as u64)?;
-        let [warning, critical] = counters.findings.map(|count| ConstGauge::new(count as i64));
-        let levels: [(&str, &dyn EncodeMetric); 2] = [("warning", &warning), ("critical", &critical)];
-        writer.labelled("findings", "Findings of the last verdict", None, "level", &levels)?;
-        let gossip = counters.gossip.map(ConstCounter::new);
-        let verdicts: [(&str, &dyn EncodeMetric); 3] =
-            [("accepted", &gossip[0]), ("ignored", &gossip[1]), ("rejected", &gossip[2])];
-        writer.labelled("gossip", "Publications received by gossip", None, "verdict", &verdicts)?;
+        let findings = counters.findings.map(|count| ConstGauge::new(count as i64));
+        let levels = zip(["warning", "critical"], findings);
+        writer.labelled("findings", "Findings of the last verdict", None, "level", levels)?;
+        let verdicts = zip(["accepted", "ignored", "rejected"], counters.gossip.map(ConstCounter::new));
+        writer.labelled("gossip", "Publications received by gossip", None, "verdict", verdicts)?;
         for (name, help, timing) in [
             ("store_commit", "Time to commit writes to disk", &counters.commits),
             ("store_sync", "Time that a commit spends syncing chunks to disk", &counters.syncs),
@@ -225,26 +226,14 @@ impl Collector for MetricsSnapshot {
             Some(&Unit::Seconds),
             request_tracing::durations(),
         )?;
-        let mut failed = BTreeMap::<&str, i64>::new();
-        for work in &status.work {
-            *failed.entry(&work.name).or_default() += i64::from(work.state == "failed");
-        }
-        let failed: Vec<_> = failed.into_iter().map(|(name, count)| (name, ConstGauge::new(count))).collect();
-        let named: Vec<_> = failed.iter().map(|(name, count)| (*name, count as &dyn EncodeMetric)).collect();
-        writer.labelled("work_failed", "Failed background tasks", None, "work", &named)?;
-        let mut left = BTreeMap::<&str, i64>::new();
-        for work in &status.work {
-            *left.entry(&work.name).or_default() +=
-                work.total.map_or(0, |total| total.saturating_sub(work.done) as i64);
-        }
-        let left: Vec<_> = left.into_iter().map(|(name, count)| (name, ConstGauge::new(count))).collect();
-        let named: Vec<_> = left.iter().map(|(name, count)| (*name, count as &dyn EncodeMetric)).collect();
-        writer.labelled(
+        let failed = |task: &TaskReport| i64::from(task.state == "failed");
+        writer.per_task("work_failed", "Failed background tasks", &status.work, failed)?;
+        let left = |task: &TaskReport| task.total.map_or(0, |total| total.saturating_sub(task.done) as i64);
+        writer.per_task(
             "work_left",
             "Remaining work of a background task, in the task's own unit",
-            None,
-            "work",
-            &named,
+            &status.work,
+            left,
         )?;
         let process = &self.process;
         let cpu = ConstCounter::new(process.cpu.as_secs_f64());

@@ -47,10 +47,11 @@ const MAX_NAMES: usize = 1000;
 /// How long the scans stay in memory after the last request.
 const IDLE_TIME: Duration = Duration::from_secs(120);
 
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
 #[serde(default)]
 struct PhotosQuery {
     offset: usize,
+    #[serde(default = "crate::browse::default_limit")]
     limit: usize,
     /// The reference of a photo whose position in the list is requested.
     find: Option<String>,
@@ -58,12 +59,6 @@ struct PhotosQuery {
     month_names: String,
     /// Whether files with identical content are listed only once.
     distinct: bool,
-}
-
-impl Default for PhotosQuery {
-    fn default() -> Self {
-        Self { offset: 0, limit: 200, find: None, search: String::new(), month_names: String::new(), distinct: false }
-    }
 }
 
 #[derive(Serialize)]

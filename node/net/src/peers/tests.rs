@@ -29,7 +29,7 @@ pub(super) fn identify_info(network: &str) -> identify::Info {
 
 pub(super) fn table() -> (PeerTracker, watch::Receiver<Arc<PeerTable>>) {
     let (sender, receiver) = watch::channel(Arc::default());
-    (PeerTracker::new("a", PingConfig::from(&NetTuning::default()), LivenessTracker::default(), sender), receiver)
+    (PeerTracker::new("a", NetTuning::default(), LivenessTracker::default(), sender), receiver)
 }
 
 const TICK: Duration = Duration::from_secs(1);

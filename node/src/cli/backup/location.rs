@@ -2,7 +2,7 @@
 //! do not appear in the process list.
 
 use std::{
-    env, fmt,
+    env,
     fs::File,
     io::{self, Read as _},
     path::{Path, PathBuf},
@@ -22,9 +22,11 @@ const MAX_PASSWORD_BYTES: u64 = 4096;
 const MAX_CERTIFICATE_BYTES: u64 = 512 << 10;
 
 /// The target and the password of `backup add` and `backup restore`.
-#[derive(Args, Clone)]
+#[derive(Args, Clone, derive_more::Debug)]
 pub struct BackupLocationArgs {
     /// A directory, rest:URL or rclone:REMOTE:PATH
+    // A URL may contain a password.
+    #[debug(skip)]
     pub target: String,
     /// File with the repository's password, or - for standard input
     #[arg(long, value_name = "FILE")]
@@ -32,12 +34,6 @@ pub struct BackupLocationArgs {
     /// Trust the certificates in this PEM file for a rest:https server; may be repeated [default: $RESTIC_CACERT]
     #[arg(long, value_name = "FILE")]
     pub cacert: Vec<PathBuf>,
-}
-
-impl fmt::Debug for BackupLocationArgs {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("BackupLocationArgs").finish_non_exhaustive()
-    }
 }
 
 impl BackupLocationArgs {

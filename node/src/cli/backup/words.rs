@@ -9,13 +9,9 @@ use p2p_node_daemon::{
 };
 use p2p_node_platform::shell::quote;
 
-use crate::cli::local_time;
+use crate::cli::{local_time, text::counted};
 
 const MAX_PATHS: usize = 20;
-
-fn counted(count: u64, thing: &str) -> String {
-    format!("{count} {thing}{}", if count == 1 { "" } else { "s" })
-}
 
 pub(in crate::cli) fn standing(backup: &BackupLine) -> String {
     let BackupLine { name, label, complete_as_of, checked, state, target, progress, problem, .. } = backup;
@@ -131,11 +127,7 @@ pub(super) fn pruned(
         ));
     }
     if !lost.is_empty() {
-        lines.push(format!(
-            "{} the lost data from its snapshots: {}.",
-            if *dry_run { "Would remove" } else { "Removed" },
-            lost.join(", ")
-        ));
+        lines.push(format!("{verb} the lost data from its snapshots: {}.", lost.join(", ")));
     }
     lines
 }

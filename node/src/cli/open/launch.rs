@@ -32,11 +32,8 @@ impl DaemonLauncher {
 
     /// Fails if the data disk is not mounted, so that the empty mount point is not mistaken for a new machine.
     pub(super) fn check_mount(&self, settings: &Settings) -> Result<()> {
-        let of_service = self.manager.mount_marker(&self.directory);
-        [&of_service]
-            .into_iter()
-            .chain(&settings.mount_check)
-            .try_for_each(|mark| mount_check::check(mark, &self.directory))
+        mount_check::check(&self.manager.mount_marker(&self.directory), &self.directory)?;
+        settings.mount_check.iter().try_for_each(|mark| mount_check::check(mark, &self.directory))
     }
 
     /// Takes the start-up lock, waiting for any other `open` command, such as one from an impatient second click. The

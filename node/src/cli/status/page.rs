@@ -287,9 +287,7 @@ fn details(status: &StatusReport, usage: Option<&DiskUsageReport>) -> Vec<(&'sta
     rows.push(("Transfers", format!("{sent} sent, {received} received")));
     // A task that waits for its next run does not count as busy.
     let busy: Vec<_> = status.work.iter().filter(|work| !matches!(work.state.as_str(), "idle" | "waiting")).collect();
-    for (index, work) in busy.iter().enumerate() {
-        rows.push((if index == 0 { "Work" } else { "" }, work_line(work)));
-    }
+    rows.extend(text::rows_under("Work", busy.iter().map(|work| work_line(work))));
     if busy.is_empty() {
         rows.push(("Work", "none".to_owned()));
     }
@@ -297,9 +295,8 @@ fn details(status: &StatusReport, usage: Option<&DiskUsageReport>) -> Vec<(&'sta
     rows.push(("Machine", text::peer(&status.peer_id, status.label.as_deref())));
     // `connect` and `--bootstrap` accept an address without the peer id, which would not fit the line.
     let own_id = format!("/p2p/{}", status.peer_id);
-    for (index, address) in status.listen.iter().enumerate() {
-        rows.push((if index == 0 { "Addresses" } else { "" }, text::escape(address.trim_end_matches(&own_id))));
-    }
+    let addresses = status.listen.iter().map(|address| text::escape(address.trim_end_matches(&own_id)));
+    rows.extend(text::rows_under("Addresses", addresses));
     rows
 }
 

@@ -112,7 +112,7 @@ impl Index for ChangeTracker {
         let prefixes: Vec<u16> = writes.iter().filter_map(|(key, _)| prefix(key)).collect();
         let generation =
             writes.iter().rev().find_map(|(key, value)| key_table_index::generation(key, value.as_deref()));
-        let indexed = |(_, value): &IndexWrite| value.as_deref().and_then(table::try_decode_chunk);
+        let indexed = |(_, value): &IndexWrite| value.as_deref().and_then(|value| table::decode_chunk(value).ok());
         let chunks: Vec<_> = writes.iter().filter_map(|write| Some((chunk(write)?, indexed(write)))).collect();
         let update = (!chunks.is_empty()).then(|| self.recent.begin_update(chunks.iter().map(|(key, _)| *key)));
         if writes.iter().any(|(key, _)| table::is_damaged_key(key)) {

@@ -12,7 +12,11 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use bytes::Bytes;
 use p2p_protocol::block_map::BlockMap;
 
-use super::{Index, IndexPair, IndexVisitor, IndexWrite, StoreError, table::RECORD, walk_pages};
+use super::{
+    Index, IndexPair, IndexVisitor, IndexWrite, StoreError,
+    table::{RECORD, prefix_end},
+    walk_pages,
+};
 
 /// Key prefix of publication records. It is followed by 16 bytes of a hash and an 8-byte version.
 pub const PUBLICATION_PREFIX: &[u8] = b"publication/";
@@ -245,9 +249,7 @@ fn row_key(number: u64) -> Vec<u8> {
 /// Returns the start and end of the index keys of publication records.
 fn prefix_bounds() -> [Vec<u8>; 2] {
     let start = [&[RECORD], PUBLICATION_PREFIX].concat();
-    let mut end = start.clone();
-    // The last byte is `/`, so the increment cannot overflow.
-    *end.last_mut().expect("the prefix is not empty") += 1;
+    let end = prefix_end(&start);
     [start, end]
 }
 

@@ -5,7 +5,7 @@
 //! all entries and notes, which detects lost writes (see `recover.rs`).
 
 use std::{
-    collections::HashMap,
+    collections::BTreeMap,
     ops::{Bound, Range, RangeBounds},
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
@@ -149,7 +149,7 @@ impl KeyTableIndex {
                 applied.push(false);
                 continue;
             };
-            if writes.list.len() + change.entries.len() + change.notes.len() > MAX_BATCH {
+            if writes.values.len() + change.entries.len() + change.notes.len() > MAX_BATCH {
                 self.write(&mut state, std::mem::take(&mut writes))?;
             }
             for (position, (key, edit)) in change.entries.iter().enumerate() {
@@ -169,7 +169,7 @@ impl KeyTableIndex {
                 }
                 head.entries = head.entries + u64::from(after.is_some()) - u64::from(before.is_some());
                 head.update_sum(&key, before.as_deref(), after.as_deref());
-                writes.set(key, after);
+                writes.values.insert(key, after);
             }
             for (name, value) in &change.notes {
                 let key = note_key(head.generation, name);
@@ -178,7 +178,7 @@ impl KeyTableIndex {
                     continue;
                 }
                 head.update_sum(&key, before.as_deref(), value.as_deref());
-                writes.set(key, value.as_deref().map(<[u8]>::to_vec));
+                writes.values.insert(key, value.as_deref().map(<[u8]>::to_vec));
             }
             writes.head = Some(head);
             applied.push(true);
@@ -188,20 +188,22 @@ impl KeyTableIndex {
     }
 
     fn write(&self, state: &mut GenerationState, writes: KeyTableBatch) -> Result<(), StoreError> {
-        let KeyTableBatch { mut list, head: Some(head), .. } = writes else { return Ok(()) };
+        let KeyTableBatch { values, head: Some(head) } = writes else { return Ok(()) };
         // A batch without effect is skipped.
-        if list.is_empty() {
+        if values.is_empty() {
             return Ok(());
         }
-        list.push(head_write(&head));
-        self.index.apply(list)?;
+        self.index.apply(values.into_iter().chain([head_write(&head)]).collect())?;
         state.head = Some(head);
         Ok(())
     }
 
     /// Returns the value that `key` has after `writes`.
     fn current(&self, writes: &KeyTableBatch, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        writes.get(key).map_or_else(|| self.index.get(key), |value| Ok(value.map(Bytes::copy_from_slice)))
+        match writes.values.get(key) {
+            Some(value) => Ok(value.as_deref().map(Bytes::copy_from_slice)),
+            None => self.index.get(key),
+        }
     }
 
     /// Starts loading a new generation and returns its number. Abandons any unfinished load.
@@ -347,27 +349,8 @@ impl KeyTableSum {
 /// Up to [`MAX_BATCH`] writes and the resulting head. Repeated changes of a key collapse into one write.
 #[derive(Default)]
 struct KeyTableBatch {
-    list: Vec<IndexWrite>,
-    /// Position of each key in `list`.
-    positions: HashMap<Vec<u8>, usize>,
+    values: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
     head: Option<GenerationHead>,
-}
-
-impl KeyTableBatch {
-    /// Returns the pending write of `key`, if any.
-    fn get(&self, key: &[u8]) -> Option<Option<&[u8]>> {
-        self.positions.get(key).map(|position| self.list[*position].1.as_deref())
-    }
-
-    fn set(&mut self, key: Vec<u8>, value: Option<Vec<u8>>) {
-        match self.positions.get(&key) {
-            Some(position) => self.list[*position].1 = value,
-            None => {
-                self.positions.insert(key.clone(), self.list.len());
-                self.list.push((key, value));
-            }
-        }
-    }
 }
 
 impl GenerationHead {

@@ -84,6 +84,21 @@ pub(crate) struct LogPosition {
     pub(crate) offset: u64,
 }
 
+impl LogPosition {
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        [&self.segment.to_be_bytes()[..], &self.salt.0, &self.offset.to_be_bytes()].concat()
+    }
+
+    /// Decodes the position at the start of `bytes`.
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
+        Some(Self {
+            segment: u32::from_be_bytes(array(bytes, 0)?),
+            salt: SegmentSalt(array(bytes, 4)?),
+            offset: u64::from_be_bytes(array(bytes, 20)?),
+        })
+    }
+}
+
 /// Typed access to the index. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct IndexTable {
@@ -133,14 +148,7 @@ impl IndexTable {
 
     pub(crate) fn position(&self) -> Result<Option<LogPosition>, StoreError> {
         let Some(value) = self.index.get(&[POSITION])? else { return Ok(None) };
-        let position = || {
-            Some(LogPosition {
-                segment: u32::from_be_bytes(array(&value, 0)?),
-                salt: SegmentSalt(array(&value, 4)?),
-                offset: u64::from_be_bytes(array(&value, 20)?),
-            })
-        };
-        position().map(Some).ok_or_else(|| StoreError::Index("its log position cannot be read".into()))
+        LogPosition::decode(&value).map(Some).ok_or_else(|| StoreError::Index("its log position cannot be read".into()))
     }
 
     /// Returns the stored checksum over all chunks and values.
@@ -290,11 +298,7 @@ fn fingerprint(one: &[u8], other: &[u8]) -> u64 {
 
 /// Returns the write that records how far the log is indexed.
 pub(crate) fn position_write(position: &LogPosition) -> IndexWrite {
-    let mut value = Vec::with_capacity(28);
-    value.extend_from_slice(&position.segment.to_be_bytes());
-    value.extend_from_slice(&position.salt.0);
-    value.extend_from_slice(&position.offset.to_be_bytes());
-    (vec![POSITION], Some(value))
+    (vec![POSITION], Some(position.encode()))
 }
 
 pub(crate) fn chunk_key(key: &Key) -> Vec<u8> {
@@ -317,12 +321,7 @@ pub(super) fn kademlia_key(key: &[u8]) -> Option<&[u8]> {
 /// Returns the write that stores or removes a value's location.
 pub(crate) fn value_write(key: &[u8], value: Option<IndexedValue>) -> IndexWrite {
     let value = value.map(|IndexedValue { location, content }| {
-        let mut out = Vec::with_capacity(VALUE_BYTES);
-        out.extend_from_slice(&location.segment.to_be_bytes());
-        out.extend_from_slice(&location.offset.to_be_bytes());
-        out.extend_from_slice(&content.length.to_be_bytes());
-        out.extend_from_slice(&content.checksum);
-        out
+        [&location.to_bytes()[..], &content.length.to_be_bytes(), &content.checksum].concat()
     });
     (prefixed(RECORD, key), value)
 }
@@ -330,8 +329,7 @@ pub(crate) fn value_write(key: &[u8], value: Option<IndexedValue>) -> IndexWrite
 pub(crate) fn encode_chunk(indexed: &IndexedChunk) -> Vec<u8> {
     let IndexedChunk { location, entry: ChunkRef { cid, length }, payload_bytes } = indexed;
     let mut out = Vec::with_capacity(21 + MULTIHASH_BYTES);
-    out.extend_from_slice(&location.segment.to_be_bytes());
-    out.extend_from_slice(&location.offset.to_be_bytes());
+    out.extend_from_slice(&location.to_bytes());
     out.extend_from_slice(&length.to_be_bytes());
     out.push(cid.codec.code());
     out.extend_from_slice(&cid.hash.to_bytes());
@@ -341,15 +339,9 @@ pub(crate) fn encode_chunk(indexed: &IndexedChunk) -> Vec<u8> {
     out
 }
 
-/// Decodes a chunk's index entry, or returns `None` if it is malformed.
-pub(super) fn try_decode_chunk(value: &[u8]) -> Option<IndexedChunk> {
-    decode_chunk(value).ok()
-}
-
-fn decode_chunk(value: &[u8]) -> Result<IndexedChunk, StoreError> {
+pub(super) fn decode_chunk(value: &[u8]) -> Result<IndexedChunk, StoreError> {
     let indexed = || {
-        let location =
-            LogLocation { segment: u32::from_be_bytes(array(value, 0)?), offset: u64::from_be_bytes(array(value, 4)?) };
+        let location = LogLocation::decode(value, 0)?;
         let length = u32::from_be_bytes(array(value, 12)?);
         let codec = Codec::from_code(u64::from(*value.get(16)?))?;
         let (hash, rest) = value.get(17..)?.split_at_checked(MULTIHASH_BYTES)?;
@@ -363,8 +355,7 @@ fn decode_chunk(value: &[u8]) -> Result<IndexedChunk, StoreError> {
 
 fn decode_value(value: &[u8]) -> Result<IndexedValue, StoreError> {
     let indexed = || {
-        let location =
-            LogLocation { segment: u32::from_be_bytes(array(value, 0)?), offset: u64::from_be_bytes(array(value, 4)?) };
+        let location = LogLocation::decode(value, 0)?;
         let content = ValueInfo { length: u32::from_be_bytes(array(value, 12)?), checksum: array(value, 16)? };
         let fits = value.len() == VALUE_BYTES && content.length as usize <= MAX_VALUE_BYTES;
         fits.then_some(IndexedValue { location, content })
@@ -373,10 +364,8 @@ fn decode_value(value: &[u8]) -> Result<IndexedValue, StoreError> {
 }
 
 fn decode_key(key: &[u8]) -> Result<Key, StoreError> {
-    if key.len() != 33 {
-        return Err(StoreError::Index("a key has the wrong length".into()));
-    }
-    array(key, 1).map(Key).ok_or_else(|| StoreError::Index("a key is malformed".into()))
+    let bytes = array(key, 1).filter(|_| key.len() == 33);
+    bytes.map(Key).ok_or_else(|| StoreError::Index("a key has the wrong length".into()))
 }
 
 /// Returns the bounds of the keys under `space` whose next byte is in `part`, a subrange of `0..256`. A range starting
@@ -390,7 +379,7 @@ pub(super) fn bounds(space: &[u8], part: &Range<u16>) -> [Vec<u8>; 2] {
 }
 
 /// Returns the first key after all keys under `prefix`, whose first byte must be below 255.
-fn prefix_end(prefix: &[u8]) -> Vec<u8> {
+pub(super) fn prefix_end(prefix: &[u8]) -> Vec<u8> {
     let mut end = prefix.to_vec();
     while end.last() == Some(&u8::MAX) {
         end.pop();
@@ -402,28 +391,18 @@ fn prefix_end(prefix: &[u8]) -> Vec<u8> {
 }
 
 fn prefixed(space: u8, key: &[u8]) -> Vec<u8> {
-    let mut out = Vec::with_capacity(1 + key.len());
-    out.push(space);
-    out.extend_from_slice(key);
-    out
+    [&[space], key].concat()
 }
 
 fn start(space: u8, after: Option<Key>) -> Vec<u8> {
     match after {
         None => vec![space],
-        Some(key) => {
-            let mut out = prefixed(space, &key.0);
-            out.push(0);
-            out
-        }
+        Some(key) => [&[space][..], &key.0, &[0]].concat(),
     }
 }
 
 fn meta_key(tree: &str, key: &[u8]) -> Result<Vec<u8>, StoreError> {
     let length = u8::try_from(tree.len())
         .map_err(|_| StoreError::Index(format!("a tree's name has at most {MAX_TREE_BYTES} bytes")))?;
-    let mut out = prefixed(META, &[length]);
-    out.extend_from_slice(tree.as_bytes());
-    out.extend_from_slice(key);
-    Ok(out)
+    Ok([&[META, length], tree.as_bytes(), key].concat())
 }

@@ -3,7 +3,6 @@
 use std::{
     fs, io,
     path::{Path, PathBuf},
-    sync::Arc,
 };
 
 use bytes::Bytes;
@@ -149,5 +148,5 @@ async fn write_in<T: Send + 'static>(
     let doing = format!("setting unreadable records aside in {}", directory.display());
     let directory = directory.to_owned();
     let outcome = task::spawn_blocking(move || work(&directory)).await.map_err(|_| StoreError::Closed)?;
-    outcome.map_err(|source| StoreError::Io { doing, source: Arc::new(source) })
+    outcome.map_err(|source| StoreError::io(doing, source))
 }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{RecordKind, StoredFormat, UnreadableValue};
-use crate::{Store, StoreError};
+use crate::{Store, StoreError, index::paged};
 
 type Result<T> = std::result::Result<T, StoreError>;
 
@@ -96,32 +96,14 @@ impl<T> RecordTable<T> {
     /// Like [`list_readable`](Self::list_readable), but holds only one page of records in memory at a time. Stops after
     /// an error.
     pub fn each_readable<'a>(&'a self, store: &'a Store, prefix: &'a [u8]) -> impl Iterator<Item = Result<(Bytes, T)>> {
-        store.each_record(prefix).filter_map(move |record| match record {
-            Ok((key, value)) => self.decode_or_report(store, &key, &value).map(|record| Ok((key, record))),
-            Err(error) => Some(Err(error)),
-        })
+        store.each_record(prefix).filter_map(move |read| self.decode_read(store, read))
     }
 
     /// Returns up to `limit` readable records under `prefix`, strictly after `after`. A shorter page is the last.
     pub fn page(&self, store: &Store, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Result<Vec<(Bytes, T)>> {
-        let mut found = Vec::new();
-        let mut after = after.map(Bytes::copy_from_slice);
-        // Refill the page if unreadable records were skipped, because callers treat a short page as the last one.
-        while found.len() < limit {
-            let wanted = limit - found.len();
-            let page = store.records(prefix, after.as_deref(), wanted)?;
-            let is_last = page.len() < wanted;
-            after = page.last().map(|(key, _)| key.clone());
-            for (key, value) in page {
-                if let Some(record) = self.decode_or_report(store, &key, &value) {
-                    found.push((key, record));
-                }
-            }
-            if is_last {
-                break;
-            }
-        }
-        Ok(found)
+        // Further pages replace the unreadable records, because callers treat a short page as the last one.
+        let records = paged(limit, |last: Option<Bytes>| store.records(prefix, last.as_deref().or(after), limit));
+        records.filter_map(|read| self.decode_read(store, read)).take(limit).collect()
     }
 
     /// Encodes a record for [`Store::change_records`]. Its key must be new, or have been read since the store was
@@ -135,6 +117,11 @@ impl<T> RecordTable<T> {
         // Without this read, the store would not know that the old value is unreadable.
         self.get_readable(store, key)?;
         store.put_record(Bytes::copy_from_slice(key), self.encode(record)).await
+    }
+
+    /// Decodes the result of a read. Returns `None` for an unreadable record.
+    fn decode_read(&self, store: &Store, read: Result<(Bytes, Bytes)>) -> Option<Result<(Bytes, T)>> {
+        read.map(|(key, value)| self.decode_or_report(store, &key, &value).map(|record| (key, record))).transpose()
     }
 
     fn decode_or_report(&self, store: &Store, key: &[u8], value: &Bytes) -> Option<T> {

@@ -14,7 +14,11 @@ use bytes::Bytes;
 use p2p_node_util::lock;
 
 use super::{RecordKind, RecordPurpose};
-use crate::{StoreError, index::table::IndexTable, record::MAX_KEY_BYTES};
+use crate::{
+    StoreError,
+    index::{paged, table::IndexTable},
+    record::MAX_KEY_BYTES,
+};
 
 /// Key prefix of the copies of unreadable values. The value's hash and its own key follow.
 const COPY_PREFIX: &[u8] = b"unreadable/";
@@ -164,14 +168,11 @@ impl IndexTable {
     /// Adds to `unreadable` the values that were unreadable and have since been replaced or lost. No table read would
     /// encounter them again.
     pub(crate) fn report_unreadable(&self, unreadable: &UnreadableRecords) -> Result<(), StoreError> {
-        let mut after = None::<Bytes>;
-        loop {
-            let mut page = self.values(COPY_PREFIX, after.as_deref(), PAGE)?;
-            for value in page.iter().filter_map(|(key, _)| UnreadableValue::of_copy(key)) {
+        for copy in paged(PAGE, |after: Option<Bytes>| self.values(COPY_PREFIX, after.as_deref(), PAGE)) {
+            if let Some(value) = UnreadableValue::of_copy(&copy?.0) {
                 unreadable.add_value(value);
             }
-            let Some((last, _)) = page.pop() else { return Ok(()) };
-            after = Some(last);
         }
+        Ok(())
     }
 }

@@ -91,12 +91,13 @@ pub(super) fn compact(store: &Store, disk: &Arc<dyn Disk>, root: &Path) -> Resul
             WriteRequest::Retire(number) => writer(&handle).as_mut().expect("it is open").retire(number).map(drop),
             request => batch(&handle, vec![request]).remove(0).map(drop),
         };
+        let (_running, stop) = std::sync::mpsc::channel();
         let compaction = Compactor {
             shared: Arc::clone(&store.inner.shared),
             disk: Arc::clone(disk),
             directory: root.join("segments"),
             submit: Box::new(submit),
-            stop: Arc::default(),
+            stop: Mutex::new(stop),
         };
         if !compaction.compact(number, sealed)? {
             stuck.insert(number);

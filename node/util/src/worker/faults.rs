@@ -18,7 +18,7 @@ pub enum WorkerFault {
 }
 
 /// The injected faults, by worker name. Clones share the same map.
-#[derive(Clone, Default)]
+#[derive(Clone, Default, Debug)]
 pub(super) struct InjectedFaults(watch::Sender<BTreeMap<&'static str, WorkerFault>>);
 
 impl InjectedFaults {

@@ -231,7 +231,7 @@ impl<'a> VersionCommit<'a> {
             is_provisional: !is_fresh,
             ..VersionTerms::default()
         };
-        Ok(NewVersion::new(draft, writer, terms))
+        Ok(NewVersion { draft, writer, terms })
     }
 
     /// Returns what the user should know about the version's copies.

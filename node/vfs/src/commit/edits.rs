@@ -188,20 +188,18 @@ impl Volume {
         source: EditSource<'_>,
         late: Option<LateWrites>,
     ) -> Result<()> {
-        let kind = match source {
-            EditSource::Journal(..) | EditSource::Rebase(_) => source.writer(late).map(|writer| writer.kind),
-            EditSource::Command(_) => {
-                for edit in group {
-                    match edit {
-                        TreeEdit::Expect { .. } => {}
-                        // A removal encrypts no new content, so it is safe even with an old key and needs no key check.
-                        TreeEdit::Remove { path } => self.fs.check_removal(&tree.head, path).await?,
-                        _ => self.fs.check_claim(&tree.head, None).and_then(|()| self.fs.check_key(tree))?,
-                    }
+        if let EditSource::Command(_) = source {
+            for edit in group {
+                match edit {
+                    TreeEdit::Expect { .. } => {}
+                    // A removal encrypts no new content, so it is safe even with an old key and needs no key check.
+                    TreeEdit::Remove { path } => self.fs.check_removal(&tree.head, path).await?,
+                    _ => self.fs.check_claim(&tree.head, None).and_then(|()| self.fs.check_key(tree))?,
                 }
-                return Ok(());
             }
-        };
+            return Ok(());
+        }
+        let kind = source.writer(late).map(|writer| writer.kind);
         if self.fs.takes_late_writes(&tree.head, kind) { Ok(()) } else { self.fs.check_claim(&tree.head, kind) }
     }
 
@@ -321,7 +319,7 @@ impl Volume {
         let parent = VersionParent::Edit(Box::new(head.clone()));
         let draft = PublicationDraft { parent, ..PublicationDraft::repeating(&head, 0) };
         let terms = VersionTerms { is_edit: true, is_provisional, ..head.terms() };
-        let new = NewVersion::new(draft, writer, terms);
+        let new = NewVersion { draft, writer, terms };
         Ok(Receipt::of(self.publish_edit(&mut publisher, &head, new, Some(Vec::new())).await?))
     }
 

@@ -14,16 +14,15 @@ use p2p_protocol::{
     catalogue::{
         BaseVersion, ContentKind, NamePolicy, Publication, SharedName, SoleWriter, Timeline, VersionParent, WriterKind,
     },
-    dag::DirectoryEditor,
     seal::ContentKey,
 };
 
-use super::{CommitTarget, CopyWait, NewVersion, Receipt, VersionCommit, VersionRemark};
+use super::{CommitTarget, CopyWait, Receipt, VersionChoices, VersionCommit, VersionRemark};
 use crate::{
     Author, Fs, FsError, Result, TreeParent, TreeRequest,
     claim::LOCK_CLAIM,
     folder_base,
-    tree::{EditableTree, StoredTree, TreeEdit, TreeRoots, apply_groups, confirm_root},
+    tree::{EditableTree, StoredTree, TreeEdit, TreeRoots, confirm_root},
     two_way::is_two_way,
 };
 
@@ -121,7 +120,7 @@ impl<'a> WholeCommit<'a> {
         let (draft, report) = self.store(&mut commit, edits).await?;
         let mut receipt = match &whole.request.name {
             Some(name) => self.publish(&commit, name, draft).await?,
-            None => Receipt::of(commit.finish(draft, None, true)?.publish(fs).await?),
+            None => Receipt::of(commit.finish(draft, None, true)?.publish(fs, VersionChoices::default()).await?),
         };
         let publication = &receipt.publication;
         match &whole.root {
@@ -180,23 +179,15 @@ impl<'a> WholeCommit<'a> {
             NewRoot::Empty => (None, None, None),
             NewRoot::Folder { root, old, sent } => (Some(*root), old.as_deref(), *sent),
         };
-        let mut nodes = old.map_or_else(|| fs.new_nodes(&name, whole.replicas, whole.key.clone()), |of| fs.nodes(of));
-        let root = match root {
-            Some(root) => root,
-            None => nodes.write(DirectoryEditor::default()).await?.cid.into(),
-        };
-        let groups = [edits];
-        let (nodes, content, placed) =
-            apply_groups(&nodes, root.content, &groups, vec![Ok(Default::default())]).await?;
-        placed[0].clone()?;
-        let (nodes, attributes) = fs.edit_attributes(nodes, root.attributes, &groups, &placed).await?;
+        let nodes = old.map_or_else(|| fs.new_nodes(&name, whole.replicas, whole.key.clone()), |of| fs.nodes(of));
+        let (nodes, roots) = fs.edit_tree(nodes, root, edits).await?;
         if let Some(old) = old {
             commit.build_on(old).await?;
         }
         if let Some(sent) = sent {
             commit.rely_on(sent);
         }
-        commit.store(&nodes, TreeRoots { content, attributes }, ContentKind::Directory).await
+        commit.store(&nodes, roots, ContentKind::Directory).await
     }
 
     /// Returns the label of added content with this file name, which is empty for a stream.
@@ -260,8 +251,8 @@ impl<'a> WholeCommit<'a> {
         // A name that starts as an empty folder with edits gets the same retention as any edited name.
         new.terms.is_edit = matches!(whole.root, NewRoot::Empty);
         let TreeRequest { keep, preserve, replicas: copies, .. } = whole.request;
-        let time = whole.time.unwrap_or(new.time);
-        let publication = NewVersion { keep, preserve, copies, copied: whole.copied, time, ..new }.publish(fs).await?;
+        let choices = VersionChoices { rule: None, keep, preserve, copies, copied: whole.copied, time: whole.time };
+        let publication = new.publish(fs, choices).await?;
         drop(publisher);
         if let Some(folder) = &whole.request.folder {
             folder_base::remember(catalogue, name, folder, &BaseVersion::of(&publication)).await;

@@ -100,6 +100,6 @@ impl Fs {
             }
             created => created?,
         };
-        Ok(self.notice_board().give(FsNotice::Unsaved { name: name.clone(), saved_as }).await?)
+        Ok(self.give_notice(FsNotice::Unsaved { name: name.clone(), saved_as }).await?)
     }
 }

@@ -157,7 +157,7 @@ impl Past<'_> {
         self.list_as_dropped(name, dropped).await?;
         for publisher in dropped.iter().map(|old| old.publisher).collect::<BTreeSet<_>>() {
             let machine = self.fs.machine_name(&publisher);
-            self.fs.notice_board().give(FsNotice::Dropped { name: name.to_owned(), machine }).await?;
+            self.fs.give_notice(FsNotice::Dropped { name: name.to_owned(), machine }).await?;
         }
         Ok(())
     }

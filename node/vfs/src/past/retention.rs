@@ -248,7 +248,7 @@ impl Past<'_> {
                 };
                 if record.note_request(self.fs.now(), below) {
                     let machine = self.fs.machine_name(&self.fs.local());
-                    self.fs.notice_board().give(FsNotice::Forgetting { name: name.clone(), machine }).await?;
+                    self.fs.give_notice(FsNotice::Forgetting { name: name.clone(), machine }).await?;
                     self.save_retention(name, record).await?;
                 }
             }

@@ -14,14 +14,14 @@ use p2p_node_cluster::names::catalogue::{PublicationDraft, trash_tree_name};
 use p2p_node_util::boxed;
 use p2p_protocol::{
     catalogue::{ContentKind, Publication},
-    dag::{ChildLink, DirectoryEditor, attribute_path},
+    dag::{ChildLink, attribute_path},
     seal::WrappedKey,
 };
 
 use super::rules::batches::{BatchName, TrashEntry, plan_edits};
 use crate::{
     CopyWait, Past, Result, View,
-    tree::{Placed, StoredTree, TreeEdit, TreePath, TreeRoots, apply_groups, join_path},
+    tree::{EditableTree, StoredTree, TreeEdit, TreePath, join_path},
 };
 
 /// Entries that were deleted together.
@@ -227,27 +227,20 @@ impl Past<'_> {
         let name = trash_tree_name(current.name.as_deref().unwrap_or_default());
         let old = old.map(|old| self.fs.open_version(old.clone())).transpose()?;
         let key = wrapped_key.and_then(|wrapped| self.fs.unwrap_key(&wrapped)).map(|root| root.key);
-        let mut nodes = self.fs.new_nodes(&name, current.replicas, key);
-        let start = match &old {
-            Some(old) => old.roots(),
-            None => nodes.write(DirectoryEditor::default()).await?.cid.into(),
-        };
-        let groups = [edits];
-        let (nodes, content, placed) =
-            apply_groups(&nodes, start.content, &groups, vec![Ok(Placed::default())]).await?;
-        placed[0].clone()?;
-        let (nodes, attributes) = self.fs.edit_attributes(nodes, start.attributes, &groups, &placed).await?;
+        let nodes = self.fs.new_nodes(&name, current.replicas, key);
+        let start = old.as_ref().map(EditableTree::roots);
+        let (nodes, roots) = self.fs.edit_tree(nodes, start, edits).await?;
         let job = self.fs.begin_job(wait.replication(current.replicas)).await?;
         // Use the reserved space: no version is pruned until this tree is stored, so a full store could otherwise never
         // be emptied.
         job.allow_reserve();
         // The files are still in live versions, so only the new directories need copies.
         let StoredTree { listing, chunks, size } =
-            self.fs.store_tree(&nodes, old.as_ref(), TreeRoots { content, attributes }, (&job, true)).await?;
+            self.fs.store_tree(&nodes, old.as_ref(), roots, (&job, true)).await?;
         job.finish().await?;
         Ok(PublicationDraft {
-            root: nodes.stored(content, 0).0,
-            attributes,
+            root: nodes.stored(roots.content, 0).0,
+            attributes: roots.attributes,
             has_state: false,
             kind: if wrapped_key.is_some() { ContentKind::Sealed } else { ContentKind::Directory },
             size,

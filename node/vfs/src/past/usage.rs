@@ -7,16 +7,16 @@ use p2p_node_cluster::copies::fetch::FetchJob;
 use p2p_node_content::inspect::{PublicationChunks, ReadError, measure_dag};
 use p2p_node_util::boxed;
 use p2p_protocol::{
-    ChunkRef, Cid, Codec,
+    Cid, Codec,
     catalogue::{Publication, Timeline},
-    dag::{ChildLink, DiffDepth},
+    dag::ChildLink,
     manifest::{ManifestDiff, ManifestRef},
     replication::KeyRangeSet,
 };
 
 use crate::{
     Fs, Past, Result,
-    tree::{DraftNodes, TreeComparer, roots, take_moves},
+    tree::{DraftNodes, take_moves},
 };
 
 /// Number of chunks read per step from a flat manifest.
@@ -42,25 +42,13 @@ pub(crate) fn short_id(cid: Cid) -> [u8; 8] {
     cid.hash.digest.first_chunk().copied().unwrap_or_default()
 }
 
-/// Receives the chunks that are new to a [`ChunkTally`].
-pub(crate) trait ChunkVisitor: Send {
-    fn visit(&mut self, chunk: ChunkRef) -> impl Future<Output = ()> + Send;
-}
-
-/// A visitor that sums the lengths of the chunks.
-impl ChunkVisitor for u64 {
-    async fn visit(&mut self, chunk: ChunkRef) {
-        *self += u64::from(chunk.length);
-    }
-}
-
 /// Counts each chunk once. Memory is 16 bytes per chunk.
 #[derive(Default)]
-pub(crate) struct ChunkTally {
+pub(super) struct ChunkTally {
     seen: HashSet<[u8; 8]>,
     /// The manifest that was counted last. Only the parts of the next manifest that differ from it are read.
     last: Option<ManifestRef>,
-    pub(crate) is_incomplete: bool,
+    is_incomplete: bool,
 }
 
 impl ChunkTally {
@@ -71,20 +59,6 @@ impl ChunkTally {
     /// Returns the bytes of those chunks of the `versions` that were not counted before.
     pub(super) async fn add_versions(&mut self, fs: &Fs, versions: &[Publication]) -> u64 {
         let mut bytes = 0;
-        self.visit_versions(fs, versions, &mut bytes).await;
-        bytes
-    }
-
-    async fn visit_new(&mut self, chunks: Vec<ChunkRef>, visitor: &mut impl ChunkVisitor) {
-        for chunk in chunks {
-            if self.seen.insert(short_id(chunk.cid)) {
-                visitor.visit(chunk).await;
-            }
-        }
-    }
-
-    /// Visits those chunks of the `versions` that were not counted before.
-    pub(crate) async fn visit_versions(&mut self, fs: &Fs, versions: &[Publication], visitor: &mut impl ChunkVisitor) {
         for version in versions.iter().filter(|version| !version.removed) {
             let job = fs.deps.fetch.begin(version.root, vec![version.publisher], version.replicas);
             let Some(manifest) = version.listing.prefix_tree(version.chunks) else {
@@ -92,7 +66,9 @@ impl ChunkTally {
                 while let Ok(batch) = chunks.next(BATCH).await.inspect_err(|_| self.is_incomplete = true)
                     && !batch.is_empty()
                 {
-                    self.visit_new(batch, visitor).await;
+                    for chunk in batch {
+                        bytes += self.add(chunk.cid, chunk.length);
+                    }
                 }
                 continue;
             };
@@ -100,25 +76,25 @@ impl ChunkTally {
             while let Some(wanted) = diff.wanted() {
                 let reads: Vec<_> = wanted.into_iter().map(|node| job.manifest_node(node)).collect();
                 let changes = diff.advance(join_all(reads).await.into_iter().map(|node| node.ok()?));
-                let added = changes.iter().filter(|change| change.added).map(|change| change.chunk).collect();
-                self.visit_new(added, visitor).await;
+                for change in changes.iter().filter(|change| change.added) {
+                    bytes += self.add(change.chunk.cid, change.chunk.length);
+                }
                 tokio::task::coop::consume_budget().await;
             }
             self.is_incomplete |= diff.has_gaps();
             self.last = Some(manifest).filter(|_| !diff.has_gaps());
         }
+        bytes
     }
 
     /// Counts the entries that `snapshot` has and `current` lacks, and returns the bytes that were not counted before.
     async fn add_deleted(&mut self, fs: &Fs, snapshot: &Publication, current: &Publication) -> Result<u64> {
         let (old, new) = (fs.open_version(snapshot.clone())?, fs.open_version(current.clone())?);
-        let [before, after] = [&old, &new].map(|tree| fs.nodes(tree));
-        let mut changes =
-            TreeComparer::new(&before, &after).list(roots(old.root(), new.root()), DiffDepth::Topmost).await?;
+        let mut changes = fs.topmost_changes(&old, &new).await?;
         take_moves(&mut changes);
         let deleted: Vec<_> =
             changes.iter().filter(|change| change.new.is_none()).filter_map(|change| change.old).collect();
-        self.add_links(&before, deleted).await
+        self.add_links(&fs.nodes(&old), deleted).await
     }
 
     /// Counts these files and folders, and returns the bytes that were not counted before.

@@ -1,14 +1,11 @@
 //! Checks whether rewritten text files are still text, which distinguishes a formatter, a checkout or a package manager
 //! from ransomware.
 
-use std::{ops::Range, time::Duration};
+use std::time::Duration;
 
 use futures::{StreamExt as _, stream};
 use p2p_node_cluster::copies::fetch::FetchJob;
-use p2p_protocol::{
-    Cid,
-    dag::{FileStep, FileWalker, check_leaf},
-};
+use p2p_protocol::{Cid, dag::FileWalker};
 use tokio::time::timeout;
 
 use super::{HAND_FILES, files::RewrittenFile};
@@ -58,7 +55,7 @@ async fn has_only(nodes: &DraftNodes<FetchJob>, root: Cid, max_bytes: u64, test:
     starts.dedup();
     let mut is_utf_16 = false;
     for start in starts {
-        let mut window = read(nodes, &chunk, start..start + WINDOW_BYTES).await?;
+        let mut window = nodes.read_range(&chunk, start..start + WINDOW_BYTES).await?;
         is_utf_16 |= start == 0 && matches!(window[..], [0xff, 0xfe, ..] | [0xfe, 0xff, ..]);
         // Dropping the zero bytes turns the Latin letters of UTF-16 into ASCII.
         window.retain(|byte| *byte != 0 || !is_utf_16);
@@ -67,23 +64,6 @@ async fn has_only(nodes: &DraftNodes<FetchJob>, root: Cid, max_bytes: u64, test:
         }
     }
     Ok(true)
-}
-
-async fn read(nodes: &DraftNodes<FetchJob>, root: &p2p_protocol::Chunk, range: Range<u64>) -> Result<Vec<u8>> {
-    let mut walker = nodes.valid(FileWalker::new(root, range))?;
-    let mut window = Vec::new();
-    while let Some(step) = walker.next_step() {
-        match step {
-            FileStep::Inner(cid) => nodes.valid(walker.expand(&nodes.read(cid).await?))?,
-            FileStep::Bytes { bytes, .. } => window.extend_from_slice(&bytes),
-            FileStep::Leaf { cid, length, skip, take, .. } => {
-                let leaf = nodes.read(cid).await?;
-                nodes.valid(check_leaf(&leaf, length))?;
-                window.extend_from_slice(&leaf.into_bytes()[skip as usize..][..take as usize]);
-            }
-        }
-    }
-    Ok(window)
 }
 
 /// Returns whether `bytes` have no control characters other than whitespace and escape. This accepts UTF-8 and legacy

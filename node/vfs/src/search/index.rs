@@ -5,12 +5,13 @@
 use std::{
     collections::HashMap,
     hash::{BuildHasher as _, RandomState},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
 };
 
 use futures::{StreamExt as _, stream};
 use p2p_node_cluster::copies::fetch::ChunkSource;
 use p2p_node_content::inspect::{ReadError, dag_error, fetch_error};
+use p2p_node_util::lock;
 use p2p_protocol::{
     Cid, Codec,
     dag::{DagNode, DirectoryEntry, decode},
@@ -80,18 +81,18 @@ impl NameIndex {
 
     /// Returns the number of a new search.
     pub fn begin_search(&self) -> u64 {
-        let mut state = self.state();
+        let mut state = lock(&self.state);
         state.search += 1;
         state.search
     }
 
     /// Evicts the nodes that have not been used by `search` or a later search.
     pub fn drop_unused_since(&self, search: u64) {
-        self.state().drop_unused_since(search);
+        lock(&self.state).drop_unused_since(search);
     }
 
     pub fn get(&self, source: &impl ChunkSource, cid: Cid) -> Option<Arc<IndexedNode>> {
-        let state = &mut *self.state();
+        let state = &mut *lock(&self.state);
         let (node, used) = state.nodes.get_mut(&(cid, source.decrypts()))?;
         *used = state.search;
         Some(node.clone())
@@ -116,7 +117,7 @@ impl NameIndex {
                 self.insert(source, cid, 0, entries);
             }
         } else {
-            let files = &mut self.state().files;
+            let files = &mut lock(&self.state).files;
             if files.len() >= MAX_FILES {
                 files.clear();
             }
@@ -131,7 +132,7 @@ impl NameIndex {
     fn file_size(&self, entry: &DirectoryEntry) -> Option<u64> {
         match entry.cid.codec {
             Codec::Raw => Some(entry.tsize),
-            Codec::DagPb => self.state().files.get(&self.hasher.hash_one(entry.cid)).copied(),
+            Codec::DagPb => lock(&self.state).files.get(&self.hasher.hash_one(entry.cid)).copied(),
         }
     }
 
@@ -151,7 +152,7 @@ impl NameIndex {
             }
         }
         let node = Arc::new(IndexedNode { names: names.as_str().into(), children: children.into(), size });
-        let (state, memory) = (&mut *self.state(), node.memory());
+        let (state, memory) = (&mut *lock(&self.state), node.memory());
         // Keep the nodes that the previous search used. With LRU eviction, every read of a tree larger than the index
         // would miss.
         if state.bytes + memory > self.max_bytes && state.swept < state.search {
@@ -164,10 +165,6 @@ impl NameIndex {
         }
         node
     }
-
-    fn state(&self) -> MutexGuard<'_, NameIndexState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 /// Reads a node. The caller reports an error beside the node's path.
@@ -177,7 +174,7 @@ pub(super) async fn read_node<S: ChunkSource>(source: &S, cid: Cid) -> Result<Da
 }
 
 /// Returns the links of a directory or shard. A child shard has an empty name.
-pub(super) fn entries_of(node: DagNode) -> Vec<DirectoryEntry> {
+pub(crate) fn entries_of(node: DagNode) -> Vec<DirectoryEntry> {
     match node {
         DagNode::Directory { entries, .. } => entries,
         DagNode::Shard { links, .. } => links

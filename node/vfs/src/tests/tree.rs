@@ -7,7 +7,7 @@ use crate::tree::{
     diff::diff,
     draft::{DraftNodes, apply_groups},
     numbered_name,
-    uses::add_difference,
+    uses::{TreeGain, add_difference},
 };
 use p2p_node_content::{distinct_chunks::DistinctChunks, memory_source::MemorySource};
 use p2p_node_util::{blocking::BlockingPool, worker::TaskGroup};
@@ -80,7 +80,7 @@ impl EditedFixture {
         let (nodes, root, results) =
             apply_groups(&nodes, old, groups, vec![Ok(Placed::default()); groups.len()]).await.expect("it can be read");
         let disk = (self.scratch.path(), &BlockingPool::new(TaskGroup::detached()));
-        let (mut difference, growth) = add_difference(
+        let TreeGain { mut difference, growth, .. } = add_difference(
             &nodes,
             (self.root.map(Into::into), root.into()),
             DistinctChunks::new(disk.0),

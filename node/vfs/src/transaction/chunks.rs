@@ -16,16 +16,12 @@ use crate::{
 };
 
 /// Stores the chunks of a tree, and protects them from garbage collection until it is finished or dropped.
+#[derive(derive_more::Debug)]
+#[debug("ChunkStaging({:?})", nodes.name)]
 pub struct ChunkStaging {
     fs: Fs,
     nodes: DraftNodes<FetchJob>,
     job: ReplicationJob,
-}
-
-impl std::fmt::Debug for ChunkStaging {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("ChunkStaging").field("name", &self.nodes.name).finish_non_exhaustive()
-    }
 }
 
 impl Transaction {

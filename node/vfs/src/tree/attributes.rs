@@ -9,10 +9,29 @@ use p2p_protocol::{
     dag::{DirectoryEditor, PathChange, attribute_path},
 };
 
-use super::{DraftNodes, Placed, TreeDraft, TreeEdit, WhenTaken};
+use super::{DraftNodes, Placed, TreeDraft, TreeEdit, TreeRoots, WhenTaken, apply_groups};
 use crate::{Fs, FsError, Result};
 
 impl Fs {
+    /// Applies one group of `edits` to the tree at `start`, or to an empty folder, and to its attribute tree.
+    pub(crate) async fn edit_tree(
+        &self,
+        mut nodes: DraftNodes<FetchJob>,
+        start: Option<TreeRoots>,
+        edits: Vec<TreeEdit>,
+    ) -> Result<(DraftNodes<FetchJob>, TreeRoots)> {
+        let start = match start {
+            Some(start) => start,
+            None => nodes.write(DirectoryEditor::default()).await?.cid.into(),
+        };
+        let groups = [edits];
+        let (nodes, content, placed) =
+            apply_groups(&nodes, start.content, &groups, vec![Ok(Placed::default())]).await?;
+        placed[0].clone()?;
+        let (nodes, attributes) = self.edit_attributes(nodes, start.attributes, &groups, &placed).await?;
+        Ok((nodes, TreeRoots { content, attributes }))
+    }
+
     /// Applies the `groups` that succeeded according to `placed` to the attribute tree at `root`. Returns the nodes and
     /// the new root.
     pub(crate) async fn edit_attributes(

@@ -1,5 +1,7 @@
 //! Reads and compares the bytes of stored files, regardless of how they were chunked.
 
+use std::ops::Range;
+
 use bytes::{Bytes, BytesMut};
 use futures::{
     StreamExt as _, TryStreamExt as _,
@@ -8,58 +10,48 @@ use futures::{
 use p2p_node_cluster::copies::fetch::{ChunkSource as _, FetchJob};
 use p2p_node_util::boxed;
 use p2p_protocol::{
-    Cid, MAX_CHUNK_BYTES,
+    Chunk, Cid, MAX_CHUNK_BYTES,
     dag::{FileStep, FileWalker, check_leaf},
 };
 
 use super::DraftNodes;
 use crate::Result;
 
-/// A contiguous range of a stored file.
-enum StoredPiece {
-    Leaf { cid: Cid, length: u64 },
-    Inline(Bytes),
-}
-
 impl DraftNodes<FetchJob> {
     async fn walk_file(&self, root: Cid) -> Result<FileWalker> {
         self.valid(FileWalker::new(&self.read(root).await?, 0..u64::MAX))
     }
 
-    async fn next_piece(&self, walker: &mut FileWalker) -> Result<Option<StoredPiece>> {
-        loop {
-            match walker.next_step() {
-                Some(FileStep::Inner(cid)) => self.valid(walker.expand(&self.read(cid).await?))?,
-                Some(FileStep::Leaf { cid, length, .. }) => return Ok(Some(StoredPiece::Leaf { cid, length })),
-                Some(FileStep::Bytes { bytes, .. }) => return Ok(Some(StoredPiece::Inline(bytes))),
-                None => return Ok(None),
+    /// Returns the next bytes of a walk. It does not read ahead.
+    pub(crate) async fn next_bytes(&self, walker: &mut FileWalker) -> Result<Option<Bytes>> {
+        while let Some(step) = walker.next_step() {
+            match step {
+                FileStep::Inner(cid) => self.valid(walker.expand(&self.read(cid).await?))?,
+                FileStep::Bytes { bytes, .. } => return Ok(Some(bytes)),
+                FileStep::Leaf { cid, length, skip, take, .. } => {
+                    let leaf = self.read(cid).await?;
+                    self.valid(check_leaf(&leaf, length))?;
+                    return Ok(Some(leaf.into_bytes().slice(skip as usize..(skip + take) as usize)));
+                }
             }
         }
+        Ok(None)
     }
 
-    /// Returns the next bytes of a walk over a whole file. It does not read ahead.
-    pub(crate) async fn next_bytes(&self, walker: &mut FileWalker) -> Result<Option<Bytes>> {
-        Ok(match self.next_piece(walker).await? {
-            Some(StoredPiece::Leaf { cid, length }) => {
-                let leaf = self.read(cid).await?;
-                self.valid(check_leaf(&leaf, length))?;
-                Some(leaf.into_bytes())
-            }
-            Some(StoredPiece::Inline(bytes)) => Some(bytes),
-            None => None,
-        })
+    /// Returns the part of `range` that lies within the file with this `root`.
+    pub(crate) async fn read_range(&self, root: &Chunk, range: Range<u64>) -> Result<Vec<u8>> {
+        let mut walker = self.valid(FileWalker::new(root, range))?;
+        let mut all = Vec::new();
+        while let Some(bytes) = self.next_bytes(&mut walker).await? {
+            all.extend_from_slice(&bytes);
+        }
+        Ok(all)
     }
 
     /// Returns the first `length` bytes of a file, or all of a shorter one.
     pub(crate) async fn start_of(&self, root: Cid, length: usize) -> Result<Vec<u8>> {
-        let mut walker = self.walk_file(root).await?;
-        let mut start = Vec::new();
-        while start.len() < length
-            && let Some(bytes) = self.next_bytes(&mut walker).await?
-        {
-            start.extend(bytes.iter().take(length - start.len()));
-        }
-        Ok(start)
+        let root = self.read(root).await?;
+        self.read_range(&root, 0..length as u64).await
     }
 
     /// Returns whether the file at `root` is known to consist of `bytes`. The bytes are split at the stored file's
@@ -67,25 +59,28 @@ impl DraftNodes<FetchJob> {
     pub(crate) async fn has_bytes(&self, root: Cid, mut bytes: BoxStream<'_, Result<Bytes, ()>>) -> bool {
         let Ok(mut walker) = self.walk_file(root).await else { return false };
         let mut buffer = BytesMut::new();
-        while let Ok(piece) = self.next_piece(&mut walker).await {
-            let Some(piece) = piece else { return buffer.is_empty() && bytes.next().await.is_none() };
-            let length = match &piece {
+        while let Some(step) = walker.next_step() {
+            let length = match &step {
+                FileStep::Inner(cid) => match self.read(*cid).await {
+                    Ok(node) if walker.expand(&node).is_ok() => continue,
+                    _ => return false,
+                },
                 // Cap the length, because a parent node can declare any value.
-                StoredPiece::Leaf { length, .. } => (*length).min(MAX_CHUNK_BYTES as u64) as usize,
-                StoredPiece::Inline(stored) => stored.len(),
+                FileStep::Leaf { length, .. } => (*length).min(MAX_CHUNK_BYTES as u64) as usize,
+                FileStep::Bytes { bytes: stored, .. } => stored.len(),
             };
             while buffer.len() < length {
                 let Some(Ok(more)) = bytes.next().await else { return false };
                 buffer.extend_from_slice(&more);
             }
             let own = buffer.split_to(length);
-            match piece {
-                StoredPiece::Leaf { cid, .. } if self.source.matches(cid, own.to_vec()) => {}
-                StoredPiece::Inline(stored) if stored == own => {}
+            match step {
+                FileStep::Leaf { cid, .. } if self.source.matches(cid, own.to_vec()) => {}
+                FileStep::Bytes { bytes: stored, .. } if stored == own => {}
                 _ => return false,
             }
         }
-        false
+        buffer.is_empty() && bytes.next().await.is_none()
     }
 
     /// Like [`has_bytes`](Self::has_bytes), but compares with the file `other_root` in `other`.

@@ -8,10 +8,7 @@
 use std::{
     fs, io,
     path::{Path, PathBuf},
-    sync::{
-        Mutex,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::Mutex,
 };
 
 use hashlink::LruCache;
@@ -176,18 +173,11 @@ impl Fs {
         if uses.roots == Some(roots) {
             return Ok(uses);
         }
-        let has_gaps = AtomicBool::new(false);
         // A file that is already lost must not block other changes.
-        let is_lost = |why: &FsError, _| {
-            let is_gap = self.is_lost(why);
-            has_gaps.fetch_or(is_gap, Ordering::Relaxed);
-            is_gap
-        };
+        let is_lost = |why: &FsError, _| self.is_lost(why);
         let disk = (&*self.deps.scratch, &self.deps.blocking);
-        let (difference, _) =
-            add_difference(nodes, (uses.roots, roots), uses.chunks.empty_clone(), disk, is_lost).await?;
-        let has_gaps = has_gaps.into_inner();
-        Ok(self.on_disk(uses, move |uses| uses.advance(roots, difference, has_gaps)).await?.0)
+        let gain = add_difference(nodes, (uses.roots, roots), uses.chunks.empty_clone(), disk, is_lost).await?;
+        Ok(self.on_disk(uses, move |uses| uses.advance(roots, gain.difference, gain.has_gaps)).await?.0)
     }
 
     fn uses_directory(&self) -> PathBuf {

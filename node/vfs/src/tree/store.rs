@@ -1,9 +1,6 @@
 //! Stores the difference between a new tree and a trusted version: the new nodes and the updated manifest.
 
-use std::{
-    io,
-    sync::atomic::{AtomicBool, Ordering},
-};
+use std::io;
 
 use futures::{StreamExt as _, stream};
 use p2p_node_cluster::copies::{fetch::FetchJob, replicate::ReplicationJob};
@@ -14,8 +11,12 @@ use p2p_protocol::{
     manifest::{ChunkListing, MAX_INLINE_ENTRIES, ManifestEditStep, ManifestEditor, ManifestForm, ManifestRef},
 };
 
-use super::{DraftNodes, EditableTree, kept_uses::TreeUses, uses::add_difference};
-use crate::{CopyWait, Fs, FsDeps, FsError, Result};
+use super::{
+    DraftNodes, EditableTree,
+    kept_uses::TreeUses,
+    uses::{TreeGain, add_difference},
+};
+use crate::{Fs, FsDeps, FsError, Result};
 
 /// Maximum number of changed chunks for which a manifest is edited in memory, using about 30 MiB. With more, it is
 /// rewritten from scratch.
@@ -43,16 +44,6 @@ pub(crate) struct StoredTree {
     pub(crate) listing: ChunkListing,
     pub(crate) chunks: u64,
     pub(crate) size: u64,
-}
-
-/// The difference between a new tree and an old one.
-pub(crate) struct TreeGain {
-    /// The difference between the two trees' chunk use counts.
-    difference: DistinctChunks,
-    /// The change in content size, in bytes.
-    growth: i128,
-    /// Whether a replaced node is lost, so that the chunks below it are not subtracted.
-    has_gaps: bool,
 }
 
 impl Fs {
@@ -130,13 +121,8 @@ impl Fs {
         (job, is_sent): (&ReplicationJob, bool),
     ) -> Result<TreeGain> {
         let (empty, disk) = (DistinctChunks::new(&self.deps.scratch), (&*self.deps.scratch, &self.deps.blocking));
-        let has_gaps = AtomicBool::new(false);
-        let is_lost = |why: &FsError, uses: i64| {
-            let is_gap = uses < 0 && self.is_lost(why);
-            has_gaps.fetch_or(is_gap, Ordering::Relaxed);
-            is_gap
-        };
-        let (difference, growth) = add_difference(nodes, roots, empty, disk, is_lost).await?;
+        let is_lost = |why: &FsError, uses: i64| uses < 0 && self.is_lost(why);
+        let TreeGain { difference, growth, has_gaps } = add_difference(nodes, roots, empty, disk, is_lost).await?;
         if growth < 0 || self.has_waiting_removal(&nodes.name).await {
             job.allow_reserve();
         }
@@ -145,7 +131,7 @@ impl Fs {
             let mut batch;
             (gained, batch) = self.on_disk(gained, |gained| gained.take(CONFIRM_BATCH)).await?;
             if batch.is_empty() {
-                return Ok(TreeGain { difference, growth, has_gaps: has_gaps.load(Ordering::Relaxed) });
+                return Ok(TreeGain { difference, growth, has_gaps });
             }
             let made = batch.iter().filter_map(|chunk| nodes.made.get(&chunk.cid.hash).cloned()).collect();
             submit_all(made, job).await?;
@@ -154,19 +140,7 @@ impl Fs {
         }
     }
 
-    /// Checks that stored content is complete, and renews its chunks.
-    pub(crate) async fn confirm_subtree(
-        &self,
-        nodes: &DraftNodes<FetchJob>,
-        link: ChildLink,
-        replicas: u8,
-    ) -> Result<()> {
-        let job = self.begin_job(CopyWait::default().replication(replicas)).await?;
-        self.confirm_in(nodes, link, &job).await?;
-        Ok(job.finish().await.map(drop)?)
-    }
-
-    /// Like `confirm_subtree`, but as part of an existing `job`.
+    /// Checks that stored content is complete, and renews its chunks as part of `job`.
     pub(crate) async fn confirm_in(
         &self,
         nodes: &DraftNodes<FetchJob>,

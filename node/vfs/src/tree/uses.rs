@@ -27,7 +27,17 @@ const CROWDED: usize = 1 << 16;
 const MAX_UNREAD: usize = 1 << 20;
 const MAX_READ: usize = 1 << 25;
 
-/// Adds the uses of the tree `new` to `uses`, and subtracts those of `old`. Also returns the growth in content bytes.
+/// The difference between a new tree and an old one.
+pub struct TreeGain {
+    /// The difference between the two trees' chunk use counts.
+    pub(crate) difference: DistinctChunks,
+    /// The change in content size, in bytes.
+    pub(crate) growth: i128,
+    /// Whether a lost node was counted as a leaf, so that the chunks below it are missing from the difference.
+    pub(crate) has_gaps: bool,
+}
+
+/// Adds the uses of the tree `new` to `uses`, and subtracts those of `old`.
 /// An unreadable node is counted as a leaf if `is_lost` returns `true` for its error and its change in uses.
 pub async fn add_difference<S: ChunkSource>(
     nodes: &DraftNodes<S>,
@@ -35,11 +45,12 @@ pub async fn add_difference<S: ChunkSource>(
     uses: DistinctChunks,
     disk: (&Path, &BlockingPool),
     is_lost: impl Fn(&FsError, i64) -> bool + Copy,
-) -> Result<(DistinctChunks, i128)> {
+) -> Result<TreeGain> {
     let content = (old.map(|old| old.content), Some(new.content));
-    let (uses, growth) = add_difference_of_dags(nodes, content, uses, disk, is_lost).await?;
+    let gain = add_difference_of_dags(nodes, content, uses, disk, is_lost).await?;
     let attributes = (old.and_then(|old| old.attributes), new.attributes);
-    Ok((add_difference_of_dags(nodes, attributes, uses, disk, is_lost).await?.0, growth))
+    let all = add_difference_of_dags(nodes, attributes, gain.difference, disk, is_lost).await?;
+    Ok(TreeGain { difference: all.difference, growth: gain.growth, has_gaps: gain.has_gaps || all.has_gaps })
 }
 
 async fn add_difference_of_dags<S: ChunkSource>(
@@ -48,7 +59,7 @@ async fn add_difference_of_dags<S: ChunkSource>(
     mut uses: DistinctChunks,
     (scratch, blocking): (&Path, &BlockingPool),
     is_lost: impl Fn(&FsError, i64) -> bool,
-) -> Result<(DistinctChunks, i128)> {
+) -> Result<TreeGain> {
     let too_large = || FsError::TooLarge(nodes.name.clone());
     // The key is the subtree's size, its root, and whether it is a part of a file.
     let mut unread: BTreeMap<(u64, Cid, bool), i64> = BTreeMap::new();
@@ -57,6 +68,7 @@ async fn add_difference_of_dags<S: ChunkSource>(
         unread.extend(new.map(|new| ((u64::MAX, new, false), 1)));
     }
     let (mut growth, mut read) = (0_i128, 0);
+    let mut has_gaps = false;
     while !unread.is_empty() {
         // A parent is larger than its child, so reading the largest first lets a moved subtree cancel out. Rounds
         // start small, because reading ahead can defeat that.
@@ -69,6 +81,7 @@ async fn add_difference_of_dags<S: ChunkSource>(
         let mut found = Vec::new();
         for (((bytes, cid, in_file), count), chunk) in round.into_iter().zip(chunks) {
             if bytes < u64::MAX && chunk.as_ref().is_err_and(|why| is_lost(why, count)) {
+                has_gaps = true;
                 found.push((nodes.stored(cid, bytes.min(p2p_protocol::MAX_CHUNK_BYTES as u64 / 2)), count));
                 growth = growth.saturating_add(i128::from(if in_file { 0 } else { bytes }) * i128::from(count));
                 continue;
@@ -103,5 +116,5 @@ async fn add_difference_of_dags<S: ChunkSource>(
         };
         uses = blocking.run(record).await?.map_err(|why| ReadError::scratch(scratch, &why))?;
     }
-    Ok((uses, growth))
+    Ok(TreeGain { difference: uses, growth, has_gaps })
 }

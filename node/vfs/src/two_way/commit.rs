@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{
     CopyWait, FsError, Receipt, Result,
-    commit::{BaseTrust, CommitTarget, NewVersion, VersionCommit},
+    commit::{BaseTrust, CommitTarget, VersionChoices, VersionCommit},
     rewrites::RewriteWatch,
     tree::{DraftNodes, EditableTree, TreeRoots},
     volume::{Publisher, Volume},
@@ -314,7 +314,8 @@ impl<'a> TwoWayCommit<'a> {
         let writer = SoleWriter { kind: WriterKind::Sync, sequence: self.sequence };
         let new = commit.finish(draft, Some(writer), !is_alone || has_rival)?;
         let TwoWayWishes { keep, replicas: copies, .. } = self.wishes;
-        let publication = NewVersion { keep, copies, preserve: Some(true), ..new }.publish(fs).await?;
+        let choices = VersionChoices { keep, copies, preserve: Some(true), ..VersionChoices::default() };
+        let publication = new.publish(fs, choices).await?;
 
         let state = &mut self.publisher.two_way;
         state.layout = layout;

@@ -1,6 +1,6 @@
 //! Converts stored content into entries of the two-way state, and reads the files of such entries.
 
-use std::{fmt, sync::Arc};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream::BoxStream};
@@ -147,16 +147,11 @@ pub enum StoredMember {
 }
 
 /// Reads the content of a state's entries. Cheap to clone.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("EntryReader({:?})", nodes.name)]
 pub struct EntryReader {
     pub(super) fs: Fs,
     pub(super) nodes: Arc<DraftNodes<FetchJob>>,
-}
-
-impl fmt::Debug for EntryReader {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("EntryReader").field("name", &self.nodes.name).finish_non_exhaustive()
-    }
 }
 
 impl EntryReader {

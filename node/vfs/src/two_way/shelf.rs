@@ -35,18 +35,14 @@ const PASS_INTERVAL: Duration = Duration::from_secs(15);
 const MAX_GROWTH: u64 = 2;
 
 /// A file to which directories are appended.
+#[derive(derive_more::Debug)]
 struct ShelfFile {
     file: File,
+    #[debug(skip)]
     key: [u8; 32],
     end: AtomicU64,
     /// Set when a read fails.
     is_damaged: Arc<AtomicBool>,
-}
-
-impl std::fmt::Debug for ShelfFile {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("ShelfFile").field("end", &self.end).finish_non_exhaustive()
-    }
 }
 
 impl ShelfFile {

@@ -149,7 +149,7 @@ impl Fs {
         let request = TreeRequest { name, parent, ..TreeRequest::default() };
         let mut transaction = self.begin_tree(request, Author::Command).await?;
         transaction.take_key(upload.key.clone())?;
-        transaction.set_upload(upload.link.cid, upload.kind, upload.path.concat());
+        transaction.set_staged(upload.link.cid, None, upload.kind, upload.path.concat());
         Ok(UploadOutcome::Added(Arc::new(transaction.commit(Durability::Copies).await?)))
     }
 

@@ -8,11 +8,11 @@ use p2p_node_cluster::copies::fetch::{ChunkSource, FetchJob};
 use p2p_protocol::{
     Cid, Codec,
     catalogue::Publication,
-    dag::{DagNode, FilePart, decode},
+    dag::{DagNode, DirectoryEntry, FilePart, decode},
 };
 
 use super::LossForecast;
-use crate::{Fs, past::short_id};
+use crate::{Fs, past::short_id, search::index::entries_of};
 
 /// Maximum number of paths listed in a forecast. The counts still include all lost files.
 const MAX_PATHS: usize = 1000;
@@ -52,19 +52,14 @@ impl ForecastWalk<'_> {
         if entry.cid.codec == Codec::Raw {
             return if is_lost { EntryFate::Lost { bytes: entry.bytes } } else { EntryFate::Survives };
         }
-        let child = |name: Option<String>, cid, bytes| {
-            let path = name.map_or_else(|| entry.path.clone(), |name| format!("{}/{name}", entry.path));
-            ForecastEntry { path, cid, bytes, is_unreachable: is_lost }
+        let child = |DirectoryEntry { name, cid, tsize }: DirectoryEntry| {
+            let path = if name.is_empty() { entry.path.clone() } else { format!("{}/{name}", entry.path) };
+            ForecastEntry { path, cid, bytes: tsize, is_unreachable: is_lost }
         };
         match self.read(entry.cid).await {
             // The node is already unreachable, so even a directory is counted as one file.
             None => EntryFate::Lost { bytes: entry.bytes },
-            Some(DagNode::Directory { entries, .. }) => {
-                EntryFate::Contains(entries.into_iter().map(|of| child(Some(of.name), of.cid, of.tsize)).collect())
-            }
-            Some(DagNode::Shard { links, .. }) => {
-                EntryFate::Contains(links.into_iter().map(|of| child(of.name, of.cid, of.tsize)).collect())
-            }
+            Some(node) if node.is_directory() => EntryFate::Contains(entries_of(node).into_iter().map(child).collect()),
             Some(node) if is_lost => EntryFate::Lost { bytes: node.file_size().unwrap_or(0) },
             Some(DagNode::File { size, parts, .. }) => {
                 if self.lacks_part(parts).await {

@@ -77,7 +77,6 @@ fn check_golden(keypair: &Keypair, publication: Publication, body: &str, signatu
     let signed = SignedPublication::sign(keypair, "main", publication.clone()).expect("it is valid");
     let (bytes, signed_with) = signed.bytes().split_at(signed.bytes().len() - SIGNATURE_BYTES);
     assert_eq!(hex(bytes), body);
-    assert_eq!(signed_with, signed.signature());
     // Pin records store the unsigned form.
     assert_eq!(publication.to_unsigned_bytes().as_deref(), Ok(bytes));
     assert_eq!(Publication::from_unsigned_bytes(bytes), Ok(publication.clone()));

@@ -98,15 +98,15 @@ fn inner_nodes_are_emitted_incrementally() {
 }
 
 #[test]
-fn inner_nodes_can_be_prefetched() {
+fn inner_nodes_are_requested_in_order() {
     let leaves: Vec<Vec<u8>> = (0..16).map(|leaf| vec![leaf; 2]).collect();
     let (source, root) = build(&leaves, FileMetadata::default(), 4);
     let inner: Vec<Cid> = links(source.get(&root.cid)).expect("valid").iter().map(|link| link.cid).collect();
     let mut walker = FileWalker::new(source.get(&root.cid), 9..32).expect("a file");
-    assert_eq!(walker.upcoming_inner(9), inner[1..], "nodes before the range are skipped");
-    assert_eq!(walker.upcoming_inner(2), inner[1..3]);
+    assert_eq!(walker.next_step(), Some(FileStep::Inner(inner[1])), "nodes before the range are skipped");
     assert_eq!(walker.expand(source.get(&inner[2])), Err(DagError::Unrequested(inner[2])), "supplied out of order");
     assert_eq!(walker.expand(source.get(&inner[1])), Ok(()));
     assert!(matches!(walker.next_step(), Some(FileStep::Leaf { offset: 8, skip: 1, take: 1, length: 2, .. })));
-    assert_eq!(walker.upcoming_inner(9), inner[2..]);
+    let after_leaves = std::iter::from_fn(|| walker.next_step()).find(|step| matches!(step, FileStep::Inner(_)));
+    assert_eq!(after_leaves, Some(FileStep::Inner(inner[2])));
 }

@@ -14,7 +14,6 @@ fn read_all(chunk: &Chunk) {
     let _ = NameLookup::new(chunk, "name");
     if let Ok(mut walker) = FileWalker::new(chunk, 3..u64::MAX) {
         let _ = walker.expand(chunk);
-        let _ = walker.upcoming_inner(9);
         // Walking a single-chunk file takes at most one step per byte.
         for _ in 0..=chunk.len() {
             let Some(step) = walker.next_step() else { break };

@@ -2,10 +2,7 @@
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
-use super::{
-    node::{PrefixLink, PrefixNode},
-    position,
-};
+use super::node::{PrefixLink, PrefixNode};
 use crate::{
     Chunk, ChunkRef, Key,
     manifest::{MAX_MALFORMED, ManifestRef},
@@ -97,7 +94,7 @@ impl ManifestDiff {
         }
         let unread = self.links.first_key_value().map(|((start, ..), _)| *start);
         while let Some(first) = self.entries.first_entry()
-            && unread.is_none_or(|unread| position(first.key()) < unread)
+            && unread.is_none_or(|unread| first.key().head() < unread)
         {
             changes.push(first.remove());
         }

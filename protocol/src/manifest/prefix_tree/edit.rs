@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, HashSet};
 use super::{
     PrefixRegion, capacity,
     node::{self, PrefixLink, PrefixNode},
-    position,
 };
 use crate::{
     Chunk, ChunkRef, Cid, Codec, Key,
@@ -38,7 +37,7 @@ impl ManifestEditor {
     /// Starts editing the manifest `old`. Each of the `changes` sets the entry for a key, or removes it if the value is
     /// `None`.
     pub fn new(old: ManifestRef, changes: impl IntoIterator<Item = (Key, Option<ChunkRef>)>) -> Self {
-        let entries = changes.into_iter().map(|(key, entry)| ((position(&key), key), entry)).collect();
+        let entries = changes.into_iter().map(|(key, entry)| ((key.head(), key), entry)).collect();
         Self { old, entries, unread: [(0, PrefixLink::root(old))].into(), read: HashSet::new(), wanted: Vec::new() }
     }
 
@@ -69,7 +68,7 @@ impl ManifestEditor {
                 PrefixNode::Inner(links) => self.unread.extend(links.into_iter().map(|link| (link.region.start, link))),
                 PrefixNode::Leaf(entries) => {
                     for (key, entry) in entries {
-                        self.entries.entry((position(&key), key)).or_insert(Some(entry));
+                        self.entries.entry((key.head(), key)).or_insert(Some(entry));
                     }
                 }
             }

@@ -3,7 +3,7 @@
 //! Every node starts with its level and region, so a chunk is valid at only one position in a tree. A hostile manifest
 //! therefore cannot cause much work by linking to a few chunks many times.
 
-use super::{PrefixRegion, capacity, position};
+use super::{PrefixRegion, capacity};
 use crate::{
     Chunk, ChunkRef, Cid, Codec, HashCode, Key, MAX_CHUNK_BYTES, Multihash,
     manifest::{ManifestLeaf, ManifestRef},
@@ -64,7 +64,7 @@ impl PrefixLink {
         let mut body = chunk.bytes().strip_prefix(&header(self.level, self.region)[..])?;
         if self.level == 0 {
             let leaf = ManifestLeaf::decode(body).ok()?;
-            let inside = [leaf.first(), leaf.last()].iter().all(|key| self.region.contains(position(key)));
+            let inside = [leaf.first(), leaf.last()].iter().all(|key| self.region.contains(key.head()));
             let valid = inside && leaf.entries().len() as u64 == self.entries;
             return valid.then(|| PrefixNode::Leaf(leaf.into_entries()));
         }

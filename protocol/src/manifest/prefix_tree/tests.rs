@@ -59,9 +59,8 @@ fn define(
     limit: fn(u8) -> u64,
     out: &mut HashMap<Cid, Chunk>,
 ) -> ChunkRef {
-    let inside = |region: PrefixRegion| {
-        all.range(region.keys().from..).take_while(move |(key, _)| region.contains(position(key)))
-    };
+    let inside =
+        |region: PrefixRegion| all.range(region.keys().from..).take_while(move |(key, _)| region.contains(key.head()));
     let mut bytes = header(level, region);
     let mut regions = vec![region];
     while let Some(region) = regions.pop() {

@@ -1,6 +1,6 @@
 //! Writes a prefix tree from entries in key order. Each level buffers the content of about one node.
 
-use super::{LEAF_CAPACITY, PrefixRegion, capacity, node, position};
+use super::{LEAF_CAPACITY, PrefixRegion, capacity, node};
 use crate::{Chunk, ChunkRef, Cid, Codec, Key, manifest::ManifestWriteError};
 
 /// An item of a node under construction: an entry for a leaf, or a finished region of the level below for an inner
@@ -39,7 +39,7 @@ impl PrefixTreeWriter {
         entry: ChunkRef,
         out: &mut Vec<Chunk>,
     ) -> Result<(), ManifestWriteError> {
-        let start = position(key);
+        let start = key.head();
         if self.run == (start, LEAF_CAPACITY) {
             return Err(ManifestWriteError::TooDense);
         }

@@ -37,9 +37,7 @@ fn a_leaf_out_of_bounds_is_malformed() {
     spare[39] = 1;
     assert!(ManifestLeaf::decode(&spare).is_err());
     let leaf = ManifestLeaf::decode(&bytes_of(&written[1..3])).expect("two of them");
-    let key = |at: usize| Some(&written[at].0);
-    assert!(leaf.check_between(key(0), key(3)).is_ok() && leaf.check_between(None, None).is_ok());
-    assert!(leaf.check_between(key(1), None).is_err() && leaf.check_between(None, key(2)).is_err());
+    assert_eq!((leaf.first(), leaf.last()), (written[1].0, written[2].0));
 }
 
 /// A malformed leaf at any position yields no entries, and the other leaves are still listed.

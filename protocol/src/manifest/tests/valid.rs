@@ -48,7 +48,7 @@ proptest! {
         let mut out = Vec::new();
         let listing = ChunkListing::build(ManifestForm::Flat, reversed.iter().map(|(_, entry)| *entry), &mut out).expect("they ascend");
         if numbers.len() <= MAX_INLINE_ENTRIES {
-            prop_assert_eq!(listing, ChunkListing::inline(reversed.iter().map(|(_, entry)| *entry).collect()).expect("few"));
+            prop_assert_eq!(listing, ChunkListing::Inline(reversed.iter().map(|(_, entry)| *entry).collect()));
             prop_assert!(out.is_empty());
         } else {
             prop_assert_eq!(listing, ChunkListing::Manifest(manifest.root));
@@ -100,7 +100,7 @@ proptest! {
 #[test]
 fn writer_requires_ascending_keys() {
     let written = entries(0..3);
-    let (mut writer, mut out) = (ManifestWriter::new(), Vec::new());
+    let (mut writer, mut out) = (ManifestWriter::with_form(ManifestForm::Flat), Vec::new());
     writer.push(written[1].1, &mut out).expect("the first");
     for wrong in [written[1].1, written[0].1] {
         assert_eq!(writer.push(wrong, &mut out), Err(ManifestWriteError::OutOfOrder));
@@ -116,7 +116,7 @@ fn writer_requires_ascending_keys() {
     writer.push(written[2].1, &mut out).expect("a failed push changes nothing");
     let manifest = writer.finish(&mut out).expect("there are two");
     assert_eq!(manifest, ManifestFixture::default().write(&written[1..]));
-    assert_eq!(ManifestWriter::new().finish(&mut out), None);
+    assert_eq!(ManifestWriter::with_form(ManifestForm::Flat).finish(&mut out), None);
     assert_eq!(ChunkListing::build(ManifestForm::Flat, [], &mut out), Ok(ChunkListing::Inline(Vec::new())));
     let listed = |count| {
         ChunkListing::build(ManifestForm::Flat, entries(0..count).into_iter().map(|(_, entry)| entry), &mut Vec::new())
@@ -125,17 +125,12 @@ fn writer_requires_ascending_keys() {
         matches!(listed(8), Ok(ChunkListing::Inline(few)) if few.len() == 8)
             && matches!(listed(9), Ok(ChunkListing::Manifest(_)))
     );
-    let inline = |entries: &[(Key, ChunkRef)]| ChunkListing::inline(entries.iter().map(|(_, entry)| *entry).collect());
-    assert!(inline(&written).is_some() && inline(&entries(0..8)).is_some());
-    assert_eq!(inline(&entries(0..9)), None);
-    assert_eq!(inline(&[written[1], written[0]]), None);
-    assert_eq!(inline(&[written[0], written[0]]), None);
 }
 
 /// The writer buffers one leaf and one node's links per level, and emits chunks as they fill.
 #[test]
 fn writer_emits_chunks_incrementally() {
-    let (mut writer, mut out) = (ManifestWriter::new(), Vec::new());
+    let (mut writer, mut out) = (ManifestWriter::with_form(ManifestForm::Flat), Vec::new());
     let (mut leaves, mut max) = (0, 0);
     for (at, (_, entry)) in entries(0..2000).into_iter().enumerate() {
         writer.push(entry, &mut out).expect("they ascend");

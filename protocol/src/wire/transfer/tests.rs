@@ -111,7 +111,7 @@ fn golden_vectors() {
 fn every_kind_has_a_limit_that_its_longest_message_meets() {
     for kind in 0..=255_u8 {
         let Some(max) = limit(kind) else {
-            let unknown = Err(WireError::Unsupported { what: "frame kind", value: kind });
+            let unknown = Err(WireError::Unsupported(kind));
             assert_eq!(TransferMessage::decode(kind, Bytes::new()), unknown);
             continue;
         };

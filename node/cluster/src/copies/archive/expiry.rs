@@ -19,13 +19,8 @@ use super::{
     ArchiveRecords, RecordFate,
     record::{ArchiveRecord, Withdrawal},
 };
-use crate::names::catalogue::now_milliseconds;
+use crate::names::{catalogue::now_milliseconds, trash_clock::check_interval};
 
-/// Number of expiry passes per trash period. A version may be retained longer by the interval between two passes, which
-/// is clamped to `MIN_INTERVAL..=MAX_INTERVAL`.
-const PASSES_PER_PERIOD: u32 = 24;
-const MIN_INTERVAL: Duration = Duration::from_secs(1);
-const MAX_INTERVAL: Duration = Duration::from_secs(3600);
 /// Maximum delay before the first pass, so that versions also expire on a machine that never runs for a full hour.
 const FIRST_PASS: Duration = Duration::from_secs(60);
 
@@ -56,7 +51,7 @@ impl ArchiveRecords {
     /// Starts the task that expires withdrawn versions until the node stops. A full store does not shorten their
     /// retention.
     pub fn start_expiry(&self, tasks: &TaskGroup) {
-        let interval = (self.0.trash_period / PASSES_PER_PERIOD).clamp(MIN_INTERVAL, MAX_INTERVAL);
+        let interval = check_interval(self.0.trash_period);
         let first = NextRound::After(interval.min(FIRST_PASS));
         let plan = WorkerPlan { first, ..WorkerPlan::periodic("archive periods", interval) };
         tasks.drive(plan, ArchiveExpiry { records: self.clone(), interval });

@@ -1,12 +1,10 @@
 //! Implements the requesting side of an audit: finds chunks that a neighbour should store but lacks, and verifies the
 //! chunks that it claims to store.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, atomic::Ordering},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use p2p_node_store::StoreError;
+use p2p_node_util::lock;
 use p2p_protocol::{
     ChunkRef, Key, Multihash, PeerId,
     audit::{AuditChallenge, CommonRange, OVERFLOWED, PROOF_BYTES},
@@ -38,13 +36,9 @@ const NOT_READY: SessionError = SessionError::NotReady("this node is not ready f
 
 type PossessionProof = [u8; PROOF_BYTES];
 
-/// Result of reconciling the two chunk sets.
-enum SetDifference {
-    /// The two sides have different catalogues or ranges.
-    Incomparable,
-    /// The keys that the peer lacks, and the number of missing chunks that it reports itself.
-    Lacks(Vec<Key>, u32),
-}
+/// Result of reconciling the two chunk sets: the keys that the peer lacks, and the number of missing chunks that it
+/// reports itself. `None` if the two sides have different catalogues or ranges.
+type SetDifference = Option<(Vec<Key>, u32)>;
 
 /// Opens a session and audits `peer`.
 pub(super) async fn compare(shared: &Arc<AuditState>, peer: PeerId) -> Result<AuditOutcome, SessionError> {
@@ -62,17 +56,13 @@ pub(super) async fn compare(shared: &Arc<AuditState>, peer: PeerId) -> Result<Au
     Ok(outcome)
 }
 
-/// Opens a session and only compares the chunk sets. Returns the keys that the peer lacks and its own count of
-/// missing chunks, or `None` if the sets are incomparable.
-pub(super) async fn lacking(shared: &Arc<AuditState>, peer: PeerId) -> Result<Option<(Vec<Key>, u32)>, SessionError> {
+/// Opens a session and only compares the chunk sets.
+pub(super) async fn lacking(shared: &Arc<AuditState>, peer: PeerId) -> Result<SetDifference, SessionError> {
     let common = Arc::new(shared.view().ok_or(NOT_READY)?.common_range(&shared.network.local(), &peer));
     let mut session = shared.open(peer).await?;
     let difference = find_missing(shared, &common, &mut session).await?;
     session.close().await;
-    Ok(match difference {
-        SetDifference::Incomparable => None,
-        SetDifference::Lacks(keys, missing) => Some((keys, missing)),
-    })
+    Ok(difference)
 }
 
 /// Requests the peer's own count of missing chunks. The request carries a range fingerprint that never matches, so
@@ -93,12 +83,11 @@ async fn audit(
     common: &Arc<CommonRange>,
     session: &mut AuditSession,
 ) -> Result<AuditOutcome, SessionError> {
-    match find_missing(shared, common, session).await? {
-        SetDifference::Incomparable => return Ok(AuditOutcome::Incomparable),
-        SetDifference::Lacks(keys, missing) if !keys.is_empty() => {
-            return Ok(AuditOutcome::Lacks { keys, filling: missing > 0 });
-        }
-        SetDifference::Lacks(..) => {}
+    let Some((keys, missing)) = find_missing(shared, common, session).await? else {
+        return Ok(AuditOutcome::Incomparable);
+    };
+    if !keys.is_empty() {
+        return Ok(AuditOutcome::Lacks { keys, filling: missing > 0 });
     }
     let picked = sample_chunks(shared, common).await?;
     if picked.is_empty() {
@@ -110,8 +99,8 @@ async fn audit(
     } else if !absent.is_empty() {
         match find_missing(shared, common, session).await? {
             // The peer may have deleted the chunk legitimately.
-            SetDifference::Incomparable if lied.is_empty() => return Ok(AuditOutcome::Incomparable),
-            SetDifference::Lacks(keys, missing) => {
+            None if lied.is_empty() => return Ok(AuditOutcome::Incomparable),
+            Some((keys, missing)) => {
                 let still_referenced = shared.query_range(common, RowFilter::Published, {
                     let claimed: Vec<Key> = absent.into_iter().filter(|key| !keys.contains(key)).collect();
                     move |set| claimed.into_iter().filter(|key| set.contains(key)).collect::<Vec<_>>()
@@ -121,7 +110,7 @@ async fn audit(
                     return Ok(AuditOutcome::Lacks { keys, filling: missing > 0 });
                 }
             }
-            SetDifference::Incomparable => {}
+            None => {}
         }
     }
     Ok(if lied.is_empty() { AuditOutcome::Equal } else { AuditOutcome::Lied(lied) })
@@ -138,7 +127,7 @@ async fn audit_stand_in(
     view: &ViewSnapshot,
     session: &mut AuditSession,
 ) -> Result<Vec<Key>, SessionError> {
-    let references = shared.references.clone();
+    let references = shared.deps.references.clone();
     let from = Key(rand::random());
     let read = move || {
         let mut page = references.rows(&KeyRange { from, ..KeyRange::ALL })?;
@@ -148,7 +137,7 @@ async fn audit_stand_in(
         }
         Ok::<_, StoreError>(page.rows)
     };
-    let rows = shared.blocking.run(read).await.map_err(|_| StoreError::Closed)??;
+    let rows = shared.deps.blocking.run(read).await.map_err(|_| StoreError::Closed)??;
     let rank = view.rank_of(&peer);
     let beyond = rows.iter().filter(|of| (1..=rank.nearer(&of.key)).contains(&of.row.copies().into()));
     let mut claimed = claimed_by(shared, peer, beyond.take(STAND_IN_SAMPLE).map(|of| of.row.entry).collect()).await;
@@ -168,7 +157,7 @@ async fn claimed_by(shared: &AuditState, peer: PeerId, entries: Vec<ChunkRef>) -
     if entries.is_empty() {
         return entries;
     }
-    let held = shared.transfer.holdings(peer, entries.iter().map(|entry| entry.cid.hash).collect()).await;
+    let held = shared.deps.transfer.holdings(peer, entries.iter().map(|entry| entry.cid.hash).collect()).await;
     entries
         .into_iter()
         .zip(held.unwrap_or_default())
@@ -194,9 +183,9 @@ async fn find_missing(
     loop {
         let catalogue = shared.catalogue_fingerprint();
         let answer = session.request(&AuditFrame::Compare { catalogue, range, message: message.into() }).await?;
-        shared.compared_bytes.fetch_add(session.take_bytes(), Ordering::Relaxed);
+        lock(&shared.stats).compared_bytes += session.take_bytes();
         let AuditFrame::Compared { missing, message: response } = answer else { return Err(unexpected_frame()) };
-        let Some(response) = response else { return Ok(SetDifference::Incomparable) };
+        let Some(response) = response else { return Ok(None) };
         let handle = move |set: &RowSet<'_>| {
             let step = initiator.handle(set, &response);
             (initiator, step)
@@ -211,10 +200,8 @@ async fn find_missing(
                 let still_referenced = move |set: &RowSet<'_>| -> Vec<Key> {
                     lacking.into_iter().map(Key).filter(|key| set.contains(key)).collect()
                 };
-                return Ok(SetDifference::Lacks(
-                    shared.query_range(common, RowFilter::Published, still_referenced).await?,
-                    missing,
-                ));
+                let keys = shared.query_range(common, RowFilter::Published, still_referenced).await?;
+                return Ok(Some((keys, missing)));
             }
         }
     }
@@ -299,7 +286,7 @@ async fn verify_with_witnesses(
             for ((entry, proof), other) in claims.into_iter().zip(answers) {
                 match other {
                     Some(other) if other == proof => {}
-                    Some(_) => match shared.transfer.fetch(witness, entry.cid).await {
+                    Some(_) => match shared.deps.transfer.fetch(witness, entry.cid).await {
                         Ok(Some(chunk)) if challenge.proof(chunk.bytes()) == proof => {}
                         Ok(Some(_)) => lied.push(entry.key()),
                         Ok(None) | Err(_) => unverified.push((entry, proof)),
@@ -322,7 +309,7 @@ async fn request_proofs(
     let hashes = &hashes[..hashes.len().min(MAX_PROOFS)];
     let question = AuditFrame::Prove { nonce: challenge.nonce, hashes: hashes.to_vec() };
     let AuditFrame::Proofs(proofs) = session.request(&question).await? else { return Err(unexpected_frame()) };
-    shared.proved_bytes.fetch_add(session.take_bytes(), Ordering::Relaxed);
+    lock(&shared.stats).proved_bytes += session.take_bytes();
     if proofs.len() > hashes.len() {
         return Err(SessionError::Hostile("it sent more proofs than were requested".to_owned()));
     }

@@ -19,7 +19,7 @@ use p2p_protocol::{
         session::SessionFrameError,
     },
 };
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::{AuditState, FRAME_TIMEOUT, lock};
 use crate::{
@@ -82,7 +82,7 @@ impl SessionHandler for AuditServer {
     type Done = ();
 
     fn is_known(&self, peer: &PeerId) -> bool {
-        self.shared.references.is_established(peer)
+        self.shared.deps.references.is_established(peer)
     }
 
     fn session(
@@ -127,7 +127,7 @@ async fn serve_session(
                 // cache (`upkeep`) is not charged: after a large add it takes seconds, and the peer would wait ten
                 // times as long.
                 let owed = lock(&budget.cpu).take(now(), cost_ms(began.elapsed().saturating_sub(upkeep)));
-                wait(owed).await;
+                serve::wait_for_tokens(owed).await;
                 answer
             }
             Ok(AuditFrame::Prove { nonce, hashes }) => {
@@ -175,17 +175,17 @@ async fn handle_prove(
     node: &Mutex<TokenBucket>,
 ) -> Result<Vec<Option<[u8; PROOF_BYTES]>>, SessionError> {
     // The auditor may evict its own copy once it has a proof, so these chunks must not be deleted early.
-    shared.references.keep_whole_grace(hashes).await;
+    shared.deps.references.keep_whole_grace(hashes).await;
     let (mut proofs, mut bytes) = (Vec::new(), 0);
     for hash in hashes {
-        let length = shared.store.lookup(hash)?.map(|entry| entry.length);
+        let length = shared.deps.store.lookup(hash)?.map(|entry| entry.length);
         bytes += u64::from(length.unwrap_or(0));
         if bytes > PROOF_BUDGET_BYTES && !proofs.is_empty() {
             break;
         }
         let cost = length.unwrap_or(0).max(LOOKUP_BYTES);
         let waits = [&budget.reads, node].map(|bucket| lock(bucket).take(now(), cost));
-        wait(waits[0].max(waits[1])).await;
+        serve::wait_for_tokens(waits[0].max(waits[1])).await;
         proofs.push(match length {
             Some(_) => shared.local_proof(challenge, hash).await?,
             None => None,
@@ -197,11 +197,4 @@ async fn handle_prove(
 /// Returns `time` in milliseconds, at least 1.
 fn cost_ms(time: Duration) -> u32 {
     u32::try_from(time.as_millis()).unwrap_or(u32::MAX).max(1)
-}
-
-async fn wait(time: Duration) {
-    // A sleep of zero would still take a timer tick.
-    if !time.is_zero() {
-        sleep(time).await;
-    }
 }

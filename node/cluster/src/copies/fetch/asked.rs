@@ -1,10 +1,7 @@
 //! Tracks the peers to which a reader has requests in flight. Whether they are still sending data distinguishes a slow
 //! link from a chunk that will never arrive.
 
-use std::{
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{sync::Mutex, time::Duration};
 
 use p2p_node_util::lock;
 use p2p_protocol::PeerId;
@@ -13,9 +10,9 @@ use crate::copies::transfer::TransferService;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The peer of each request in flight. Clones share the list.
-#[derive(Clone, Default, Debug)]
-pub(super) struct AskedPeers(Arc<Mutex<Vec<PeerId>>>);
+/// The peer of each request in flight.
+#[derive(Default, Debug)]
+pub(super) struct AskedPeers(Mutex<Vec<PeerId>>);
 
 /// Guard that keeps a peer in `AskedPeers` until the guard is dropped.
 pub(super) struct AskedPeer<'a>(&'a AskedPeers, PeerId);

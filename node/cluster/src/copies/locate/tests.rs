@@ -27,7 +27,7 @@ async fn storing_peers_are_ranked_and_counted_as_they_come_and_go() {
     eventually("the storing one is known", || locate.reachable() == 1).await;
     assert!(changes.has_changed().expect("it lives"));
     changes.mark_unchanged();
-    eventually("the client was greeted", || locate.shared.table().is_connected(&peer(3))).await;
+    eventually("the client was greeted", || lock(&locate.shared.table).is_connected(&peer(3))).await;
     assert_eq!((locate.reachable(), locate.seen()), (1, 2), "a client is not counted");
     for seed in 0..20 {
         let ranked = locate.ranked(&hash(seed), usize::MAX).await;
@@ -108,7 +108,7 @@ async fn sparse_network_needs_one_lookup_per_region() {
     let nearest = closest(&Key::from(&hash(1)), &all[1..], 1)[0];
     let seed = (2..62).find(|seed| peer(*seed) == nearest).expect("it is one of them");
     fabric.take_offline(peer(seed));
-    eventually("it is gone", || !locate.shared.table().is_connected(&nearest)).await;
+    eventually("it is gone", || !lock(&locate.shared.table).is_connected(&nearest)).await;
     let ranked = locate.ranked(&hash(1), usize::MAX).await;
     assert!(!ranked.contains(&nearest));
     let left: Vec<KeyedPeer> = all.into_iter().filter(|candidate| candidate.peer != nearest).collect();

@@ -6,10 +6,9 @@
 //! publication's digest bucket is invalidated before its references are removed. The checkpoint is marked dirty before
 //! the first reference is added.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 use bytes::Bytes;
 use p2p_node_store::{KeyTable, StoreError};
+use p2p_node_util::lock;
 use p2p_protocol::replication::PublicationDigest;
 
 use super::{NoteUpdate, ReferenceTable};
@@ -31,35 +30,22 @@ pub struct IndexerCheckpoint {
 
 /// In-memory copy of the checkpoint on disk.
 #[derive(Debug)]
-pub(super) struct CheckpointCache(Mutex<CheckpointState>);
-
-#[derive(Clone, Debug)]
-enum CheckpointState {
+pub(super) enum CheckpointState {
     Absent,
     Saved(Box<IndexerCheckpoint>),
     /// The note on disk is out of date. It is ignored, and deleted with the next change.
     Invalid,
 }
 
-impl CheckpointCache {
-    pub(super) fn read(keys: &KeyTable) -> Result<Self, StoreError> {
-        Ok(Self(Mutex::new(
-            read(keys)?.map_or(CheckpointState::Absent, |checkpoint| CheckpointState::Saved(Box::new(checkpoint))),
-        )))
-    }
-
-    /// Forgets the checkpoint after the table was rebuilt.
-    pub(super) fn clear(&self) {
-        *self.lock() = CheckpointState::Absent;
-    }
-
-    fn lock(&self) -> MutexGuard<'_, CheckpointState> {
-        // The state is a single value, so a panic cannot leave it inconsistent.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 impl CheckpointState {
+    pub(super) fn read(keys: &KeyTable) -> Result<Self, StoreError> {
+        let Some(note) = keys.note(CHECKPOINT)? else { return Ok(Self::Absent) };
+        let dirty = keys.note(DIRTY)?.is_some();
+        let Some((ranges_hash, digest)) = note.split_first_chunk::<8>() else { return Ok(Self::Absent) };
+        let Some(digest) = PublicationDigest::from_bytes(digest) else { return Ok(Self::Absent) };
+        Ok(Self::Saved(Box::new(IndexerCheckpoint { digest, dirty, ranges_hash: *ranges_hash })))
+    }
+
     /// Returns the note to write before a reference is added.
     fn on_add(&mut self) -> Option<NoteUpdate> {
         match self {
@@ -101,7 +87,7 @@ impl ReferenceTable {
     /// Fails if the store fails.
     pub fn checkpoint(&self) -> Result<Option<IndexerCheckpoint>, StoreError> {
         let ranges_hash = self.ranges_hash()?;
-        match &*self.inner.checkpoint.lock() {
+        match &*lock(&self.inner.checkpoint) {
             CheckpointState::Saved(checkpoint) if checkpoint.ranges_hash == ranges_hash => {
                 Ok(Some((**checkpoint).clone()))
             }
@@ -117,7 +103,7 @@ impl ReferenceTable {
     pub fn save_checkpoint(&self, digest: &PublicationDigest) -> Result<(), StoreError> {
         let checkpoint = IndexerCheckpoint { digest: digest.clone(), dirty: false, ranges_hash: self.ranges_hash()? };
         let notes = vec![(CHECKPOINT.into(), Some(encode(&checkpoint))), (DIRTY.into(), None)];
-        let mut state = self.inner.checkpoint.lock();
+        let mut state = lock(&self.inner.checkpoint);
         *state = CheckpointState::Invalid;
         self.apply(Vec::new(), notes)?;
         *state = CheckpointState::Saved(Box::new(checkpoint));
@@ -145,7 +131,7 @@ impl ReferenceTable {
         &self,
         note: impl FnOnce(&mut CheckpointState) -> Option<NoteUpdate>,
     ) -> Result<(), StoreError> {
-        let mut state = self.inner.checkpoint.lock();
+        let mut state = lock(&self.inner.checkpoint);
         let Some(note) = note(&mut state) else { return Ok(()) };
         let gone = note.1.is_none();
         match self.apply(Vec::new(), vec![note]) {
@@ -174,16 +160,6 @@ impl ReferenceTable {
 
 fn encode(checkpoint: &IndexerCheckpoint) -> Bytes {
     [&checkpoint.ranges_hash[..], &checkpoint.digest.to_bytes()].concat().into()
-}
-
-fn read(keys: &KeyTable) -> Result<Option<IndexerCheckpoint>, StoreError> {
-    let Some(note) = keys.note(CHECKPOINT)? else { return Ok(None) };
-    let dirty = keys.note(DIRTY)?.is_some();
-    let checkpoint = note.split_first_chunk::<8>().and_then(|(ranges_hash, digest)| {
-        let digest = PublicationDigest::from_bytes(digest)?;
-        Some(IndexerCheckpoint { digest, dirty, ranges_hash: *ranges_hash })
-    });
-    Ok(checkpoint)
 }
 
 #[cfg(test)]

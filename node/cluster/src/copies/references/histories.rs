@@ -7,13 +7,11 @@
 //! A history's epoch note is deleted before its rows change, and written again afterwards. Index batches become durable
 //! in order, so after a crash the note is either accurate or missing, and a missing note causes a rebuild.
 
-use std::{
-    collections::BTreeMap,
-    sync::{MutexGuard, PoisonError},
-};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use p2p_node_store::StoreError;
+use p2p_node_util::lock;
 use p2p_protocol::{
     Cid,
     manifest::{ManifestChange, ManifestRef},
@@ -65,7 +63,7 @@ impl ReferenceTable {
     /// cannot remove the references of a history that was deleted and recreated. Blocks.
     pub(crate) fn begin_epoch(&self, id: u64) -> Result<HistoryEpoch, StoreError> {
         self.before_add()?;
-        let _guard = self.lock_epochs();
+        let _guard = lock(&self.inner.epochs);
         let number = self.epoch_note(LAST_EPOCH)?.unwrap_or(0).saturating_add(1);
         let needs_sweep = self.inner.keys.note(&covered_name(id))?.is_some();
         let uncovered = covered_note(id, Some(&KeyRangeSet::new()));
@@ -103,7 +101,7 @@ impl ReferenceTable {
         changes: &[ManifestChange],
     ) -> Result<Vec<RowEdit>, StoreError> {
         // Two histories that share a chunk must not both report its first reference.
-        let _guard = self.lock_epochs();
+        let _guard = lock(&self.inner.epochs);
         let mut rows = BTreeMap::new();
         for change in changes {
             rows.entry(change.key).or_insert((self.row(&change.key)?, false)).1 |= change.added;
@@ -132,7 +130,7 @@ impl ReferenceTable {
         notes.push(covered_note(id, Some(covered)));
         notes.extend(epoch.needs_sweep.then(|| epoch_update(note_name(SWEEP_PREFIX, id), epoch.number)));
         notes.push(epoch_update(note_name(HISTORY_PREFIX, id), epoch.number));
-        let _guard = self.lock_epochs();
+        let _guard = lock(&self.inner.epochs);
         self.write_notes(&notes)
     }
 
@@ -162,7 +160,7 @@ impl ReferenceTable {
             })
         }))?;
         if page.rest.is_none() {
-            let _guard = self.lock_epochs();
+            let _guard = lock(&self.inner.epochs);
             // A history that was rebuilt again meanwhile needs another sweep.
             let done = self.pending_sweeps()?.into_iter().filter(|(id, epoch)| sweeps.get(id) == Some(epoch));
             self.write_notes(&done.map(|(id, _)| (note_name(SWEEP_PREFIX, id), None)).collect::<Vec<_>>())?;
@@ -196,10 +194,6 @@ impl ReferenceTable {
 
     fn epoch_note(&self, name: &[u8]) -> Result<Option<u32>, StoreError> {
         Ok(self.inner.keys.note(name)?.and_then(|bytes| Some(u32::from_be_bytes(bytes.as_ref().try_into().ok()?))))
-    }
-
-    fn lock_epochs(&self) -> MutexGuard<'_, ()> {
-        self.inner.epochs.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

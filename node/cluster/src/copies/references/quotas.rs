@@ -12,13 +12,13 @@
 
 use std::{
     collections::{HashMap, HashSet},
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::Mutex,
     time::{Duration, Instant},
 };
 
 use bytes::Bytes;
 use p2p_node_store::{KeyTable, PutOutcome, StoreError, space_needed};
-use p2p_node_util::runner::now;
+use p2p_node_util::{lock, runner::now};
 use p2p_protocol::{
     Key, MAX_CHUNK_BYTES, Multihash, PeerId,
     replication::{KeyRange, ReferenceRow, SCAN_ROWS, UploaderId, key_range, references::RowChange},
@@ -127,7 +127,7 @@ pub(super) struct QuotaCharge<'a> {
 impl QuotaCharge<'_> {
     /// Makes the charge permanent once the chunk is stored.
     pub(super) fn commit(mut self) {
-        let mut usage = self.quotas.usage();
+        let mut usage = lock(&self.quotas.usage);
         if let Some((_, bytes)) = self.taken.take() {
             usage.in_flight -= bytes;
         }
@@ -140,7 +140,7 @@ impl QuotaCharge<'_> {
 impl Drop for QuotaCharge<'_> {
     fn drop(&mut self) {
         if let Some((uploader, bytes)) = self.taken {
-            let mut usage = self.quotas.usage();
+            let mut usage = lock(&self.quotas.usage);
             usage.in_flight -= bytes;
             usage.subtract(uploader, bytes);
         }
@@ -148,21 +148,16 @@ impl Drop for QuotaCharge<'_> {
 }
 
 impl UploadQuotas {
-    fn usage(&self) -> MutexGuard<'_, QuotaUsage> {
-        // Nothing under this lock panics.
-        self.usage.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Releases the uploader's charge for a chunk that is deleted or becomes referenced.
     pub(super) fn release(&self, row: &ReferenceRow) {
         if let Some(uploader) = row.uploader() {
-            self.usage().subtract(uploader, space_needed(row.entry.length));
+            lock(&self.usage).subtract(uploader, space_needed(row.entry.length));
         }
     }
 
     /// Returns whether no bytes are charged.
     pub(super) fn is_empty(&self) -> bool {
-        self.usage().bytes.is_empty()
+        lock(&self.usage).bytes.is_empty()
     }
 
     fn try_charge(&self, uploader: UploaderId, length: u32, stored: ChargeState, free: u64) -> Option<QuotaCharge<'_>> {
@@ -176,7 +171,7 @@ impl UploadQuotas {
             ChargeState::Uncharged => (free.saturating_add(bytes), None),
             ChargeState::Absent => (free, None),
         };
-        let mut usage = self.usage();
+        let mut usage = lock(&self.usage);
         if usage.remaining(&uploader, free, now()) < bytes {
             return None;
         }
@@ -235,28 +230,28 @@ impl ReferenceTable {
 
     /// Marks the network as private, which disables all upload quotas.
     pub fn trust_members(&self) {
-        self.inner.quotas.usage().are_all_members = true;
+        lock(&self.inner.quotas.usage).are_all_members = true;
     }
 
     pub(crate) fn are_all_members(&self) -> bool {
-        self.inner.quotas.usage().are_all_members
+        lock(&self.inner.quotas.usage).are_all_members
     }
 
     /// Sets the time from which each storing peer counts as established. Peers restored from earlier runs are
     /// unaffected.
     pub fn set_established(&self, peers: impl IntoIterator<Item = (UploaderId, Instant)>) {
-        self.inner.quotas.usage().established_at = peers.into_iter().take(MAX_ESTABLISHED).collect();
+        lock(&self.inner.quotas.usage).established_at = peers.into_iter().take(MAX_ESTABLISHED).collect();
     }
 
     /// Marks long-standing storing peers from an earlier run as established.
     pub fn restore_established(&self, peers: impl IntoIterator<Item = PeerId>) {
-        self.inner.quotas.usage().restored =
+        lock(&self.inner.quotas.usage).restored =
             peers.into_iter().take(MAX_ESTABLISHED).map(|peer| UploaderId::from(&peer)).collect();
     }
 
     /// Returns whether `peer` is a long-standing storing peer.
     pub fn is_established(&self, peer: &PeerId) -> bool {
-        self.inner.quotas.usage().is_established(&UploaderId::from(peer), now())
+        lock(&self.inner.quotas.usage).is_established(&UploaderId::from(peer), now())
     }
 
     /// Returns how many bytes `peer` may upload now, including chunk `hash`. A referenced chunk is limited only by free
@@ -275,7 +270,7 @@ impl ReferenceTable {
         }
         let uploader = UploaderId::from(peer);
         self.count_earlier_usage().await?;
-        let left = || self.inner.quotas.usage().remaining(&uploader, free(), now());
+        let left = || lock(&self.inner.quotas.usage).remaining(&uploader, free(), now());
         if left() <= MAX_CHUNK_BYTES as u64 {
             self.recount_usage(Some(RECOUNT_INTERVAL)).await?;
         }
@@ -307,7 +302,7 @@ impl ReferenceTable {
     /// Counts the quota charges left by earlier runs, unless they are already counted or this run's charges are still
     /// too small to matter.
     async fn count_earlier_usage(&self) -> Result<(), StoreError> {
-        let charged: u64 = self.inner.quotas.usage().bytes.values().sum();
+        let charged: u64 = lock(&self.inner.quotas.usage).bytes.values().sum();
         if charged + MAX_CHUNK_BYTES as u64 >= self.inner.store.usage().free_bytes / UNCOUNTED_DIVISOR {
             self.recount_usage(None).await?;
         }
@@ -329,11 +324,11 @@ impl ReferenceTable {
         }
         let (began, keys) = (now(), self.inner.keys.clone());
         // Charges made during the scan are kept, and may count twice until the next recount.
-        let before = self.inner.quotas.usage().bytes.clone();
+        let before = lock(&self.inner.quotas.usage).bytes.clone();
         // `spawn_blocking` fails to run the task only while the runtime shuts down.
         let scanned = tokio::task::spawn_blocking(move || scan_usage(&keys)).await.map_err(|_| StoreError::Closed)?;
         let found = scanned?;
-        let mut usage = self.inner.quotas.usage();
+        let mut usage = lock(&self.inner.quotas.usage);
         let during: Vec<_> = usage
             .bytes
             .iter()

@@ -19,6 +19,7 @@ use std::{
 };
 
 use p2p_node_store::StoreError;
+use p2p_node_util::lock;
 use p2p_protocol::{
     ChunkRef, Key,
     audit::CommonRange,
@@ -260,7 +261,7 @@ impl RowSet<'_> {
         };
         let asked = KeyRange { from: Key(from), to };
         let mut through = || {
-            let mut sums = self.as_upkeep(|| self.table.sums());
+            let mut sums = self.as_upkeep(|| lock(&self.table.inner.sums));
             for prefix in self.table.inner.keys.take_changed()? {
                 sums.mark_stale(prefix);
             }

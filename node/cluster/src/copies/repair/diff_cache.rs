@@ -3,11 +3,9 @@
 //! A version is compared with its predecessor when it arrives, and again when that predecessor is dropped. The cache
 //! avoids the second comparison, which would fetch the same nodes of both manifests from other machines.
 
-use std::{
-    collections::VecDeque,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::VecDeque, sync::Mutex};
 
+use p2p_node_util::lock;
 use p2p_protocol::{
     manifest::{ManifestChange, ManifestRef},
     replication::KeyRangeSet,
@@ -27,16 +25,14 @@ pub(super) struct DiffQuery {
     pub(super) ranges: KeyRangeSet,
 }
 
-type KeptDiffs = VecDeque<(DiffQuery, Vec<ManifestChange>)>;
-
 /// Complete results of comparisons, oldest first.
 #[derive(Default, Debug)]
-pub(super) struct DiffCache(Mutex<KeptDiffs>);
+pub(super) struct DiffCache(Mutex<VecDeque<(DiffQuery, Vec<ManifestChange>)>>);
 
 impl DiffCache {
     /// Keeps a result, and evicts the oldest ones that no longer fit.
     pub(super) fn insert(&self, query: DiffQuery, changes: &[ManifestChange]) {
-        let mut diffs = self.lock();
+        let mut diffs = lock(&self.0);
         diffs.push_back((query, changes.to_vec()));
         let mut total: usize = diffs.iter().map(|(_, changes)| changes.len()).sum();
         while total > MAX_CHANGES || diffs.len() > MAX_DIFFS {
@@ -46,14 +42,9 @@ impl DiffCache {
 
     /// Removes and returns a result.
     pub(super) fn take(&self, query: &DiffQuery) -> Option<Vec<ManifestChange>> {
-        let mut diffs = self.lock();
+        let mut diffs = lock(&self.0);
         let position = diffs.iter().position(|(kept, _)| kept == query)?;
         diffs.remove(position).map(|(_, changes)| changes)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, KeptDiffs> {
-        // Nothing under this lock panics.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

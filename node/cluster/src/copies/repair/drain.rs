@@ -131,7 +131,7 @@ impl RepairService {
             // A peer that joined or left may have changed the replica sets of chunks already checked.
             if self.successors() == others {
                 // A peer that missed the announcement would wait for this machine to return.
-                deps.transfer.announce_and_wait(deps.locate.connected_peers()).await;
+                deps.transfer.announce_and_wait(deps.locate.connected()).await;
                 return Ok(done);
             }
         }

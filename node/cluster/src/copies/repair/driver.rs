@@ -4,7 +4,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicU64, Ordering},
     },
     time::{Duration, Instant},
@@ -17,6 +17,7 @@ use futures::{
 };
 use p2p_node_store::{StoreError, space_needed};
 use p2p_node_util::{
+    lock,
     rest::REST_INTERVAL,
     runner::{StateMachineIo, now},
     worker::WorkerHandle,
@@ -38,7 +39,11 @@ use tokio::{
     time::{Interval, MissedTickBehavior, interval},
 };
 
-use super::{PeerAcquaintance, RepairDeps, RepairHealth, arrivals::PeerArrivals, query::RepairQuery};
+use super::{
+    PeerAcquaintance, RepairDeps, RepairHealth, RepairService,
+    arrivals::PeerArrivals,
+    query::{RepairAnswer, RepairQuery},
+};
 use crate::{copies::audit::ViewSnapshot, names::catalogue_sync::CompletedCatalogueSync};
 
 /// Interval at which the store is polled for space, damaged chunks and new chunks. A poll takes microseconds.
@@ -50,27 +55,17 @@ const MAX_SOURCES: usize = 3;
 /// Maximum damaged chunks handled per poll. The next full scan detects the rest as missing.
 const MAX_DAMAGED: usize = 4096;
 
-/// The channels of one run of the repair loop.
-pub(super) struct RepairChannels {
-    pub(super) inputs: mpsc::Sender<RepairInput>,
-    pub(super) incoming: mpsc::Receiver<RepairInput>,
-    /// Sends the indexer this node's rank: for any key, how many storing peers are closer to it than this node.
-    pub(super) rank: watch::Sender<Option<PeerRank>>,
-    pub(super) acquaintances: watch::Receiver<PeerAcquaintance>,
-}
-
 /// Executes the repair loop's outputs and queues its inputs.
 pub(super) struct RepairDriver<'a> {
     deps: RepairDeps,
     settings: RepairConfig,
-    /// Keeps the input channel open while the repair loop runs.
-    _inputs: mpsc::Sender<RepairInput>,
     incoming: mpsc::Receiver<RepairInput>,
     catalogue_syncs: broadcast::Receiver<CompletedCatalogueSync>,
     topology: watch::Receiver<u64>,
     member_list: watch::Receiver<()>,
     /// The disconnected peers that were reported to the repair loop as having left the network.
     retired: BTreeSet<PeerId>,
+    /// Sends the indexer this node's rank: for any key, how many storing peers are closer to it than this node.
     rank: watch::Sender<Option<PeerRank>>,
     /// Storing peers as last reported to the repair loop: whether connected, and their flags.
     peers: BTreeMap<PeerId, (bool, PeerFlags)>,
@@ -97,7 +92,7 @@ pub(super) struct RepairDriver<'a> {
     health: Arc<Mutex<RepairHealth>>,
     queries: &'a mut mpsc::Receiver<RepairQuery>,
     /// Queries to answer once the state machine has no more outputs.
-    pending_queries: Vec<RepairQuery>,
+    pending_queries: Vec<RepairAnswer>,
     /// Whether this node is draining, as last reported to the repair loop.
     draining: bool,
     /// The version of the peer view and the maximum number of copies that were last passed to the audit service.
@@ -110,29 +105,28 @@ pub(super) struct RepairDriver<'a> {
 
 impl<'a> RepairDriver<'a> {
     pub(super) fn new(
-        deps: RepairDeps,
-        settings: RepairConfig,
-        RepairChannels { inputs, incoming, rank, mut acquaintances }: RepairChannels,
-        health: Arc<Mutex<RepairHealth>>,
+        service: &RepairService,
+        incoming: mpsc::Receiver<RepairInput>,
+        rank: watch::Sender<Option<PeerRank>>,
         queries: &'a mut mpsc::Receiver<RepairQuery>,
         work: &'a WorkerHandle,
     ) -> Self {
+        let deps = service.deps.clone();
         let (catalogue_syncs, mut topology) = (deps.catalogue_sync.subscribe(), deps.locate.changes());
         topology.mark_changed();
+        let mut acquaintances = service.acquaintances.subscribe();
         acquaintances.mark_changed();
         let mut clock_timer = interval(REST_INTERVAL);
         let mut poll_timer = interval(POLL_INTERVAL);
         clock_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
         poll_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let repaired = health.lock().unwrap_or_else(PoisonError::into_inner).repaired_bytes;
         let locate = deps.locate.clone();
         let discovering = async move { locate.discovered().await }.boxed();
         Self {
             member_list: deps.catalogue.member_list().changes(),
             retired: BTreeSet::new(),
             deps,
-            settings,
-            _inputs: inputs,
+            settings: service.settings,
             incoming,
             catalogue_syncs,
             topology,
@@ -144,13 +138,13 @@ impl<'a> RepairDriver<'a> {
             pending: VecDeque::new(),
             running: FuturesUnordered::new(),
             reserved: Arc::default(),
-            repaired: Arc::new(AtomicU64::new(repaired)),
+            repaired: Arc::new(AtomicU64::new(service.health().repaired_bytes)),
             arrivals: PeerArrivals::new(),
             clock_timer,
             poll_timer,
             discovering: Some(discovering),
             deferred: Vec::new(),
-            health,
+            health: service.health.clone(),
             queries,
             pending_queries: Vec::new(),
             draining: false,
@@ -248,11 +242,7 @@ impl StateMachineIo<RepairLoop> for RepairDriver<'_> {
                 Some(reservation) => pull(deps, entry, from, reservation, Arc::clone(&self.repaired)).boxed(),
                 None => ready(Some(RepairInput::Pulled(entry.key(), PullOutcome::NoSpace))).boxed(),
             },
-            RepairOutput::CatalogueSync(peer) => async move {
-                deps.catalogue_sync.request(peer);
-                None
-            }
-            .boxed(),
+            RepairOutput::CatalogueSync(peer) => return deps.catalogue_sync.request(peer),
             RepairOutput::Free(entries) => free(deps, entries, grace).boxed(),
             RepairOutput::Prove { request, peer, entries } => {
                 async move { Some(RepairInput::Proved { request, proved: deps.audit.prove(peer, &entries).await }) }
@@ -293,9 +283,8 @@ impl StateMachineIo<RepairLoop> for RepairDriver<'_> {
                 Some(query) = self.queries.recv(), if self.discovering.is_none() => {
                     // Queries are answered after the state machine has handled an input, so a query without its own
                     // input sends a space update.
-                    let input = query.input().unwrap_or_else(|| space_input(&self.deps));
-                    self.pending_queries.push(query);
-                    return Some(input);
+                    self.pending_queries.push(query.answer);
+                    return Some(query.input.unwrap_or_else(|| space_input(&self.deps)));
                 }
                 Some(done) = self.running.next() => {
                     if let Some(RepairInput::Pulled(_, PullOutcome::Stored | PullOutcome::NoSpace)) = done {
@@ -332,7 +321,7 @@ impl StateMachineIo<RepairLoop> for RepairDriver<'_> {
                 changed
             });
         }
-        self.pending_queries.drain(..).for_each(|query| query.answer(machine));
+        self.pending_queries.drain(..).for_each(|answer| answer(machine));
         let (missing, fetching, missing_on_peers) = machine.backlog();
         let cautious = machine.view().is_cautious();
         let started = now();
@@ -369,7 +358,7 @@ impl StateMachineIo<RepairLoop> for RepairDriver<'_> {
                 |peer: &PeerId| Some((UploaderId::from(peer), machine.view().since(peer)? + self.settings.newcomer));
             self.deps.references.set_established(self.peers.keys().filter_map(known));
         }
-        *self.health.lock().unwrap_or_else(PoisonError::into_inner) = health;
+        *lock(&self.health) = health;
         self.work.succeeded();
         if missing == 0 {
             self.work.idle();
@@ -394,9 +383,7 @@ async fn scan_rows(deps: RepairDeps, scan: u64, range: KeyRange) -> Option<Repai
     if range == KeyRange::ALL {
         tracing::debug!("scanning all rows");
     }
-    let references = deps.references.clone();
-    let step = move || references.scan(&range);
-    match deps.run_throttled(step).await.unwrap_or_else(|unfinished| Err(unfinished.into())) {
+    match deps.with_table_throttled(move |table| table.scan(&range)).await {
         Ok((rows, ended)) => Some(RepairInput::Rows { scan, rows, ended }),
         Err(error) => {
             tracing::warn!(%error, "cannot read the local index to check for missing copies");

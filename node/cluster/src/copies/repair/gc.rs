@@ -9,13 +9,13 @@
 use std::time::Duration;
 
 use p2p_node_util::{boxed, progress::JobProgress, runner::now};
-use p2p_protocol::replication::{GC_WAIT_GRACES, KeyRange, LocalTime};
+use p2p_protocol::replication::{GC_WAIT_GRACES, KeyRange, LocalTime, RepairLoop};
 use tokio::{
     sync::watch,
     time::{Instant, sleep, timeout},
 };
 
-use super::{RepairDeps, RepairError, RepairService, query::RepairQuery};
+use super::{RepairDeps, RepairError, RepairService};
 use crate::copies::references::RowPage;
 
 /// How long to wait for catalogue syncs with peers before leaving the affected chunks to the repair loop. The value is
@@ -68,7 +68,7 @@ impl RepairService {
         while let Some(range) = next {
             // The limit is queried again for each page, because a version with an unreadable manifest may arrive in the
             // meantime.
-            let limit = self.query(RepairQuery::GcLimit).await?;
+            let limit = self.query(None, |state| state.gc_limit(now())).await?;
             let RowPage { rows, rest } = deps.rows(range).await?;
             let time = deps.references.local_time();
             let unreferenced = rows.iter().filter(|scanned| scanned.held && !scanned.row.is_referenced());
@@ -136,7 +136,7 @@ impl RepairService {
         // A timeout is not an error: a peer that does not answer merely keeps the barrier from advancing.
         let _ = timeout(CATALOGUE_SYNC_TIMEOUT, comparing).await;
         loop {
-            let barrier = self.query(RepairQuery::GcBarrier).await?;
+            let barrier = self.query(None, |state| state.barrier(now())).await?;
             // The results of the catalogue syncs take a moment to reach the repair loop, so the barrier is polled until
             // it reflects them.
             let known = barrier >= begun;
@@ -168,7 +168,7 @@ impl RepairService {
         // The member list is consulted too, because the repair loop knows only the machines seen during this run or in
         // the hour before it.
         let longest = self.settings.grace.saturating_mul(GC_WAIT_GRACES).as_secs();
-        let absent = {
+        let absent: Vec<_> = {
             let member_list = shared.current();
             let recent =
                 member_list.entries().filter(|(_, entry)| shared.now().saturating_sub(entry.last_seen) < longest);
@@ -177,7 +177,9 @@ impl RepairService {
                 .map(|(peer, _)| *peer)
                 .collect()
         };
-        let heard = self.query(|answer| RepairQuery::CaughtUpWith(absent, answer)).await.ok()?;
+        let earliest =
+            move |state: &RepairLoop| absent.iter().map(|peer| state.caught_up_at(peer).unwrap_or_default()).min();
+        let heard = self.query(None, earliest).await.ok()?.unwrap_or(LocalTime(u64::MAX));
         let heard = heard.max(LocalTime(self.local_time().0.saturating_sub(longest)));
         if heard < due {
             return None;

@@ -232,11 +232,10 @@ impl<'a> HistoryJob<'a> {
         &self,
         work: impl FnOnce(&ReferenceTable) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, StoreError> {
-        let table = self.deps.references.clone();
         // Pins are not throttled, because a user is waiting.
         match self.source.copies {
-            PIN => self.deps.blocking.run(move || work(&table)).await?,
-            _ => self.deps.run_throttled(move || work(&table)).await?,
+            PIN => self.deps.with_table(work).await,
+            _ => self.deps.with_table_throttled(work).await,
         }
     }
 }
@@ -244,12 +243,11 @@ impl<'a> HistoryJob<'a> {
 /// Removes the outdated references left by all completed history rebuilds, in a single table scan. Returns whether a
 /// scan was needed.
 pub(super) async fn sweep(deps: &RepairDeps) -> Result<bool, StoreError> {
-    let table = deps.references.clone();
-    let sweeps = Arc::new(deps.blocking.run(move || table.pending_sweeps()).await??);
+    let sweeps = Arc::new(deps.with_table(|table| table.pending_sweeps()).await?);
     let mut next = (!sweeps.is_empty()).then_some(KeyRange::ALL);
     while let Some(range) = next {
-        let (table, sweeps) = (deps.references.clone(), sweeps.clone());
-        next = deps.run_throttled(move || table.sweep(&sweeps, &range)).await??;
+        let sweeps = sweeps.clone();
+        next = deps.with_table_throttled(move |table| table.sweep(&sweeps, &range)).await?;
     }
     Ok(!sweeps.is_empty())
 }

@@ -145,22 +145,22 @@ impl IndexerJob<'_> {
 
     /// Updates the rows of the `entries` that are in the job's ranges or stored locally.
     async fn apply(&mut self, entries: Vec<(Key, ChunkRef)>) -> Result<(), StoreError> {
-        let (references, ranges, mode) = (self.deps.references.clone(), self.ranges.clone(), self.mode);
+        let (ranges, mode) = (self.ranges.clone(), self.mode);
         let reference = Referrer { publication: self.source.publication, copies: self.source.copies };
-        let step = move || {
-            let selected = select_entries(&references, reference, &ranges, mode, entries)?;
+        let step = move |table: &ReferenceTable| {
+            let selected = select_entries(table, reference, &ranges, mode, entries)?;
             match mode {
-                IndexMode::Add | IndexMode::Verify => references.add_references(reference, &selected)?,
+                IndexMode::Add | IndexMode::Verify => table.add_references(reference, &selected)?,
                 IndexMode::Remove => {
-                    references.remove_references(reference.publication, selected.iter().map(|(key, _)| *key))?
+                    table.remove_references(reference.publication, selected.iter().map(|(key, _)| *key))?
                 }
             }
             Ok::<_, StoreError>(selected)
         };
         // Pins are not throttled, because a user is waiting.
         let selected = match self.source.copies {
-            PIN => self.deps.blocking.run(step).await??,
-            _ => self.deps.run_throttled(step).await??,
+            PIN => self.deps.with_table(step).await?,
+            _ => self.deps.with_table_throttled(step).await?,
         };
         self.touched.record(selected.iter().map(|(key, _)| *key));
         Ok(())
@@ -192,8 +192,7 @@ fn select_entries(
 /// An index job for a publication with an inline listing.
 #[derive(Debug)]
 pub(super) struct InlineJob {
-    pub(super) publication: u64,
-    pub(super) copies: u8,
+    pub(super) reference: Referrer,
     pub(super) entries: Vec<ChunkRef>,
     pub(super) ranges: Arc<KeyRangeSet>,
     pub(super) mode: IndexMode,
@@ -204,8 +203,7 @@ impl InlineJob {
     pub(super) fn apply_all(references: &ReferenceTable, all: Vec<Self>) -> Result<Vec<Key>, StoreError> {
         let mut touched = Vec::new();
         let mut updates = Vec::with_capacity(all.len());
-        for Self { publication, copies, entries, ranges, mode } in all {
-            let reference = Referrer { publication, copies };
+        for Self { reference, entries, ranges, mode } in all {
             let keyed = entries.into_iter().map(|entry| (entry.key(), entry)).collect();
             let entries = select_entries(references, reference, &ranges, mode, keyed)?;
             touched.extend(entries.iter().map(|(key, _)| *key));

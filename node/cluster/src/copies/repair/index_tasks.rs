@@ -1,12 +1,12 @@
 //! Defines the tasks that the indexer driver runs concurrently. Each task changes rows of the reference table and then
 //! notifies the repair loop.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use p2p_node_store::StoreError;
 use p2p_node_util::runner::now;
 use p2p_protocol::replication::{
-    self, KeyRange, KeyRangeSet,
+    KeyRange, KeyRangeSet, RepairInput,
     indexer::{IndexerInput, IndexerSource},
 };
 use tokio::sync::{Notify, mpsc};
@@ -22,99 +22,87 @@ use super::{
 /// State shared by all manifest reads during one run of the indexer. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct IndexerShared {
+    pub(super) deps: RepairDeps,
+    /// Sends inputs to the repair loop. Send errors can be ignored, because the repair loop outlives the senders.
+    pub(super) repair_tx: mpsc::Sender<RepairInput>,
     /// Notified after a rebuild of a history.
     pub(super) sweep_due: Arc<Notify>,
     pub(super) diffs: Arc<DiffCache>,
     pub(super) unreadable: UnreadableVersions,
 }
 
-/// Updates a history's references over the key ranges `covers`, rebuilding them from scratch if `ranges` is not empty.
-/// If `covers` is `None`, removes the history's references from `ranges` instead.
-pub(super) async fn index_history(
-    deps: RepairDeps,
-    repair_tx: mpsc::Sender<replication::RepairInput>,
-    IndexerShared { sweep_due, diffs, unreadable }: IndexerShared,
-    source: IndexerSource,
-    ranges: Arc<KeyRangeSet>,
-    covers: Option<Arc<KeyRangeSet>>,
-) -> Option<IndexerInput> {
-    let indexed = covers.as_ref().unwrap_or(&ranges);
-    let (mut job, begun) = (HistoryJob::new(&deps, &diffs, &source, indexed.clone()), now());
-    let complete =
-        warn_on_error(if covers.is_some() { job.update(!ranges.is_empty()).await } else { job.remove().await });
-    if covers.is_some() && !complete {
-        unreadable.on_failed(&deps, &source, &job.gaps);
-    }
-    if job.needs_sweep {
-        sweep_due.notify_one();
-    }
-    // The send error can be ignored, because the repair loop outlives the senders.
-    let _ = repair_tx.send(replication::RepairInput::Edited(begun, job.edits)).await;
-    notify_repair(&repair_tx, !job.removed, job.touched.changed(indexed).iter()).await;
-    Some(IndexerInput::Done { publication: source.publication, complete })
-}
-
-/// Removes outdated references left by history rebuilds: once at the start, and then whenever `due` is notified. Never
-/// returns.
-pub(super) async fn run_sweeps(deps: RepairDeps, repair_tx: mpsc::Sender<replication::RepairInput>, due: Arc<Notify>) {
-    loop {
-        if warn_on_error(sweep(&deps).await) {
-            notify_repair(&repair_tx, false, [KeyRange::ALL].into_iter()).await;
+impl IndexerShared {
+    /// Updates a history's references over the key ranges `covers`, rebuilding them from scratch if `ranges` is not
+    /// empty. If `covers` is `None`, removes the history's references from `ranges` instead.
+    pub(super) async fn index_history(
+        self,
+        source: IndexerSource,
+        ranges: Arc<KeyRangeSet>,
+        covers: Option<Arc<KeyRangeSet>>,
+    ) -> Option<IndexerInput> {
+        let indexed = covers.as_ref().unwrap_or(&ranges);
+        let (mut job, begun) = (HistoryJob::new(&self.deps, &self.diffs, &source, indexed.clone()), now());
+        let complete =
+            warn_on_error(if covers.is_some() { job.update(!ranges.is_empty()).await } else { job.remove().await });
+        if covers.is_some() && !complete {
+            self.unreadable.on_failed(&self.deps, &source, &job.gaps);
         }
-        due.notified().await;
-    }
-}
-
-/// Indexes a batch of publications with inline listings.
-pub(super) async fn index_inline(
-    deps: RepairDeps,
-    repair_tx: mpsc::Sender<replication::RepairInput>,
-    inline: Vec<InlineJob>,
-) -> IndexerInput {
-    let ids: Vec<u64> = inline.iter().map(|inline| inline.publication).collect();
-    let removes = inline.iter().any(|inline| inline.mode == IndexMode::Remove);
-    let references = deps.references.clone();
-    let result = deps.run_throttled(move || InlineJob::apply_all(&references, inline)).await;
-    match result.map_err(|_| StoreError::Closed).and_then(|result| result) {
-        Ok(touched) => {
-            notify_repair(&repair_tx, !removes, touched.into_iter().map(KeyRange::single)).await;
-            IndexerInput::Completed(ids)
+        if job.needs_sweep {
+            self.sweep_due.notify_one();
         }
-        Err(error) => {
-            warn_on_error(Err(error));
-            IndexerInput::Failed(ids)
+        let _ = self.repair_tx.send(RepairInput::Edited(begun, job.edits)).await;
+        self.notify_repair(!job.removed, job.touched.changed(indexed).iter()).await;
+        Some(IndexerInput::Done { publication: source.publication, complete })
+    }
+
+    /// Removes outdated references left by history rebuilds: once at the start, and then whenever `sweep_due` is
+    /// notified. Never returns.
+    pub(super) async fn run_sweeps(self) {
+        loop {
+            if warn_on_error(sweep(&self.deps).await) {
+                self.notify_repair(false, [KeyRange::ALL].into_iter()).await;
+            }
+            self.sweep_due.notified().await;
         }
     }
-}
 
-/// Removes all references of the publications `ids` by scanning the whole table.
-pub(super) async fn purge(
-    deps: RepairDeps,
-    repair_tx: mpsc::Sender<replication::RepairInput>,
-    ids: Vec<u64>,
-) -> Option<IndexerInput> {
-    let (references, purged) = (deps.references.clone(), ids.iter().copied().collect());
-    let step = move || {
-        references.purge(&purged).and_then(|()| purged.iter().try_for_each(|id| references.set_covered(*id, None)))
-    };
-    let purged = deps.run_throttled(step).await.unwrap_or_else(|unfinished| Err(unfinished.into()));
-    warn_on_error(purged.map(|()| true));
-    notify_repair(&repair_tx, false, [KeyRange::ALL].into_iter()).await;
-    Some(IndexerInput::Completed(ids))
-}
-
-/// Reports changed ranges to the repair loop, and whether references were removed.
-pub(super) async fn notify_repair(
-    repair_tx: &mpsc::Sender<replication::RepairInput>,
-    add: bool,
-    ranges: impl Iterator<Item = KeyRange>,
-) {
-    // Send errors can be ignored, because the repair loop outlives the senders.
-    if !add {
-        let _ = repair_tx.send(replication::RepairInput::Unreferenced).await;
+    /// Indexes a batch of publications with inline listings.
+    pub(super) async fn index_inline(self, inline: Vec<InlineJob>) -> IndexerInput {
+        let ids: Vec<u64> = inline.iter().map(|inline| inline.reference.publication).collect();
+        let removes = inline.iter().any(|inline| inline.mode == IndexMode::Remove);
+        let result = self.deps.with_table_throttled(move |table| InlineJob::apply_all(table, inline)).await;
+        match result {
+            Ok(touched) => {
+                self.notify_repair(!removes, touched.into_iter().map(KeyRange::single)).await;
+                IndexerInput::Completed(ids)
+            }
+            Err(error) => {
+                warn_on_error(Err(error));
+                IndexerInput::Failed(ids)
+            }
+        }
     }
-    for range in ranges {
-        let _ = repair_tx.send(replication::RepairInput::Changed(range)).await;
+
+    /// Removes all references of the publications `ids` by scanning the whole table.
+    pub(super) async fn purge(self, ids: Vec<u64>) -> Option<IndexerInput> {
+        let purged: BTreeSet<u64> = ids.iter().copied().collect();
+        let purging = self.deps.with_table_throttled(move |table| {
+            table.purge(&purged)?;
+            purged.iter().try_for_each(|id| table.set_covered(*id, None))
+        });
+        warn_on_error(purging.await.map(|()| true));
+        self.notify_repair(false, [KeyRange::ALL].into_iter()).await;
+        Some(IndexerInput::Completed(ids))
+    }
+
+    /// Reports changed ranges to the repair loop, and whether references were removed.
+    pub(super) async fn notify_repair(&self, add: bool, ranges: impl Iterator<Item = KeyRange>) {
+        if !add {
+            let _ = self.repair_tx.send(RepairInput::Unreferenced).await;
+        }
+        for range in ranges {
+            let _ = self.repair_tx.send(RepairInput::Changed(range)).await;
+        }
     }
 }
 

@@ -11,7 +11,7 @@ use std::{
 
 use futures::{
     FutureExt as _, StreamExt as _, TryStreamExt as _,
-    future::BoxFuture,
+    future::{BoxFuture, OptionFuture},
     stream::{self, BoxStream, FuturesUnordered},
 };
 use p2p_node_store::StoreError;
@@ -21,14 +21,13 @@ use p2p_protocol::{
     catalogue::Publication,
     manifest::ChunkListing,
     replication::{
-        self, GcPause, KeyRangeSet, PIN,
+        self, GcPause, KeyRangeSet, PIN, Referrer,
         indexer::{IndexerInput, IndexerOutput, IndexerSource, ManifestIndexer},
         peer_rank::PeerRank,
     },
 };
 use tokio::{
     sync::{
-        Notify,
         broadcast::{self, error::RecvError},
         mpsc, oneshot, watch,
     },
@@ -36,16 +35,16 @@ use tokio::{
 };
 
 use super::{
-    RepairDeps,
+    RepairDeps, RepairService,
     arrivals::PeerArrivals,
     held_pins::{HeldPins, ReplayPage},
     index_job::{IndexMode, IndexerJob, InlineJob, TouchedKeys},
     index_progress::SharedIndexProgress,
     index_source::{index_sources, is_still_live, recounted_id, reference_id},
-    index_tasks::{IndexerShared, index_history, index_inline, notify_repair, purge, run_sweeps, warn_on_error},
+    index_tasks::{IndexerShared, warn_on_error},
     pins::{self, PinTracker},
     table_check::{self, TableCheck, TableDrift},
-    unreadable::{ManifestGaps, UnreadableVersions},
+    unreadable::ManifestGaps,
 };
 use crate::{copies::references::IndexerCheckpoint, names::catalogue::LiveChange};
 
@@ -85,8 +84,6 @@ pub(super) struct PreviousIndex {
 /// Executes the indexer's outputs and queues its inputs.
 pub(super) struct IndexerDriver {
     deps: RepairDeps,
-    /// Sends inputs to the repair loop.
-    repair_tx: mpsc::Sender<replication::RepairInput>,
     receivers: IndexerReceivers,
     inputs: VecDeque<IndexerInput>,
     arrivals: PeerArrivals,
@@ -144,23 +141,27 @@ pub(super) struct IndexerDriver {
 impl IndexerDriver {
     /// Creates the driver and starts replaying the live publications, page by page.
     pub(super) fn new(
-        deps: RepairDeps,
+        service: &RepairService,
         repair_tx: mpsc::Sender<replication::RepairInput>,
         receivers: IndexerReceivers,
         previous: Option<PreviousIndex>,
-        progress: SharedIndexProgress,
-        unreadable: UnreadableVersions,
     ) -> Result<Self, StoreError> {
+        let deps = service.deps.clone();
+        let unreadable = service.unreadable.clone();
         unreadable.load(&deps.references)?;
         let covered = deps.references.covered()?;
         // Without a checkpoint, any reference may be stale.
         let drifted = previous.as_ref().is_none_or(|previous| previous.checkpoint.dirty);
-        let sweep_due = Arc::<Notify>::default();
-        let sweeper = run_sweeps(deps.clone(), repair_tx.clone(), sweep_due.clone()).boxed();
+        let shared = IndexerShared {
+            deps: deps.clone(),
+            repair_tx,
+            sweep_due: Arc::default(),
+            diffs: Arc::default(),
+            unreadable,
+        };
         let mut driver = Self {
             held: HeldPins::new(deps.archive.clone()),
             deps,
-            repair_tx,
             receivers,
             inputs: VecDeque::new(),
             arrivals: PeerArrivals::new(),
@@ -186,9 +187,9 @@ impl IndexerDriver {
             inline: Vec::new(),
             batch: None,
             running: FuturesUnordered::new(),
-            sweeper,
-            shared: IndexerShared { sweep_due, diffs: Arc::default(), unreadable },
-            progress,
+            sweeper: shared.clone().run_sweeps().boxed(),
+            shared,
+            progress: service.index_progress.clone(),
             max_copies: 0,
             ranges: BTreeMap::new(),
         };
@@ -443,7 +444,7 @@ impl IndexerDriver {
 
 impl StateMachineIo<ManifestIndexer> for IndexerDriver {
     fn execute(&mut self, output: IndexerOutput) {
-        let (deps, repair_tx) = (self.deps.clone(), self.repair_tx.clone());
+        let shared = self.shared.clone();
         self.dirty |=
             matches!(output, IndexerOutput::Read { .. } | IndexerOutput::Purge(_) | IndexerOutput::Narrowed { .. });
         match output {
@@ -456,21 +457,18 @@ impl StateMachineIo<ManifestIndexer> for IndexerDriver {
                 let root = match source.listing {
                     ChunkListing::Manifest(root) => root,
                     ChunkListing::PrefixTree(_) => {
-                        let covers = add.then_some(covers);
-                        let job = index_history(deps, repair_tx, self.shared.clone(), source, ranges, covers);
-                        self.running.push(job.boxed());
+                        self.running.push(shared.index_history(source, ranges, add.then_some(covers)).boxed());
                         return;
                     }
                     ChunkListing::Inline(entries) => {
-                        let (publication, copies) = (source.publication, source.copies);
-                        self.inline.push(InlineJob { publication, copies, entries, ranges, mode });
+                        let reference = Referrer { publication: source.publication, copies: source.copies };
+                        self.inline.push(InlineJob { reference, entries, ranges, mode });
                         return;
                     }
                 };
-                let unreadable = self.shared.unreadable.clone();
                 let reading = async move {
                     let id = source.publication;
-                    let (deps, source, ranges) = (&deps, &source, &*ranges);
+                    let (deps, source, ranges) = (&shared.deps, &source, &*ranges);
                     let touched = TouchedKeys::default();
                     let mut reading =
                         IndexerJob { deps, source, root, ranges, mode, touched, gaps: ManifestGaps::new() };
@@ -483,17 +481,15 @@ impl StateMachineIo<ManifestIndexer> for IndexerDriver {
                     };
                     let complete = warn_on_error(done.await);
                     if add && !complete {
-                        unreadable.on_failed(deps, source, &reading.gaps);
+                        shared.unreadable.on_failed(deps, source, &reading.gaps);
                     }
                     // Rows changed before a failure are rescanned too.
-                    notify_repair(&repair_tx, add, reading.touched.changed(ranges).iter()).await;
+                    shared.notify_repair(add, reading.touched.changed(ranges).iter()).await;
                     Some(IndexerInput::Done { publication: id, complete })
                 };
                 self.running.push(reading.boxed());
             }
-            IndexerOutput::Purge(ids) => {
-                self.running.push(purge(deps, repair_tx, ids).boxed());
-            }
+            IndexerOutput::Purge(ids) => self.running.push(shared.purge(ids).boxed()),
             IndexerOutput::Replay => self.request_replay(),
             IndexerOutput::Live(live) => match self.check.take() {
                 Some(check) => self.check_table(check, live),
@@ -504,9 +500,7 @@ impl StateMachineIo<ManifestIndexer> for IndexerDriver {
                 let others = self.ranges.iter().filter(|(other, _)| **other != copies).map(|(_, assigned)| assigned);
                 let needed: KeyRangeSet = others.chain([&ranges]).flat_map(|assigned| assigned.iter()).collect();
                 let narrowing = async move {
-                    let references = deps.references.clone();
-                    let step = move || references.narrow(&needed);
-                    let done = deps.run_throttled(step).await.unwrap_or_else(|unfinished| Err(unfinished.into()));
+                    let done = shared.deps.with_table_throttled(move |table| table.narrow(&needed)).await;
                     warn_on_error(done.map(|()| true));
                     None
                 };
@@ -531,8 +525,9 @@ impl StateMachineIo<ManifestIndexer> for IndexerDriver {
             }
             // The first replay runs to its end before the indexer decides anything. After that, new publications are
             // read only while fewer than `PENDING_LIMIT` wait to be indexed.
-            let repair_tx = self.repair_tx.clone();
+            let repair_tx = self.shared.repair_tx.clone();
             let (replayed, more) = (self.replayed, !self.replayed || self.pending < PENDING_LIMIT);
+            let next_page = OptionFuture::from(self.replay.as_mut().map(|pages| pages.next()));
             tokio::select! {
                 changed = self.receivers.ranks.changed(), if replayed => {
                     changed.ok()?;
@@ -566,7 +561,7 @@ impl StateMachineIo<ManifestIndexer> for IndexerDriver {
                         permit.send(replication::RepairInput::PauseGc(pause));
                     }
                 }
-                page = next_page(&mut self.replay), if self.replay.is_some() && more => self.on_replay_page(page),
+                Some(page) = next_page, if more => self.on_replay_page(page),
                 Some(done) = self.running.next(), if replayed => if let Some(input) = done {
                     self.progress.note_input(&input);
                     self.inputs.extend(self.shared.unreadable.on_result(&self.deps.references, &input));
@@ -577,7 +572,7 @@ impl StateMachineIo<ManifestIndexer> for IndexerDriver {
                 () = self.arrivals.next(&self.deps), if replayed => return Some(IndexerInput::SourceArrived),
                 inputs = self.shared.unreadable.next_inputs(&self.deps), if replayed => self.inputs.extend(inputs),
                 () = &mut self.sweeper, if replayed => return None,
-                result = batch_done(&mut self.batch), if replayed => {
+                Some(result) = OptionFuture::from(self.batch.as_mut()), if replayed => {
                     self.batch = None;
                     return Some(result);
                 }
@@ -593,7 +588,7 @@ impl StateMachineIo<ManifestIndexer> for IndexerDriver {
         self.progress.note_state(indexer, self.replay.is_some());
         if self.batch.is_none() && !self.inline.is_empty() {
             let inline = std::mem::take(&mut self.inline);
-            self.batch = Some(index_inline(self.deps.clone(), self.repair_tx.clone(), inline).boxed());
+            self.batch = Some(self.shared.clone().index_inline(inline).boxed());
         }
         for (copies, assigned) in indexer.ranges() {
             if self.ranges.get(copies).is_some_and(|known| Arc::ptr_eq(known, assigned)) {
@@ -608,7 +603,7 @@ impl StateMachineIo<ManifestIndexer> for IndexerDriver {
         self.checkpoint_if_idle(indexer);
         if indexer.max_copies() != self.max_copies {
             self.max_copies = indexer.max_copies();
-            let (repair_tx, max) = (self.repair_tx.clone(), self.max_copies);
+            let (repair_tx, max) = (self.shared.repair_tx.clone(), self.max_copies);
             let sending = async move {
                 // The send error can be ignored, because the repair loop lives as long as this driver.
                 let _ = repair_tx.send(replication::RepairInput::MaxCopies(max)).await;
@@ -622,19 +617,4 @@ impl StateMachineIo<ManifestIndexer> for IndexerDriver {
 /// Returns whether there is at least one range set and each covers the whole keyspace.
 fn covers_all<'a>(mut parts: impl ExactSizeIterator<Item = &'a Arc<KeyRangeSet>>) -> bool {
     parts.len() > 0 && parts.all(|assigned| **assigned == KeyRangeSet::all())
-}
-
-/// Waits for the batch being written. Never resolves if there is none.
-async fn batch_done(batch: &mut Option<BoxFuture<'static, IndexerInput>>) -> IndexerInput {
-    match batch {
-        Some(batch) => batch.await,
-        None => std::future::pending().await,
-    }
-}
-
-async fn next_page<T>(pages: &mut Option<BoxStream<'static, T>>) -> Option<T> {
-    match pages {
-        Some(pages) => pages.next().await,
-        None => std::future::pending().await,
-    }
 }

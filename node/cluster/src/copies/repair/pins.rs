@@ -53,16 +53,11 @@ impl PinTarget {
     /// Returns the record key. Pinning a target twice gives the same key.
     pub fn key(&self) -> Bytes {
         match self {
-            Self::Root(content) => Self::key_of_root(&content.root),
+            Self::Root(content) => [ROOT_PREFIX, &content.root.to_bytes()].concat().into(),
             Self::Name(content) => {
                 [NAME_PREFIX, &content.publisher.to_bytes(), name_of(content).as_bytes()].concat().into()
             }
         }
-    }
-
-    /// Returns the record key for a pinned root.
-    fn key_of_root(root: &Cid) -> Bytes {
-        [ROOT_PREFIX, &root.to_bytes()].concat().into()
     }
 
     /// Encodes the record value. Returns `None` if the publication is invalid.
@@ -389,7 +384,10 @@ mod tests {
         assert_eq!(peer(1).to_bytes().len(), 38, "publisher ids have a fixed length");
         // A record under the key of another root or name is invalid.
         assert_eq!(
-            PinTarget::from_record(&PinTarget::key_of_root(&Cid::of(Codec::Raw, b"b")), &root.value().expect("valid")),
+            PinTarget::from_record(
+                &[ROOT_PREFIX, &Cid::of(Codec::Raw, b"b").to_bytes()].concat(),
+                &root.value().expect("valid")
+            ),
             None
         );
         let other = PinTarget::Name(Box::new(content(Some("other"))));

@@ -9,11 +9,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use p2p_node_store::StoreError;
 use p2p_node_util::{boxed, runner::now};
 use p2p_protocol::{
     ChunkRef, Key, Multihash, PeerId,
-    replication::{GcLimit, LocalTime, ReferenceRow, RepairInput, RepairLoop, SCAN_ROWS, repair_loop::ChunkRole},
+    replication::{ReferenceRow, RepairInput, RepairLoop, SCAN_ROWS, repair_loop::ChunkRole},
 };
 use tokio::{sync::oneshot, time::timeout};
 
@@ -22,27 +21,6 @@ use super::{RepairError, RepairService};
 /// Timeout of a query. The repair loop answers once the first discovery round (at most ten seconds) is over, so a
 /// timeout means that the reference table does not exist.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// Why this node stores a chunk.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum CopyKind {
-    /// The chunk is assigned to this node or pinned here.
-    Replica,
-    /// The chunk is referenced but assigned to other peers.
-    Cache,
-    /// The chunk is not referenced yet, or not any more.
-    Pending,
-}
-
-impl From<ChunkRole> for CopyKind {
-    fn from(role: ChunkRole) -> Self {
-        match role {
-            ChunkRole::Assigned => Self::Replica,
-            ChunkRole::Cached => Self::Cache,
-            ChunkRole::Unreferenced => Self::Pending,
-        }
-    }
-}
 
 /// The repair loop's state at one moment.
 #[derive(Clone, Default, Debug)]
@@ -84,71 +62,30 @@ impl RepairOverview {
     }
 }
 
-/// A query to the repair loop, with its reply channel.
-#[derive(Debug)]
-pub(super) enum RepairQuery {
-    /// Asks for the garbage collection barrier: the latest time since which every awaited peer has completed a
-    /// catalogue sync.
-    GcBarrier(oneshot::Sender<LocalTime>),
-    /// Asks for the latest time since which each of the given peers has completed a catalogue sync.
-    CaughtUpWith(Vec<PeerId>, oneshot::Sender<LocalTime>),
-    /// Asks which expired chunks may be deleted.
-    GcLimit(oneshot::Sender<GcLimit>),
-    /// Asks for the current state.
-    Overview(oneshot::Sender<RepairOverview>),
-    /// Asks for the role of each row, in order.
-    Roles(Vec<ReferenceRow>, oneshot::Sender<Vec<ChunkRole>>),
-    /// Moves missing chunks to the front of the fetch queue, and asks whether any of them is being fetched. The `u8` is
-    /// their wanted number of copies.
-    Hurry(u8, Vec<ChunkRef>, oneshot::Sender<bool>),
-}
+/// Reads from the repair loop, and sends the result to the caller of [`RepairService::query`].
+pub(super) type RepairAnswer = Box<dyn FnOnce(&RepairLoop) + Send>;
 
-impl RepairQuery {
-    /// Returns the input that the repair loop must handle before this query is answered, if any.
-    pub(super) fn input(&self) -> Option<RepairInput> {
-        match self {
-            Self::Hurry(copies, chunks, _) => Some(RepairInput::Hurry(*copies, chunks.clone())),
-            _ => None,
-        }
-    }
-
-    /// Sends the reply, ignoring a closed channel.
-    pub(super) fn answer(self, repair_loop: &RepairLoop) {
-        let now = now();
-        match self {
-            Self::GcBarrier(answer) => drop(answer.send(repair_loop.barrier(now))),
-            Self::CaughtUpWith(peers, answer) => {
-                let earliest = peers.iter().map(|peer| repair_loop.caught_up_at(peer).unwrap_or_default()).min();
-                let _asker_has_gone = answer.send(earliest.unwrap_or(LocalTime(u64::MAX)));
-            }
-            Self::GcLimit(answer) => drop(answer.send(repair_loop.gc_limit(now))),
-            Self::Overview(answer) => drop(answer.send(RepairOverview::of(repair_loop, now))),
-            Self::Hurry(_, chunks, answer) => {
-                let _asker_has_gone = answer.send(chunks.iter().any(|chunk| repair_loop.is_fetching(&chunk.key())));
-            }
-            Self::Roles(rows, answer) => {
-                let role = |row: &ReferenceRow| repair_loop.role(now, &row.entry.key(), row);
-                drop(answer.send(rows.iter().map(role).collect()));
-            }
-        }
-    }
+/// A query to the repair loop.
+pub(super) struct RepairQuery {
+    /// The input that the repair loop must handle before the query is answered, if any.
+    pub(super) input: Option<RepairInput>,
+    pub(super) answer: RepairAnswer,
 }
 
 impl RepairService {
-    /// Returns the kind and the wanted copies (0 if unreferenced) of each chunk.
+    /// Returns the role and the wanted copies (0 if unreferenced) of each chunk.
     ///
     /// # Errors
     /// Fails if the store fails or the table is being rebuilt.
     #[boxed]
-    pub async fn copy_kinds(&self, hashes: Vec<Multihash>) -> Result<Vec<(CopyKind, u8)>, RepairError> {
-        let references = self.deps.references.clone();
-        let step = move || hashes.iter().map(|hash| references.row(&Key::from(hash))).collect::<Result<Vec<_>, _>>();
-        let rows = self.deps.blocking.run(step).await.map_err(StoreError::from)??;
+    pub async fn copy_kinds(&self, hashes: Vec<Multihash>) -> Result<Vec<(ChunkRole, u8)>, RepairError> {
+        let rows: Vec<Option<ReferenceRow>> =
+            self.deps.with_table(move |table| hashes.iter().map(|hash| table.row(&Key::from(hash))).collect()).await?;
         let referenced: Vec<ReferenceRow> = rows.iter().flatten().filter(|row| row.is_referenced()).cloned().collect();
         let mut roles = self.roles(referenced).await?.into_iter();
         let kind = |row: Option<ReferenceRow>| match row {
-            Some(row) if row.is_referenced() => (roles.next().map_or(CopyKind::Pending, CopyKind::from), row.copies()),
-            _ => (CopyKind::Pending, 0),
+            Some(row) if row.is_referenced() => (roles.next().unwrap_or(ChunkRole::Unreferenced), row.copies()),
+            _ => (ChunkRole::Unreferenced, 0),
         };
         Ok(rows.into_iter().map(kind).collect())
     }
@@ -160,7 +97,8 @@ impl RepairService {
     /// Fails if the table is being rebuilt.
     #[boxed]
     pub async fn hurry(&self, copies: u8, chunks: Vec<ChunkRef>) -> Result<bool, RepairError> {
-        self.query(|answer| RepairQuery::Hurry(copies, chunks, answer)).await
+        let input = RepairInput::Hurry(copies, chunks.clone());
+        self.query(Some(input), move |state| chunks.iter().any(|chunk| state.is_fetching(&chunk.key()))).await
     }
 
     /// Returns whether every known version has been indexed and no chunk is known to be missing. Missing chunks are
@@ -174,7 +112,7 @@ impl RepairService {
 
     /// Returns the repair loop's current state, once the first discovery round is over.
     pub(crate) async fn overview(&self) -> Result<RepairOverview, RepairError> {
-        let mut overview = self.query(RepairQuery::Overview).await?;
+        let mut overview = self.query(None, |state| RepairOverview::of(state, now())).await?;
         let progress = self.index_progress.get();
         overview.indexing |= progress.is_reading;
         overview.lacks_manifest = progress.is_stuck;
@@ -191,21 +129,27 @@ impl RepairService {
         let (mut roles, mut rows) = (Vec::with_capacity(rows.len()), rows.into_iter().peekable());
         while rows.peek().is_some() {
             // Paging avoids blocking the repair loop for long.
-            let page = rows.by_ref().take(SCAN_ROWS).collect();
-            roles.extend(self.query(|answer| RepairQuery::Roles(page, answer)).await?);
+            let page: Vec<_> = rows.by_ref().take(SCAN_ROWS).collect();
+            let read = move |state: &RepairLoop| -> Vec<ChunkRole> {
+                let now = now();
+                page.iter().map(|row| state.role(now, &row.entry.key(), row)).collect()
+            };
+            roles.extend(self.query(None, read).await?);
         }
         Ok(roles)
     }
 
-    /// Sends a query to the repair loop and waits for the reply. Cancel-safe.
-    pub(super) async fn query<T>(
+    /// Calls `read` with the repair loop once it has handled `input`, and returns the result. Cancel-safe.
+    pub(super) async fn query<T: Send + 'static>(
         &self,
-        query: impl FnOnce(oneshot::Sender<T>) -> RepairQuery,
+        input: Option<RepairInput>,
+        read: impl FnOnce(&RepairLoop) -> T + Send + 'static,
     ) -> Result<T, RepairError> {
-        let (reply_tx, answer) = oneshot::channel();
-        let asked = async {
-            self.queries.send(query(reply_tx)).await.ok()?;
-            answer.await.ok()
+        let (reply, replied) = oneshot::channel();
+        let answer: RepairAnswer = Box::new(move |state: &RepairLoop| drop(reply.send(read(state))));
+        let asked = async move {
+            self.queries.send(RepairQuery { input, answer }).await.ok()?;
+            replied.await.ok()
         };
         timeout(QUERY_TIMEOUT, asked).await.ok().flatten().ok_or(RepairError::NoTable)
     }

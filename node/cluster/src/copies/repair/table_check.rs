@@ -14,7 +14,7 @@ use p2p_protocol::{
 use tokio::sync::{mpsc, oneshot};
 
 use super::{RepairDeps, RepairError, RepairService};
-use crate::copies::references::RowPage;
+use crate::copies::references::{ReferenceTable, RowPage};
 
 /// Maximum publications re-indexed per check. In a small network this covers all of them. In a large network successive
 /// checks cover different subsets, because reading every manifest would cost more than all of the network's updates.
@@ -130,8 +130,7 @@ impl RepairService {
 pub(super) async fn backfill_rows(deps: &RepairDeps) -> Result<u64, StoreError> {
     let (mut added, mut after) = (0, None);
     loop {
-        let references = deps.references.clone();
-        let (count, rest) = deps.run_throttled(move || references.backfill(after)).await??;
+        let (count, rest) = deps.with_table_throttled(move |table| table.backfill(after)).await?;
         added += count;
         match rest {
             Some(key) => after = Some(key),
@@ -148,12 +147,11 @@ pub(super) async fn check_rows(deps: &RepairDeps, live: &[u64]) -> Result<(Table
     while let Some(range) = next
         && stale.len() < MAX_STALE
     {
-        let references = deps.references.clone();
-        let read = move || {
-            let RowPage { rows, rest } = references.rows(&range)?;
-            references.with_spilled(rows).map(|rows| RowPage { rows, rest })
+        let read = move |table: &ReferenceTable| {
+            let RowPage { rows, rest } = table.rows(&range)?;
+            table.with_spilled(rows).map(|rows| RowPage { rows, rest })
         };
-        let page = deps.run_throttled(read).await??;
+        let page = deps.with_table_throttled(read).await?;
         let ids = page.rows.iter().flat_map(|scanned| scanned.row.publications());
         stale.extend(ids.filter(|id| live.binary_search(id).is_err()));
         next = page.rest;

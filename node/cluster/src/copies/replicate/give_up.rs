@@ -64,7 +64,7 @@ impl ReplicationJobState {
             }
         }
         if let Some(TransferError::NoSpace { .. }) = shared.backoff_error(&holder) {
-            shared.lock_backoffs().remove(&holder);
+            lock(&shared.backoffs).remove(&holder);
         }
     }
 }

@@ -12,7 +12,7 @@
 use std::{
     collections::{BTreeSet, HashSet, VecDeque},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::{Duration, SystemTime},
@@ -25,7 +25,7 @@ use futures::{
 };
 use p2p_node_store::{PutOutcome, PutTarget, StoreError};
 use p2p_node_util::{
-    boxed,
+    boxed, lock,
     progress::{JobProgress, PendingBytes},
 };
 use p2p_protocol::{
@@ -171,8 +171,7 @@ impl Drop for PendingChunkGuard {
 
 impl ReplicationJobState {
     pub(super) fn progress(&self) -> MutexGuard<'_, ReplicationProgress> {
-        // Nothing under this lock panics.
-        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.progress)
     }
 
     /// Returns whether the job can finish without contacting any peer.
@@ -184,7 +183,7 @@ impl ReplicationJobState {
     async fn put_here(&self, batch: &mut [OutgoingChunk]) -> Result<(), StoreError> {
         let target = match self.local_copies {
             LocalCopies::Outbox if self.is_all_here.load(Ordering::Acquire) => PutTarget::Outbox,
-            _ if self.is_local() || self.shared.takes_copies() => PutTarget::Copies,
+            _ if self.is_local() || self.shared.store.takes_copies() => PutTarget::Copies,
             _ => return Ok(()),
         };
         let chunks = batch.iter().map(|outgoing| (outgoing.chunk.packed(), outgoing.missing)).collect();
@@ -231,7 +230,7 @@ impl ReplicationJobState {
         }
         if let Err(StoreError::NoSpace { reason, .. }) = &mut stored {
             match self.shared.locate.reachable() {
-                0 if self.shared.takes_copies() => {}
+                0 if self.shared.store.takes_copies() => {}
                 0 => reason.push_str(", and no machine that stores copies is reachable"),
                 _ => reason.push_str(", and no other machine accepted the data"),
             }
@@ -276,7 +275,7 @@ impl ReplicationJobState {
         let mut batch = Vec::with_capacity(chunks.len());
         for (chunk, missing) in chunks {
             let may_exist =
-                !missing || !shared.takes_copies() || is_offered_first(&chunk) || shared.may_be_published(&chunk);
+                !missing || !shared.store.takes_copies() || is_offered_first(&chunk) || shared.may_be_published(&chunk);
             // A large chunk that is already stored locally is not compressed. It seldom has to be sent, and if it is,
             // the receiver compresses it.
             let chunk = if missing || !is_offered_first(&chunk) { shared.store.compress(chunk).await } else { chunk };

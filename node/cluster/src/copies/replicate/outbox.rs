@@ -131,7 +131,7 @@ impl Worker for Outbox {
     async fn round(&mut self) -> RoundOutcome {
         let shared = &self.shared;
         shared.locate.discovered().await;
-        if shared.takes_copies() && self.surplus() == 0 {
+        if shared.store.takes_copies() && self.surplus() == 0 {
             return Ok(NextRound::Never);
         }
         if self.rests_until > Instant::now() {
@@ -220,7 +220,7 @@ impl Outbox {
         let locate = &self.shared.locate;
         let wanted = usize::from(row.copies());
         let mut heirs = locate.candidates(&row.entry.cid.hash, row.copies()).await;
-        if !self.shared.takes_copies() {
+        if !self.shared.store.takes_copies() {
             return (heirs, wanted.min(locate.seen()).max(1));
         }
         // Full peers are excluded, because they may be evicting the same chunk. At least two peers are required,

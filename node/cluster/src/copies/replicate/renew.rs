@@ -17,16 +17,17 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fmt,
-    future::poll_fn,
     io,
     ops::ControlFlow,
     sync::{Arc, atomic::Ordering},
-    task::Poll,
     time::{Duration, SystemTime},
 };
 
-use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, future::BoxFuture, stream};
+use futures::{
+    FutureExt as _, StreamExt as _, TryStreamExt as _,
+    future::BoxFuture,
+    stream::{self, FuturesUnordered},
+};
 use p2p_node_net::suspend::SuspendDetector;
 use p2p_node_store::StoreError;
 use p2p_protocol::{Chunk, ChunkRef, Key, Multihash, PeerId, replicate::ReplicaPlan};
@@ -58,16 +59,11 @@ enum RenewalRound {
 }
 
 /// Sends renewals, one request per peer at a time. A peer with an overdue reply is neither awaited nor counted.
-#[derive(Default)]
+#[derive(Default, derive_more::Debug)]
 pub(super) struct Renewer {
     /// Overdue requests, at most one per peer.
+    #[debug(skip)]
     late: BTreeMap<PeerId, BoxFuture<'static, ()>>,
-}
-
-impl fmt::Debug for Renewer {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Renewer").field("late", &self.late.keys()).finish()
-    }
 }
 
 impl Renewer {
@@ -93,18 +89,15 @@ impl Renewer {
         let mut requests: BTreeMap<PeerId, BoxFuture<'static, BTreeSet<Multihash>>> = requests.collect();
         let mut renewed = BTreeMap::new();
         let deadline = Instant::now() + timeout;
-        while !requests.is_empty() {
-            let next = poll_fn(|context| {
-                let done = requests.iter_mut().find_map(|(peer, request)| match request.poll_unpin(context) {
-                    Poll::Ready(hashes) => Some((*peer, hashes)),
-                    Poll::Pending => None,
-                });
-                done.map_or(Poll::Pending, Poll::Ready)
-            });
-            let Ok((peer, hashes)) = timeout_at(deadline, next).await else { break };
-            requests.remove(&peer);
+        let mut awaited = FuturesUnordered::new();
+        for (&peer, request) in &mut requests {
+            awaited.push(async move { (peer, request.await) });
+        }
+        while let Ok(Some((peer, hashes))) = timeout_at(deadline, awaited.next()).await {
             renewed.insert(peer, hashes);
         }
+        drop(awaited);
+        requests.retain(|peer, _| !renewed.contains_key(peer));
         for (peer, request) in requests {
             tracing::debug!(%peer, "a renewal is overdue; ignoring the peer until it replies");
             self.late.insert(peer, request.map(drop).boxed());
@@ -140,11 +133,7 @@ pub(super) struct UnderReplicatedChunk {
 impl ReplicationJobState {
     /// Renews chunks as they become due, until the add ends.
     pub(super) async fn run_renewals(self: Arc<Self>) {
-        let ended = self.ended.clone();
-        tokio::select! {
-            () = ended.cancelled() => {}
-            () = self.renewal_loop() => {}
-        }
+        self.ended.run_until_cancelled(self.renewal_loop()).await;
     }
 
     async fn renewal_loop(self: &Arc<Self>) {
@@ -186,7 +175,7 @@ impl ReplicationJobState {
     /// Waits up to `RECONNECT_TIMEOUT` for a storing peer to connect, if some chunks are stored only on peers.
     async fn wait_for_a_peer(&self) {
         let (locate, mut changes) = (&self.shared.locate, self.shared.locate.changes());
-        if !self.shared.takes_copies() && !self.is_all_here.load(Ordering::Acquire) {
+        if !self.shared.store.takes_copies() && !self.is_all_here.load(Ordering::Acquire) {
             let connected = async { while locate.reachable() == 0 && changes.changed().await.is_ok() {} };
             // If no peer connects in time, the renewal round reports the chunks as lost.
             let _ = timeout(RECONNECT_TIMEOUT, connected).await;

@@ -6,11 +6,12 @@ use std::{
     fs::File,
     io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
 use p2p_node_platform::PositionedIo as _;
+use p2p_node_util::lock;
 use p2p_protocol::{ChunkRef, manifest::ENTRY_BYTES};
 use tokio::time::Instant;
 
@@ -53,15 +54,10 @@ impl RenewalQueue {
         Self { directory: directory.to_owned(), file: tokio::sync::Mutex::default(), state: Mutex::default() }
     }
 
-    fn state(&self) -> MutexGuard<'_, RenewalQueueState> {
-        // Nothing under this lock panics.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Adds a stored chunk that was acknowledged at `since` or later.
     pub(super) async fn push(&self, entry: ChunkRef, since: Instant) -> io::Result<()> {
         let full = {
-            let mut state = self.state();
+            let mut state = lock(&self.state);
             state.since = Some(state.since.map_or(since, |first| first.min(since)));
             state.buffered.push(entry);
             state.buffered.len() >= PAGE_ENTRIES
@@ -73,7 +69,7 @@ impl RenewalQueue {
     async fn flush_page(&self) -> io::Result<()> {
         let mut file = self.file.lock().await;
         let (buffered, since, offset) = {
-            let mut state = self.state();
+            let mut state = lock(&self.state);
             // The previous holder of the lock may have flushed the buffer already.
             let Some(since) = state.since.take() else { return Ok(()) };
             (std::mem::take(&mut state.buffered), since, state.end)
@@ -92,7 +88,7 @@ impl RenewalQueue {
             Ok::<_, io::Error>(file)
         };
         *file = Some(blocking(write).await?);
-        let mut state = self.state();
+        let mut state = lock(&self.state);
         state.end += (count * ENTRY_BYTES) as u64;
         state.pages.push_back(RenewalPage { since, offset, count });
         Ok(())
@@ -100,25 +96,25 @@ impl RenewalQueue {
 
     /// Returns the oldest acknowledgement time, or `None` if the queue is empty.
     pub(super) fn oldest(&self) -> Option<Instant> {
-        let state = self.state();
+        let state = lock(&self.state);
         state.pages.front().map(|page| page.since).into_iter().chain(state.since).min()
     }
 
     /// Returns the number of pages, including the one that is still being filled.
     pub(super) fn pages(&self) -> usize {
-        let state = self.state();
+        let state = lock(&self.state);
         state.pages.len() + usize::from(state.since.is_some())
     }
 
     /// Removes and returns the oldest page with its chunks, if it is at least `age` old.
     pub(super) async fn take_due(&self, age: Duration) -> io::Result<Option<(RenewalPage, Vec<ChunkRef>)>> {
         let due = |since: Instant| since.elapsed() >= age;
-        let buffered = self.state().since.is_some_and(due);
+        let buffered = lock(&self.state).since.is_some_and(due);
         if buffered {
             self.flush_page().await?;
         }
         let taken = {
-            let mut state = self.state();
+            let mut state = lock(&self.state);
             let first = state.pages.front().is_some_and(|page| due(page.since));
             first.then(|| state.pages.pop_front()).flatten()
         };
@@ -137,7 +133,7 @@ impl RenewalQueue {
 
     /// Requeues a page whose renewal started at `began`.
     pub(super) fn requeue(&self, page: RenewalPage, began: Instant) {
-        self.state().pages.push_back(RenewalPage { since: began, ..page });
+        lock(&self.state).pages.push_back(RenewalPage { since: began, ..page });
     }
 }
 

@@ -45,17 +45,11 @@ pub struct VerifyOutcome {
 #[allow(missing_docs)] // The messages document the variants.
 pub enum VerifyError {
     #[error("cannot verify the stored data: {0}")]
-    Store(StoreError),
+    Store(#[from] StoreError),
     #[error(transparent)]
     Repair(#[from] RepairError),
     #[error(transparent)]
     Blocking(#[from] BlockingError),
-}
-
-impl From<StoreError> for VerifyError {
-    fn from(error: StoreError) -> Self {
-        Self::Store(error)
-    }
 }
 
 /// Damaged chunks that are not resolved yet.
@@ -73,15 +67,15 @@ impl ScrubService {
     #[boxed]
     pub async fn verify(&self, progress: &Sender<JobProgress>) -> Result<VerifyOutcome, VerifyError> {
         let mut verified = VerifyOutcome::default();
-        self.inner.locate.discovered().await;
+        self.repair.deps().locate.discovered().await;
         {
             // The lock pauses the periodic scrub.
-            let mut pass = self.inner.pass.lock().await;
+            let mut pass = self.pass.lock().await;
             let before = self.triage_damage().await?;
-            let mut full_pass = ScrubProgress::begin(self.inner.repair.local_time());
+            let mut full_pass = ScrubProgress::begin(self.repair.local_time());
             while full_pass.is_running() {
                 self.step(&mut full_pass, STEP_BYTES).await?;
-                let total = self.inner.store.usage().bytes.max(full_pass.bytes);
+                let total = self.repair.deps().store.usage().bytes.max(full_pass.bytes);
                 progress.send_modify(|now| {
                     (now.bytes, now.total_bytes, now.chunks) = (full_pass.bytes, Some(total), full_pass.chunks);
                 });
@@ -92,7 +86,7 @@ impl ScrubService {
             *pass = full_pass;
             self.save_progress(&pass);
         }
-        self.inner.repair.check_table().await;
+        self.repair.check_table().await;
         self.wait(&mut verified, progress).await?;
         Ok(verified)
     }
@@ -101,16 +95,16 @@ impl ScrubService {
     #[boxed]
     pub async fn wait_for_repair(&self, mut damaged: Vec<Multihash>) -> Result<u64, VerifyError> {
         let mut since = Instant::now();
-        self.inner.repair.rescan(damaged.clone()).await;
+        self.repair.rescan(damaged.clone()).await;
         loop {
             // Unassigned chunks are forgotten if a peer holds them.
             self.triage_damage().await?;
-            let (store, checked) = (self.inner.store.clone(), damaged.clone());
+            let (store, checked) = (self.repair.deps().store.clone(), damaged.clone());
             let step = move || {
                 let marked = checked.iter().map(|hash| store.is_damaged(hash));
                 marked.collect::<Result<Vec<bool>, StoreError>>()
             };
-            let mut marked = self.inner.blocking.run(step).await??.into_iter();
+            let mut marked = self.repair.deps().blocking.run(step).await??.into_iter();
             let before = damaged.len();
             damaged.retain(|_| marked.next().unwrap_or(false));
             if damaged.len() < before {
@@ -125,7 +119,7 @@ impl ScrubService {
 
     /// Returns the stall timeout, extended if the repair rate limit makes a single chunk slow.
     fn stall_timeout(&self) -> Duration {
-        STALL_TIMEOUT.max(self.inner.repair.fetch_time(2 * MAX_CHUNK_BYTES as u64))
+        STALL_TIMEOUT.max(self.repair.fetch_time(2 * MAX_CHUNK_BYTES as u64))
     }
 
     /// Waits for damaged and missing chunks while repair makes progress. Ignores content added meanwhile, because a
@@ -136,7 +130,7 @@ impl ScrubService {
         loop {
             let checked = Instant::now();
             let remaining = self.triage_damage().await?;
-            let mut lacking = self.inner.repair.find_missing().await?;
+            let mut lacking = self.repair.find_missing().await?;
             if lacking.count == lacking.sample.len() as u64 {
                 let first = first.get_or_insert_with(|| lacking.sample.iter().copied().collect());
                 lacking.sample.retain(|hash| first.contains(hash));
@@ -149,7 +143,7 @@ impl ScrubService {
             let mut waiting: Vec<Multihash> = remaining.assigned.into_iter().chain(lacking.sample).collect();
             waiting.sort_unstable();
             waiting.dedup();
-            self.inner.repair.rescan(waiting.clone()).await;
+            self.repair.rescan(waiting.clone()).await;
             let open = remaining.damaged.max(lacking.count);
             if open == 0 {
                 return Ok(());
@@ -165,12 +159,12 @@ impl ScrubService {
                     return Ok(());
                 }
                 sleep(pause).await;
-                let (store, tracked) = (self.inner.store.clone(), waiting.clone());
+                let (store, tracked) = (self.repair.deps().store.clone(), waiting.clone());
                 let step = move || {
                     let missing = tracked.iter().map(|hash| Ok(store.lookup(hash)?.is_none()));
                     missing.collect::<Result<Vec<bool>, StoreError>>()
                 };
-                let missing = self.inner.blocking.run(step).await??;
+                let missing = self.repair.deps().blocking.run(step).await??;
                 let still = missing.iter().filter(|missing| **missing).count();
                 if still < waiting.len() {
                     let mut missing = missing.into_iter();

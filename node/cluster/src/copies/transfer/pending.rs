@@ -3,11 +3,12 @@
 use std::{
     collections::HashMap,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicU32, Ordering},
     },
 };
 
+use p2p_node_util::lock;
 use p2p_protocol::{
     Cid, PeerId,
     wire::transfer::{HeldChunk, MAX_OFFERS, MAX_WANTS, PeerHandshake},
@@ -105,15 +106,10 @@ impl TransferSessionState {
         }
     }
 
-    pub(super) fn table(&self) -> MutexGuard<'_, PendingTransfers> {
-        // Nothing that could panic runs under this lock.
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Ends the session and fails all pending requests. The first error is kept.
     pub(super) fn fail(&self, error: TransferError) {
         let (pending, error) = {
-            let mut table = self.table();
+            let mut table = lock(&self.table);
             let error = table.failed.get_or_insert(error).clone();
             (std::mem::take(&mut table.pending), error)
         };
@@ -126,16 +122,18 @@ impl TransferSessionState {
     }
 
     pub(super) fn error(&self) -> TransferError {
-        self.table().failed.clone().unwrap_or_else(|| session_error(self.peer, "the session ended"))
+        lock(&self.table).failed.clone().unwrap_or_else(|| session_error(self.peer, "the session ended"))
     }
 
     pub(super) fn violation(&self, reason: impl Into<String>) -> TransferError {
         TransferError::Violation { peer: self.peer, reason: reason.into() }
     }
 
-    /// Registers the requests of one frame under consecutive ids from `first`. Returns the next free id.
-    pub(super) fn register(&self, first: u32, requests: impl IntoIterator<Item = PendingTransfer>) -> u32 {
-        let mut table = self.table();
+    /// Registers the requests of one frame under consecutive ids from `next`, and advances `next` past them. Returns
+    /// the first id.
+    pub(super) fn register(&self, next: &mut u32, requests: impl IntoIterator<Item = PendingTransfer>) -> u32 {
+        let first = *next;
+        let mut table = lock(&self.table);
         if let Some(error) = table.failed.clone() {
             drop(table);
             requests.into_iter().for_each(|pending| pending.fail(error.clone()));
@@ -145,18 +143,17 @@ impl TransferSessionState {
             self.activity.touch();
             self.armed.notify_one();
         }
-        let mut next = first;
         for pending in requests {
-            table.pending.insert(next, (first, pending));
-            next = next.wrapping_add(1);
+            table.pending.insert(*next, (first, pending));
+            *next = next.wrapping_add(1);
         }
-        next
+        first
     }
 
     /// Fails the remaining requests of the frame that starts at id `first`.
     pub(super) fn fail_unsupported(&self, first: u32) {
         let mut failed = Vec::new();
-        let mut table = self.table();
+        let mut table = lock(&self.table);
         // No frame holds more requests than this.
         for at in 0..MAX_WANTS.max(MAX_OFFERS) as u32 {
             let request = first.wrapping_add(at);

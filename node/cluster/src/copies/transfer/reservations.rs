@@ -6,11 +6,12 @@
 
 use std::{
     collections::VecDeque,
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::Mutex,
     time::{Duration, Instant},
 };
 
 use p2p_node_store::space_needed;
+use p2p_node_util::lock;
 use p2p_protocol::Multihash;
 
 use super::stream::STALL_TIMEOUT;
@@ -27,7 +28,7 @@ pub(super) struct SpaceReservations(Mutex<VecDeque<(Multihash, u64, Instant)>>);
 impl SpaceReservations {
     /// Reserves space for a chunk of `length` bytes out of the store's `free` bytes. Returns whether it fits.
     pub(super) fn try_reserve(&self, hash: Multihash, length: u32, free: u64, now: Instant) -> bool {
-        let mut entries = self.entries();
+        let mut entries = lock(&self.0);
         entries.retain(|(other, _, since)| *other != hash && now.duration_since(*since) < TTL);
         let bytes = space_needed(length);
         let sum: u64 = entries.iter().map(|(_, bytes, _)| bytes).sum();
@@ -43,11 +44,7 @@ impl SpaceReservations {
 
     /// Releases a reservation once the chunk has been stored or rejected.
     pub(super) fn release(&self, hash: &Multihash) {
-        self.entries().retain(|(other, ..)| other != hash);
-    }
-
-    fn entries(&self) -> MutexGuard<'_, VecDeque<(Multihash, u64, Instant)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0).retain(|(other, ..)| other != hash);
     }
 }
 
@@ -85,6 +82,6 @@ mod tests {
             let hash = Multihash::of(HashCode::Blake3, &number.to_be_bytes());
             assert!(all.try_reserve(hash, 0, u64::MAX, now));
         }
-        assert_eq!(all.entries().len(), MAX_RESERVATIONS);
+        assert_eq!(lock(&all.0).len(), MAX_RESERVATIONS);
     }
 }

@@ -21,7 +21,7 @@ use p2p_protocol::{
 };
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, mpsc},
-    time::{sleep, timeout},
+    time::timeout,
 };
 use tokio_util::sync::CancellationToken;
 
@@ -31,6 +31,7 @@ use super::{
     session::{INLINE_HASH_BYTES, OPEN_TIMEOUT},
     stream::{FrameReader, FrameStreamError, FrameWriter, STALL_TIMEOUT, StreamActivity, greet},
 };
+use crate::sessions::serve::wait_for_tokens;
 
 /// Permits for buffered chunks per session and direction. Eight chunks of 1 MiB keep disk, hashing and network busy.
 const SESSION_UNITS: usize = 8 * 1024;
@@ -82,21 +83,6 @@ impl Default for TransferBudget {
 /// Permits from the session, stranger and node budgets.
 type TransferPermits = [Option<OwnedSemaphorePermit>; 3];
 
-/// Reason why an inbound session ended abnormally.
-#[derive(Debug)]
-enum InboundSessionError {
-    /// The stream failed.
-    Stream(FrameStreamError),
-    /// The peer violated the protocol.
-    Violation(String),
-}
-
-impl From<FrameStreamError> for InboundSessionError {
-    fn from(error: FrameStreamError) -> Self {
-        Self::Stream(error)
-    }
-}
-
 /// Lets a spawned task report a protocol violation to its session.
 #[derive(Default)]
 struct ViolationSignal {
@@ -111,10 +97,17 @@ struct QueuedReply {
     _permits: Option<TransferPermits>,
 }
 
-impl QueuedReply {
-    fn new(request: u32, message: TransferMessage) -> Self {
-        Self { request, message, _permits: None }
-    }
+/// State shared by the tasks that serve one inbound stream. The reply queue closes when the last of them has ended.
+struct InboundSession {
+    shared: Arc<TransferInner>,
+    peer: PeerId,
+    /// Whether the peer accepts compressed chunks.
+    takes_frames: bool,
+    replies: mpsc::Sender<QueuedReply>,
+    reservations: SpaceReservations,
+    /// The session's own budgets for chunk bytes being sent and received.
+    send_budget: Arc<Semaphore>,
+    receive_budget: Arc<Semaphore>,
 }
 
 /// Serves one inbound stream until it ends, fails or is cancelled. Bans the peer if it violates the protocol.
@@ -125,66 +118,67 @@ pub(super) async fn serve(shared: Arc<TransferInner>, peer: PeerId, stream: Stre
     };
     match served {
         Ok(()) => tracing::debug!(%peer, "an inbound transfer session ended"),
-        Err(InboundSessionError::Violation(reason)) => drop(shared.ban(peer, reason).await),
-        Err(InboundSessionError::Stream(FrameStreamError::Wire(error))) => {
-            drop(shared.ban(peer, error.to_string()).await)
-        }
-        Err(InboundSessionError::Stream(error)) => tracing::debug!(%peer, ?error, "an inbound transfer session broke"),
+        Err(FrameStreamError::Violation(reason)) => drop(shared.ban(peer, reason).await),
+        Err(error) => tracing::debug!(%peer, ?error, "an inbound transfer session broke"),
     }
 }
 
-async fn run(shared: &Arc<TransferInner>, peer: PeerId, stream: Stream) -> Result<(), InboundSessionError> {
+async fn run(shared: &Arc<TransferInner>, peer: PeerId, stream: Stream) -> Result<(), FrameStreamError> {
     let (read, write) = stream.split();
     let activity = StreamActivity::new(shared.traffic_with(&peer));
     let mut reader = FrameReader::new(read, activity.clone());
     let mut writer = FrameWriter::new(write, activity);
     let handshake = timeout(OPEN_TIMEOUT, greet(shared.own_handshake(), &mut reader, &mut writer)).await;
-    let Some(handshake) = handshake.unwrap_or(Err(FrameStreamError::Stalled))? else {
-        return Err(InboundSessionError::Violation("it did not begin with a handshake".into()));
-    };
+    let handshake = handshake.unwrap_or(Err(FrameStreamError::Stalled))?;
     let takes_frames = shared.packs_chunks_with(&handshake);
     shared.on_handshake(peer, handshake).await;
 
     let (replies, reply_rx) = mpsc::channel(REPLY_QUEUE);
     let (wants, want_rx) = mpsc::channel(WANT_QUEUE);
     let violation = Arc::new(ViolationSignal::default());
-    let reading = read_requests(shared, peer, reader, wants, replies.clone(), violation.clone());
-    let ahead = read_ahead(shared, peer, takes_frames, want_rx, replies);
+    let session = Arc::new(InboundSession {
+        shared: shared.clone(),
+        peer,
+        takes_frames,
+        replies,
+        reservations: SpaceReservations::default(),
+        send_budget: Arc::new(Semaphore::new(SESSION_UNITS)),
+        receive_budget: Arc::new(Semaphore::new(SESSION_UNITS)),
+    });
+    let reading = read_requests(session.clone(), reader, wants, violation.clone());
+    let ahead = read_ahead(session, want_rx);
     let writing = write_replies(writer, reply_rx);
     // The reader ends with the stream. The other futures end when their queues close, after the last reply is written.
     tokio::select! {
-        () = violation.seen.cancelled() => Err(InboundSessionError::Violation(violation.reason.get().cloned().unwrap_or_default())),
+        () = violation.seen.cancelled() => Err(FrameStreamError::Violation(violation.reason.get().cloned().unwrap_or_default())),
         done = async { tokio::try_join!(reading, async { ahead.await; Ok(()) }, writing) } => done.map(|_| ()),
     }
 }
 
 async fn read_requests<R: AsyncRead + Unpin>(
-    shared: &Arc<TransferInner>,
-    peer: PeerId,
+    session: Arc<InboundSession>,
     mut reader: FrameReader<R>,
     wants: mpsc::Sender<(u32, Multihash)>,
-    replies: mpsc::Sender<QueuedReply>,
     violation: Arc<ViolationSignal>,
-) -> Result<(), InboundSessionError> {
-    let receive_budget = Arc::new(Semaphore::new(SESSION_UNITS));
+) -> Result<(), FrameStreamError> {
+    let InboundSession { shared, peer, replies, .. } = &*session;
     let open = Arc::new(Semaphore::new(MAX_OPEN_REQUESTS));
-    let reservations = Arc::new(SpaceReservations::default());
     let mut limiter = request_limiter();
     while reader.ready().await? {
         let header = reader.header().await?;
         let request = header.request;
         if limit(header.kind).is_none() {
             reader.skip(header.length).await?;
-            rate_limit(shared, &peer, &mut limiter, 1).await;
-            send(&replies, QueuedReply::new(request, TransferMessage::Unsupported)).await;
+            rate_limit(shared, peer, &mut limiter, 1).await;
+            send(replies, request, TransferMessage::Unsupported).await;
             continue;
         }
         if !is_request(header.kind) {
-            return Err(InboundSessionError::Violation(format!("frame kind 0x{:02x} is not a request", header.kind)));
+            return Err(FrameStreamError::Violation(format!("frame kind 0x{:02x} is not a request", header.kind)));
         }
         let permits = if carries_chunk(header.kind) {
             shared.bulk.note_chunk(header.length.into());
-            Some(permits(shared, &peer, (&receive_budget, &shared.receive_budget), u64::from(header.length)).await)
+            Some(permits(&session, &session.receive_budget, &shared.receive_budget, header.length.into()).await)
         } else {
             None
         };
@@ -192,9 +186,9 @@ async fn read_requests<R: AsyncRead + Unpin>(
         let message = match TransferMessage::decode(header.kind, body) {
             Ok(message) => message,
             Err(WireError::Unsupported { .. }) => TransferMessage::Unsupported,
-            Err(error) => return Err(FrameStreamError::Wire(error).into()),
+            Err(error) => return Err(error.into()),
         };
-        rate_limit(shared, &peer, &mut limiter, cost(&message)).await;
+        rate_limit(shared, peer, &mut limiter, cost(&message)).await;
         match &message {
             TransferMessage::PutAll(puts) => shared.throttle.record_chunks(puts.len()),
             TransferMessage::Put(..) | TransferMessage::Take(..) => shared.throttle.record_chunks(1),
@@ -207,12 +201,10 @@ async fn read_requests<R: AsyncRead + Unpin>(
         };
         let is_packed = matches!(message, TransferMessage::PutAll(_));
         match as_batch(message) {
-            TransferMessage::Unsupported => {
-                send(&replies, QueuedReply::new(request, TransferMessage::Unsupported)).await
-            }
-            TransferMessage::PeerHandshake(handshake) => shared.on_handshake(peer, handshake).await,
+            TransferMessage::Unsupported => send(replies, request, TransferMessage::Unsupported).await,
+            TransferMessage::PeerHandshake(handshake) => shared.on_handshake(*peer, handshake).await,
             TransferMessage::Greet => {
-                send(&replies, QueuedReply::new(request, TransferMessage::PeerHandshake(shared.own_handshake()))).await;
+                send(replies, request, TransferMessage::PeerHandshake(shared.own_handshake())).await
             }
             TransferMessage::Want(hashes) => {
                 for (at, hash) in (0_u32..).zip(hashes) {
@@ -222,72 +214,68 @@ async fn read_requests<R: AsyncRead + Unpin>(
             }
             TransferMessage::Have(hashes) => {
                 let held = holdings(shared, &hashes).await;
-                send(&replies, QueuedReply::new(request, TransferMessage::Holdings(held))).await;
+                send(replies, request, TransferMessage::Holdings(held)).await;
             }
             TransferMessage::Renew(hashes) => {
                 let slot = permit(&open, 1).await;
-                let (inner, replies) = (shared.clone(), replies.clone());
+                let session = session.clone();
                 drop(shared.workers.task(async move {
-                    let renewed = handle_renew(&inner, &peer, &hashes).await;
-                    send(&replies, QueuedReply::new(request, renewed)).await;
+                    let renewed = handle_renew(&session.shared, &session.peer, &hashes).await;
+                    send(&session.replies, request, renewed).await;
                     drop(slot);
                 }));
             }
             TransferMessage::Offer(offers) => {
                 let slot = permit(&open, 1).await;
-                let (inner, replies, reservations) = (shared.clone(), replies.clone(), reservations.clone());
+                let session = session.clone();
                 drop(shared.workers.task(async move {
-                    handle_offers(&inner, &peer, request, offers, &reservations, &replies).await;
+                    handle_offers(&session, request, offers, &session.replies).await;
                     drop(slot);
                 }));
             }
             TransferMessage::GiveUp { age_seconds, hashes } => {
-                shared.references.give_up(Some(&peer), &hashes, Duration::from_secs(age_seconds.into()));
+                shared.references.give_up(Some(peer), &hashes, Duration::from_secs(age_seconds.into()));
                 let slot = permit(&open, 1).await;
-                let inner = shared.clone();
-                let replies = replies.clone();
+                let session = session.clone();
                 drop(shared.workers.task(async move {
-                    inner.references.make_space().await;
-                    send(&replies, QueuedReply::new(request, TransferMessage::PeerHandshake(inner.own_handshake())))
-                        .await;
+                    session.shared.references.make_space().await;
+                    let own = session.shared.own_handshake();
+                    send(&session.replies, request, TransferMessage::PeerHandshake(own)).await;
                     drop(slot);
                 }));
             }
             TransferMessage::PutAll(chunks) => {
                 let slots = permit(&open, chunks.len() as u32).await;
-                let (inner, replies, violation) = (shared.clone(), replies.clone(), violation.clone());
-                let reservations = reservations.clone();
+                let (session, violation) = (session.clone(), violation.clone());
                 drop(shared.workers.task(async move {
-                    let answers =
-                        handle_puts(&inner, &peer, &chunks, is_packed, target).await.unwrap_or_else(|error| {
-                            // If several tasks report a violation, the first reason is kept.
-                            let _ = violation.reason.set(error.to_string());
-                            violation.seen.cancel();
-                            Vec::new()
-                        });
+                    let answers = handle_puts(&session, &chunks, is_packed, target).await.unwrap_or_else(|error| {
+                        // If several tasks report a violation, the first reason is kept.
+                        let _ = violation.reason.set(error.to_string());
+                        violation.seen.cancel();
+                        Vec::new()
+                    });
                     for (entry, _) in chunks {
-                        reservations.release(&entry.cid.hash);
+                        session.reservations.release(&entry.cid.hash);
                     }
                     drop(permits);
                     for (at, answer) in (0_u32..).zip(answers) {
-                        send(&replies, QueuedReply::new(request.wrapping_add(at), answer)).await;
+                        send(&session.replies, request.wrapping_add(at), answer).await;
                     }
                     drop(slots);
                 }));
             }
             TransferMessage::Take(source, offer) => {
                 let slot = permit(&open, 1).await;
-                let (inner, replies, receive_budget) = (shared.clone(), replies.clone(), receive_budget.clone());
-                let reservations = reservations.clone();
+                let session = session.clone();
                 drop(shared.workers.task(async move {
-                    let answer = handle_take(&inner, &peer, (source, offer), &reservations, &receive_budget).await;
-                    reservations.release(&offer.cid.hash);
-                    send(&replies, QueuedReply::new(request, answer)).await;
+                    let answer = handle_take(&session, source, offer).await;
+                    session.reservations.release(&offer.cid.hash);
+                    send(&session.replies, request, answer).await;
                     drop(slot);
                 }));
             }
             // `is_request` has already rejected all other kinds.
-            _ => return Err(InboundSessionError::Violation("it sent an answer on a stream that it opened".into())),
+            _ => return Err(FrameStreamError::Violation("it sent an answer on a stream that it opened".into())),
         }
     }
     Ok(())
@@ -303,15 +291,13 @@ fn as_batch(message: TransferMessage) -> TransferMessage {
     }
 }
 
-/// Waits for `count` tokens. Skips a zero-length sleep, which would still take a timer tick of a millisecond.
+/// Waits for `count` tokens.
 async fn rate_limit(shared: &TransferInner, peer: &PeerId, limiter: &mut TokenBucket, count: u32) {
     let mut wait = limiter.take(now(), count);
     if !shared.references.is_established(peer) {
         wait = wait.max(lock(&shared.strangers_requests).take(now(), count));
     }
-    if !wait.is_zero() {
-        sleep(wait).await;
-    }
+    wait_for_tokens(wait).await;
 }
 
 /// Returns a message's cost in rate-limit tokens. An index lookup is cheaper than a read.
@@ -330,9 +316,9 @@ fn cost(message: &TransferMessage) -> u32 {
     u32::try_from(count).unwrap_or(REQUESTS_BURST)
 }
 
-async fn send(replies: &mpsc::Sender<QueuedReply>, reply: QueuedReply) {
+async fn send(replies: &mpsc::Sender<QueuedReply>, request: u32, message: TransferMessage) {
     // Sending fails only if the session has ended.
-    let _ = replies.send(reply).await;
+    let _ = replies.send(QueuedReply { request, message, _permits: None }).await;
 }
 
 /// Acquires `units` permits from a semaphore that is never closed.
@@ -342,17 +328,13 @@ async fn permit(budget: &Arc<Semaphore>, units: u32) -> Option<OwnedSemaphorePer
 
 /// Acquires the session budget first, then the stranger budget if it applies, then the node budget. A greedy peer or
 /// group thus queues on its own share and does not delay others.
-async fn permits(
-    shared: &TransferInner,
-    peer: &PeerId,
-    (session, node): (&Arc<Semaphore>, &TransferBudget),
-    bytes: u64,
-) -> TransferPermits {
+async fn permits(session: &InboundSession, own: &Arc<Semaphore>, node: &TransferBudget, bytes: u64) -> TransferPermits {
     // A chunk with its CID takes at most about a quarter of a session's budget.
     let units = u32::try_from(bytes.div_ceil(UNIT_BYTES)).unwrap_or(u32::MAX).clamp(1, SESSION_UNITS as u32);
-    let session = permit(session, units).await;
-    let stranger = if shared.references.is_established(peer) { None } else { permit(&node.strangers, units).await };
-    [session, stranger, permit(&node.all, units).await]
+    let own = permit(own, units).await;
+    let is_established = session.shared.references.is_established(&session.peer);
+    let stranger = if is_established { None } else { permit(&node.strangers, units).await };
+    [own, stranger, permit(&node.all, units).await]
 }
 
 async fn holdings(shared: &TransferInner, hashes: &[Multihash]) -> Vec<Option<HeldChunk>> {
@@ -372,13 +354,12 @@ async fn holdings(shared: &TransferInner, hashes: &[Multihash]) -> Vec<Option<He
 
 /// Answers a batch of offers. Intact local chunks are acknowledged as if they had been put again.
 async fn handle_offers(
-    shared: &TransferInner,
-    peer: &PeerId,
+    session: &InboundSession,
     first: u32,
     offers: Vec<ChunkRef>,
-    reservations: &SpaceReservations,
     replies: &mpsc::Sender<QueuedReply>,
 ) {
+    let InboundSession { shared, peer, .. } = session;
     let mut kept = Vec::new();
     for (at, offer) in (0_u32..).zip(&offers) {
         let request = first.wrapping_add(at);
@@ -388,14 +369,14 @@ async fn handle_offers(
             // The chunk is read and hashed, because `Kept` guarantees that it is intact.
             match shared.store.verify(&offer.cid.hash).await {
                 Err(error) => refusal(&error),
-                Ok(None) => reserve_space(shared, peer, offer, reservations).await,
+                Ok(None) => reserve_space(session, offer).await,
                 Ok(Some(_)) => {
                     kept.push((request, *offer));
                     continue;
                 }
             }
         };
-        send(replies, QueuedReply::new(request, answer)).await;
+        send(replies, request, answer).await;
     }
     let hashes: Vec<_> = kept.iter().map(|(_, offer)| offer.cid.hash).collect();
     let renewed = shared.references.renew_for(peer, &hashes).await;
@@ -403,20 +384,16 @@ async fn handle_offers(
         let message = match &renewed {
             Ok(renewed) if renewed[at] => TransferMessage::Kept,
             // The chunk was deleted since the check, or cannot be renewed without another upload.
-            Ok(_) => reserve_space(shared, peer, &offer, reservations).await,
+            Ok(_) => reserve_space(session, &offer).await,
             Err(error) => refusal(error),
         };
-        send(replies, QueuedReply::new(request, message)).await;
+        send(replies, request, message).await;
     }
 }
 
 /// Answers `Send` and reserves space if the store and the peer's quota allow the chunk.
-async fn reserve_space(
-    shared: &TransferInner,
-    peer: &PeerId,
-    offer: &ChunkRef,
-    reservations: &SpaceReservations,
-) -> TransferMessage {
+async fn reserve_space(session: &InboundSession, offer: &ChunkRef) -> TransferMessage {
+    let InboundSession { shared, peer, reservations, .. } = session;
     match shared.references.space_for(peer, &offer.cid.hash).await {
         Ok(space) if reservations.try_reserve(offer.cid.hash, offer.length, space, now()) => TransferMessage::Send,
         // An unwritable disk also reports no free space, so the disk status is checked to give the peer the real cause.
@@ -448,12 +425,12 @@ async fn handle_renew(shared: &TransferInner, peer: &PeerId, hashes: &[Multihash
 /// Verifies and stores chunks, and returns the replies once they are synced. The chunks are compressed unless
 /// `is_packed` is set, which means that the sender has already tried to compress them.
 async fn handle_puts(
-    shared: &TransferInner,
-    peer: &PeerId,
+    session: &InboundSession,
     chunks: &[(ChunkRef, Bytes)],
     is_packed: bool,
     target: PutTarget,
 ) -> Result<Vec<TransferMessage>, ChunkError> {
+    let InboundSession { shared, peer, .. } = session;
     if !shared.storing {
         return Ok(vec![TransferMessage::Refused("it does not store copies".into()); chunks.len()]);
     }
@@ -472,21 +449,16 @@ async fn handle_puts(
     })
 }
 
-/// Fetches a chunk from `source` and stores it as if `peer` had sent it. Gives up on a slow source, because `peer` can
-/// upload the chunk.
-async fn handle_take(
-    shared: &Arc<TransferInner>,
-    peer: &PeerId,
-    (source, offer): (PeerId, ChunkRef),
-    reservations: &SpaceReservations,
-    receive_budget: &Arc<Semaphore>,
-) -> TransferMessage {
+/// Fetches a chunk from `source` and stores it as if the peer had sent it. Gives up on a slow source, because the peer
+/// can upload the chunk.
+async fn handle_take(session: &InboundSession, source: PeerId, offer: ChunkRef) -> TransferMessage {
+    let InboundSession { shared, peer, receive_budget, .. } = session;
     // Permits are acquired first, so that only a few concurrent requests fetch the same chunk and the rest find it
     // stored. The stated length is not trusted.
-    let _permits = permits(shared, peer, (receive_budget, &shared.receive_budget), MAX_CHUNK_BYTES as u64).await;
+    let _permits = permits(session, receive_budget, &shared.receive_budget, MAX_CHUNK_BYTES as u64).await;
     // The request is treated as an offer, so a chunk that is stored or does not fit is never fetched.
     let (replies, mut answers) = mpsc::channel(1);
-    handle_offers(shared, peer, 0, vec![offer], reservations, &replies).await;
+    handle_offers(session, 0, vec![offer], &replies).await;
     match answers.recv().await {
         Some(QueuedReply { message: TransferMessage::Send, .. }) => {}
         answer => return answer.map_or(TransferMessage::Missing, |answer| answer.message),
@@ -528,19 +500,12 @@ fn refusal(error: &StoreError) -> TransferMessage {
 }
 
 /// Reads wanted chunks from the store, several at once, within the budgets.
-async fn read_ahead(
-    shared: &Arc<TransferInner>,
-    peer: PeerId,
-    takes_frames: bool,
-    mut want_rx: mpsc::Receiver<(u32, Multihash)>,
-    replies: mpsc::Sender<QueuedReply>,
-) {
-    let reading = Arc::new(Semaphore::new(SESSION_UNITS));
+async fn read_ahead(session: Arc<InboundSession>, mut want_rx: mpsc::Receiver<(u32, Multihash)>) {
     let mut reads = FuturesUnordered::new();
     loop {
         tokio::select! {
             want = want_rx.recv(), if reads.len() < CONCURRENT_READS => match want {
-                Some((request, hash)) => reads.push(read_one(shared, &peer, &reading, request, hash, takes_frames, &replies)),
+                Some((request, hash)) => reads.push(read_one(&session, request, hash)),
                 None => break,
             },
             Some(()) = reads.next() => {}
@@ -549,19 +514,12 @@ async fn read_ahead(
     while reads.next().await.is_some() {}
 }
 
-async fn read_one(
-    shared: &TransferInner,
-    peer: &PeerId,
-    budget: &Arc<Semaphore>,
-    request: u32,
-    hash: Multihash,
-    takes_frames: bool,
-    replies: &mpsc::Sender<QueuedReply>,
-) {
+async fn read_one(session: &InboundSession, request: u32, hash: Multihash) {
+    let shared = &session.shared;
     let mut bytes = SMALL_BYTES;
     let (message, permits) = loop {
-        let permits = permits(shared, peer, (budget, &shared.send_budget), u64::from(bytes)).await;
-        match shared.store.get_bounded(&hash, bytes, takes_frames).await {
+        let permits = permits(session, &session.send_budget, &shared.send_budget, u64::from(bytes)).await;
+        match shared.store.get_bounded(&hash, bytes, session.takes_frames).await {
             Ok(Some(BoundedRead::Frame(frame))) => break (TransferMessage::Compressed(frame), Some(permits)),
             Ok(Some(BoundedRead::Chunk(chunk))) => break (TransferMessage::Chunk(chunk.into_bytes()), Some(permits)),
             // The read is retried with enough permits for the chunk.
@@ -586,13 +544,14 @@ async fn read_one(
             }
         }
     };
-    send(replies, QueuedReply { request, message, _permits: permits }).await;
+    // Sending fails only if the session has ended.
+    let _ = session.replies.send(QueuedReply { request, message, _permits: permits }).await;
 }
 
 async fn write_replies<W: AsyncWrite + Unpin>(
     mut writer: FrameWriter<W>,
     mut replies: mpsc::Receiver<QueuedReply>,
-) -> Result<(), InboundSessionError> {
+) -> Result<(), FrameStreamError> {
     while let Some(reply) = replies.recv().await {
         writer.push(reply.request, &reply.message).await?;
         if replies.is_empty() {

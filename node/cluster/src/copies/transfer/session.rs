@@ -4,12 +4,13 @@
 //! One task polls both halves; large chunks are hashed on other threads. A session error fails every pending request.
 
 use std::{
-    sync::{Arc, Mutex, PoisonError, atomic::Ordering},
+    sync::{Arc, Mutex, atomic::Ordering},
     time::Duration,
 };
 
 use bytes::Bytes;
-use futures::{AsyncReadExt as _, AsyncWrite, future::join_all};
+use futures::{AsyncRead, AsyncReadExt as _, AsyncWrite, future::join_all};
+use p2p_node_util::lock;
 use p2p_protocol::{
     Chunk, ChunkRef, Cid, Multihash, PeerId,
     compression::unpacked_length,
@@ -113,11 +114,9 @@ impl TransferSession {
         let mut reader = FrameReader::new(read, activity.clone());
         let mut writer = FrameWriter::new(write, activity.clone());
         let handshake = match greet(shared.own_handshake(), &mut reader, &mut writer).await {
-            Ok(Some(handshake)) => handshake,
-            Ok(None) => return Err(shared.ban(peer, "it did not begin with a handshake").await),
-            Err(FrameStreamError::Wire(error)) => return Err(shared.ban(peer, error.to_string()).await),
-            Err(FrameStreamError::Stalled) => return Err(TransferError::Timeout { peer }),
-            Err(FrameStreamError::Io(error)) => return Err(session_error(peer, error)),
+            Ok(handshake) => handshake,
+            Err(FrameStreamError::Violation(reason)) => return Err(shared.ban(peer, reason).await),
+            Err(error) => return Err(stream_error(peer, &error)),
         };
         tracing::debug!(%peer, version, hello = ?handshake.hello, "a transfer session is open");
         let packs_chunks = shared.packs_chunks_with(&handshake);
@@ -140,7 +139,7 @@ impl TransferSession {
         if self.state.dead.is_cancelled() {
             return false;
         }
-        let mut own = self.epoch.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut own = lock(&self.epoch);
         if own.is_none() {
             *own = epoch;
         }
@@ -152,7 +151,7 @@ impl TransferSession {
         // The ratio is rounded down, so that delay from a busy machine on a LAN does not grow the window.
         let scale = round_trip.as_micros() / WINDOW_ROUND_TRIP.as_micros();
         let scale = u32::try_from(scale).unwrap_or(MAX_WINDOW_SCALE).clamp(1, MAX_WINDOW_SCALE);
-        let mut windows = self.window_scale.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut windows = lock(&self.window_scale);
         if scale > *windows {
             let more = ((scale - *windows) * WINDOW_UNITS) as usize;
             self.state.gets.add_permits(more);
@@ -172,7 +171,7 @@ impl TransferSession {
 
     /// Returns the peer's latest handshake.
     pub(super) fn handshake(&self) -> PeerHandshake {
-        self.state.handshake.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        lock(&self.state.handshake).clone()
     }
 
     /// Sends this node's current handshake. There is no reply.
@@ -303,7 +302,7 @@ async fn run<R, W>(
     mut writer: FrameWriter<W>,
     mut calls: mpsc::Receiver<TransferRequest>,
 ) where
-    R: futures::AsyncRead + Unpin,
+    R: AsyncRead + Unpin,
     W: AsyncWrite + Unpin,
 {
     {
@@ -314,7 +313,7 @@ async fn run<R, W>(
             () = state.dead.cancelled() => state.error(),
             error = &mut reading => error,
             written = &mut writing => match written {
-                Err(error) => stream_error(&state, error),
+                Err(error) => stream_error(state.peer, &error),
                 // All handles are dropped. The session reads the outstanding replies and then ends.
                 Ok(()) => reading.await,
             },
@@ -327,11 +326,11 @@ async fn run<R, W>(
     tracing::debug!(peer = %state.peer, reason = %state.error(), "a transfer session ended");
 }
 
-fn stream_error(state: &TransferSessionState, error: FrameStreamError) -> TransferError {
+fn stream_error(peer: PeerId, error: &FrameStreamError) -> TransferError {
     match error {
-        FrameStreamError::Io(error) => session_error(state.peer, error),
-        FrameStreamError::Wire(error) => state.violation(error.to_string()),
-        FrameStreamError::Stalled => TransferError::Timeout { peer: state.peer },
+        FrameStreamError::Io(error) => session_error(peer, error),
+        FrameStreamError::Violation(reason) => TransferError::Violation { peer, reason: reason.clone() },
+        FrameStreamError::Stalled => TransferError::Timeout { peer },
     }
 }
 
@@ -361,8 +360,7 @@ async fn write<W: AsyncWrite + Unpin>(
                     let permit = Arc::new(permit);
                     let asked =
                         answers.into_iter().map(|answer| PendingTransfer::Kept { answer, _permit: permit.clone() });
-                    let first = next;
-                    next = state.register(first, asked);
+                    let first = state.register(&mut next, asked);
                     writer.push(first, &message).await?;
                     continue;
                 }
@@ -388,25 +386,22 @@ async fn write<W: AsyncWrite + Unpin>(
                 // The caller has cancelled.
                 _ => continue,
             };
-            let first = next;
-            next = state.register(first, [pending]);
+            let first = state.register(&mut next, [pending]);
             writer.push(first, &message).await?;
         }
         while !wants.is_empty() {
             let frame: Vec<_> = wants.drain(..wants.len().min(MAX_WANTS)).collect();
             let hashes = frame.iter().map(|(cid, ..)| cid.hash).collect();
-            let first = next;
             let asked = frame.into_iter().map(|(cid, index, batch)| PendingTransfer::Chunk(cid, index, batch));
-            next = state.register(first, asked);
+            let first = state.register(&mut next, asked);
             writer.push(first, &TransferMessage::Want(hashes)).await?;
         }
         const { assert!(WRITE_BATCH <= MAX_OFFERS, "a batch of offers must fit in one frame") };
         if !offers.is_empty() {
             let offered = offers.iter().map(|(offer, ..)| *offer).collect();
-            let first = next;
             let asked =
                 offers.into_iter().map(|(_, answer, permit)| PendingTransfer::Offered { answer, _permit: permit });
-            next = state.register(first, asked);
+            let first = state.register(&mut next, asked);
             writer.push(first, &TransferMessage::Offer(offered)).await?;
         }
         if calls.is_empty() {
@@ -416,33 +411,28 @@ async fn write<W: AsyncWrite + Unpin>(
     writer.close().await
 }
 
-async fn read<R: futures::AsyncRead + Unpin>(
-    state: &Arc<TransferSessionState>,
-    reader: &mut FrameReader<R>,
-) -> TransferError {
+async fn read<R: AsyncRead + Unpin>(state: &Arc<TransferSessionState>, reader: &mut FrameReader<R>) -> TransferError {
     loop {
         if !reader.is_ready()
             && let Err(error) = wait_for_reply(state, reader).await
         {
             return error;
         }
-        match read_reply(state, reader).await {
-            Ok(Ok(())) => {}
-            Ok(Err(violation)) => return violation,
-            Err(error) => return stream_error(state, error),
+        if let Err(error) = read_reply(state, reader).await {
+            return error;
         }
     }
 }
 
 /// Waits for the first byte of the next reply. Fails if the session is silent for `SILENCE_TIMEOUT` while requests are
 /// pending.
-async fn wait_for_reply<R: futures::AsyncRead + Unpin>(
+async fn wait_for_reply<R: AsyncRead + Unpin>(
     state: &TransferSessionState,
     reader: &mut FrameReader<R>,
 ) -> Result<(), TransferError> {
     let mut shrunk = false;
     loop {
-        let open = !state.table().pending.is_empty();
+        let open = !lock(&state.table).pending.is_empty();
         let deadline = state.activity.last() + SILENCE_TIMEOUT;
         if open && Instant::now() >= deadline {
             return Err(TransferError::Timeout { peer: state.peer });
@@ -452,7 +442,7 @@ async fn wait_for_reply<R: futures::AsyncRead + Unpin>(
             ready = reader.ready() => return match ready {
                 Ok(true) => Ok(()),
                 Ok(false) => Err(session_error(state.peer, "it closed the session")),
-                Err(error) => Err(stream_error(state, error)),
+                Err(error) => Err(stream_error(state.peer, &error)),
             },
             () = state.armed.notified() => {}
             () = sleep_until(deadline), if open => {}
@@ -464,61 +454,55 @@ async fn wait_for_reply<R: futures::AsyncRead + Unpin>(
     }
 }
 
-/// Reads one reply. The inner error is a protocol violation.
-async fn read_reply<R: futures::AsyncRead + Unpin>(
+/// Reads one reply. An error ends the session.
+async fn read_reply<R: AsyncRead + Unpin>(
     state: &Arc<TransferSessionState>,
     reader: &mut FrameReader<R>,
-) -> Result<Result<(), TransferError>, FrameStreamError> {
-    let header = reader.header().await?;
+) -> Result<(), TransferError> {
+    let broken = |error: FrameStreamError| stream_error(state.peer, &error);
+    let header = reader.header().await.map_err(broken)?;
     let known = limit(header.kind).is_some();
     if known && !is_response(header.kind) {
-        return Ok(Err(state.violation(format!("frame kind 0x{:02x} is not a reply", header.kind))));
+        return Err(state.violation(format!("frame kind 0x{:02x} is not a reply", header.kind)));
     }
     // The request is looked up before the body is read, so an unsolicited frame causes no allocation.
-    let Some((first, pending)) = state.table().pending.remove(&header.request) else {
-        return Ok(Err(state.violation(format!("request {} was never made", header.request))));
+    let Some((first, pending)) = lock(&state.table).pending.remove(&header.request) else {
+        return Err(state.violation(format!("request {} was never made", header.request)));
     };
     if !known {
         pending.fail(TransferError::Unsupported { peer: state.peer });
-        reader.skip(header.length).await?;
-        return Ok(Ok(()));
+        return reader.skip(header.length).await.map_err(broken);
     }
     if carries_chunk(header.kind) && !matches!(pending, PendingTransfer::Chunk(..)) {
         let error = state.violation("it sent a chunk that was not requested");
         pending.fail(error.clone());
-        return Ok(Err(error));
+        return Err(error);
     }
     if let PendingTransfer::Chunk(_, index, batch) = &pending
         && !batch.accepts_size(header.length)
     {
-        reader.skip(header.length).await?;
+        reader.skip(header.length).await.map_err(broken)?;
         batch.record(*index, None);
-        return Ok(Ok(()));
+        return Ok(());
     }
-    let message = match reader.body(header.length).await {
-        Ok(body) => TransferMessage::decode(header.kind, body).map_err(FrameStreamError::Wire),
-        Err(error) => Err(error),
-    };
-    let message = match message {
+    let body = reader.body(header.length).await;
+    let message = match body.and_then(|body| TransferMessage::decode(header.kind, body).map_err(FrameStreamError::from))
+    {
         Ok(message) => message,
         Err(error) => {
-            pending.fail(stream_error(
-                state,
-                match &error {
-                    FrameStreamError::Wire(wire) => FrameStreamError::Wire(wire.clone()),
-                    FrameStreamError::Stalled => FrameStreamError::Stalled,
-                    FrameStreamError::Io(io) => FrameStreamError::Io(io.kind().into()),
-                },
-            ));
-            return Err(error);
+            pending.fail(match &error {
+                FrameStreamError::Io(io) => session_error(state.peer, io.kind()),
+                other => stream_error(state.peer, other),
+            });
+            return Err(broken(error));
         }
     };
     if message == TransferMessage::Unsupported {
         pending.fail(TransferError::Unsupported { peer: state.peer });
         state.fail_unsupported(first);
-        return Ok(Ok(()));
+        return Ok(());
     }
-    Ok(complete_request(state, pending, message))
+    complete_request(state, pending, message)
 }
 
 fn complete_request(
@@ -562,7 +546,7 @@ fn complete_request(
             drop(answer.send(Ok(renewed)));
         }
         (PendingTransfer::PeerHandshake(answer), TransferMessage::PeerHandshake(handshake)) => {
-            *state.handshake.lock().unwrap_or_else(PoisonError::into_inner) = handshake.clone();
+            *lock(&state.handshake) = handshake.clone();
             drop(answer.send(Ok(handshake)));
         }
         (pending, message) => {

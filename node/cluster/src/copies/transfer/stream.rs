@@ -33,25 +33,20 @@ const COALESCE_BYTES: usize = 64 * 1024;
 const COPY_BYTES: usize = 4 * 1024;
 
 /// Fatal error of a transfer stream.
-#[derive(Debug)]
+#[derive(Debug, derive_more::From)]
 pub(super) enum FrameStreamError {
     /// The stream failed or ended within a frame.
+    #[from]
     Io(io::Error),
-    /// The received bytes are not a valid message.
-    Wire(WireError),
+    /// The peer violated the protocol, for example with bytes that are not a valid message.
+    Violation(String),
     /// No bytes moved for [`STALL_TIMEOUT`].
     Stalled,
 }
 
-impl From<io::Error> for FrameStreamError {
-    fn from(error: io::Error) -> Self {
-        Self::Io(error)
-    }
-}
-
 impl From<WireError> for FrameStreamError {
     fn from(error: WireError) -> Self {
-        Self::Wire(error)
+        Self::Violation(error.to_string())
     }
 }
 
@@ -203,16 +198,12 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     }
 
     async fn fill_or_fail(&mut self) -> Result<(), FrameStreamError> {
-        match timeout(STALL_TIMEOUT, self.fill()).await {
-            Err(_) => Err(FrameStreamError::Stalled),
-            Ok(Ok(0)) => Err(unexpected_eof()),
-            Ok(Ok(_)) => Ok(()),
-            Ok(Err(error)) => Err(error),
-        }
+        let read = with_stall_timeout(self.fill()).await?;
+        if read == 0 { Err(unexpected_eof()) } else { Ok(()) }
     }
 
     /// Reads once into the buffer. Cancel-safe.
-    async fn fill(&mut self) -> Result<usize, FrameStreamError> {
+    async fn fill(&mut self) -> io::Result<usize> {
         if self.start == self.end {
             (self.start, self.end) = (0, 0);
         } else if self.end == self.buffer.len() {
@@ -234,10 +225,7 @@ fn unexpected_eof() -> FrameStreamError {
 }
 
 async fn with_stall_timeout<T>(future: impl Future<Output = io::Result<T>>) -> Result<T, FrameStreamError> {
-    match timeout(STALL_TIMEOUT, future).await {
-        Ok(result) => Ok(result?),
-        Err(_) => Err(FrameStreamError::Stalled),
-    }
+    Ok(timeout(STALL_TIMEOUT, future).await.map_err(|_| FrameStreamError::Stalled)??)
 }
 
 /// Buffered frame writer. Each stream has exactly one. No method is cancel-safe.
@@ -295,22 +283,22 @@ async fn write_all<W: AsyncWrite + Unpin>(
     Ok(())
 }
 
-/// Sends the handshake `own` and then reads the peer's handshake; both sides send before they read. Returns `None` if
-/// the first frame is not a handshake.
+/// Sends the handshake `own` and then reads the peer's handshake; both sides send before they read.
 pub(super) async fn greet<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
     own: PeerHandshake,
     reader: &mut FrameReader<R>,
     writer: &mut FrameWriter<W>,
-) -> Result<Option<PeerHandshake>, FrameStreamError> {
+) -> Result<PeerHandshake, FrameStreamError> {
+    let no_handshake = || FrameStreamError::Violation("it did not begin with a handshake".to_owned());
     writer.push(0, &TransferMessage::PeerHandshake(own)).await?;
     writer.flush().await?;
     let header = reader.header().await?;
     if carries_chunk(header.kind) {
-        return Ok(None);
+        return Err(no_handshake());
     }
     match TransferMessage::decode(header.kind, reader.body(header.length).await?) {
-        Ok(TransferMessage::PeerHandshake(handshake)) => Ok(Some(handshake)),
-        Ok(_) | Err(WireError::Unsupported { .. }) => Ok(None),
+        Ok(TransferMessage::PeerHandshake(handshake)) => Ok(handshake),
+        Ok(_) | Err(WireError::Unsupported { .. }) => Err(no_handshake()),
         Err(error) => Err(error.into()),
     }
 }

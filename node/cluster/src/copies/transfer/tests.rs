@@ -107,7 +107,8 @@ async fn chunks_of_every_size_round_trip() {
     let (_, store, b) = fabric.serve(2, AMPLE_CAPACITY).await;
     let sizes = [0, 1, 4096, 16 * 1024, 16 * 1024 + 1, 100_000, 1 << 20, 2 << 20];
     let chunks: Vec<Chunk> = (0..).zip(sizes).map(|(seed, size)| chunk(seed, size)).collect();
-    let stored = join_all(chunks.iter().map(|chunk| a.store(peer(2), chunk.clone(), ready(None)))).await;
+    let stored =
+        join_all(chunks.iter().map(|chunk| a.store_unless_held(peer(2), chunk.clone(), false, ready(None)))).await;
     assert!(stored.iter().all(Result::is_ok), "{stored:?}");
     for chunk in &chunks {
         assert_eq!(store.get(&chunk.cid().hash).await.expect("it reads"), Some(chunk.clone()));
@@ -168,7 +169,7 @@ async fn existing_chunk_is_acknowledged_without_upload() {
     let (_, store, b) = fabric.serve(2, AMPLE_CAPACITY).await;
     let chunk = chunk(1, 1 << 20);
     store.put(chunk.clone()).await.expect("enough space");
-    a.store(peer(2), chunk.clone(), ready(None)).await.expect("it keeps it");
+    a.store_unless_held(peer(2), chunk.clone(), false, ready(None)).await.expect("it keeps it");
     let offer = TransferMessage::Offer(vec![ChunkRef { cid: *chunk.cid(), length: 1 << 20 }]);
     let (asked, answered) = (frame_len(&offer), frame_len(&TransferMessage::Kept));
     let (own, other) =
@@ -315,7 +316,10 @@ async fn silence_while_requests_are_open_ends_the_session() {
     let (_, _, a) = fabric.serve(1, AMPLE_CAPACITY).await;
     let silent = mock_peer(&fabric, 2).await;
     let began = tokio::time::Instant::now();
-    let (one, two) = tokio::join!(a.fetch(peer(2), *chunk(1, 1).cid()), a.store(peer(2), chunk(2, 9), ready(None)));
+    let (one, two) = tokio::join!(
+        a.fetch(peer(2), *chunk(1, 1).cid()),
+        a.store_unless_held(peer(2), chunk(2, 9), false, ready(None))
+    );
     assert_eq!(one, Err(TransferError::Timeout { peer: peer(2) }));
     assert_eq!(two, Err(TransferError::Timeout { peer: peer(2) }));
     assert!(began.elapsed() >= Duration::from_secs(20));
@@ -381,12 +385,16 @@ async fn non_storing_peer_refuses_and_full_peer_reports_no_space() {
     assert!(!a.handshake(peer(2)).await.expect("it greets").storing);
     assert!(a.handshake(peer(3)).await.expect("it greets").storing);
     for length in [10, 100_000] {
-        let refused = a.store(peer(2), chunk(1, length), ready(None)).await;
+        let refused = a.store_unless_held(peer(2), chunk(1, length), false, ready(None)).await;
         assert!(matches!(refused, Err(TransferError::Refused { .. })), "{refused:?}");
     }
-    assert_eq!(a.store(peer(3), chunk(1, 100_000), ready(None)).await, Err(TransferError::NoSpace { peer: peer(3) }));
-    assert_eq!(a.put(peer(3), chunk(1, 100_000)).await, Err(TransferError::NoSpace { peer: peer(3) }));
-    assert_eq!(a.store(peer(3), chunk(1, 10_000), ready(None)).await, Ok(()));
+    assert_eq!(
+        a.store_unless_held(peer(3), chunk(1, 100_000), false, ready(None)).await,
+        Err(TransferError::NoSpace { peer: peer(3) })
+    );
+    let session = a.shared.session(peer(3)).await.expect("it is open");
+    assert_eq!(session.put(chunk(1, 100_000)).await, Err(TransferError::NoSpace { peer: peer(3) }));
+    assert_eq!(a.store_unless_held(peer(3), chunk(1, 10_000), false, ready(None)).await, Ok(()));
     let free = a.refresh(peer(3)).await.expect("it answers").free_bytes;
     assert!(free <= 40_000, "{free}");
 }
@@ -538,7 +546,7 @@ async fn unknown_reply_fails_its_request_but_not_the_session() {
     assert!(offers.iter().all(|offer| *offer == Err(unsupported.clone())), "{offers:?}");
     assert!(began.elapsed() < Duration::from_secs(1), "some offers timed out");
     assert_eq!(a.fetch(peer(2), *chunk(1, 10).cid()).await, Err(unsupported.clone()));
-    assert_eq!(a.put(peer(2), chunk(2, 10)).await, Err(unsupported.clone()));
+    assert_eq!(a.shared.session(peer(2)).await.expect("it is open").put(chunk(2, 10)).await, Err(unsupported.clone()));
     assert_eq!(a.holdings(peer(2), vec![kept.cid().hash]).await, Err(unsupported));
     let session = a.shared.session(peer(2)).await.expect("it is open");
     assert_eq!(a.fetch(peer(2), *kept.cid()).await, Ok(Some(kept)));
@@ -555,7 +563,7 @@ async fn take_fetches_from_the_source_or_falls_back_to_upload() {
     let (_, other, c) = fabric.serve(3, AMPLE_CAPACITY).await;
     let given = chunk(1, 500_000);
     other.put(given.clone()).await.expect("enough space");
-    a.store(peer(2), given.clone(), ready(Some(peer(3)))).await.expect("it is kept");
+    a.store_unless_held(peer(2), given.clone(), false, ready(Some(peer(3)))).await.expect("it is kept");
     assert_eq!(store.get(&given.cid().hash).await.expect("it reads"), Some(given.clone()));
     assert!(a.transferred().0 < 1000 && c.transferred().0 > 500_000, "the other one sent it");
     // Repeated `Take` requests do not transfer the chunk again.
@@ -573,14 +581,14 @@ async fn take_fetches_from_the_source_or_falls_back_to_upload() {
     // The requester uploads the chunk if the source lacks it, is not connected or is the receiver itself.
     for (seed, source) in [(2, peer(3)), (3, peer(9)), (4, peer(2)), (5, peer(1))] {
         let chunk = chunk(seed, 200_000);
-        a.store(peer(2), chunk.clone(), ready(Some(source))).await.expect("it is kept");
+        a.store_unless_held(peer(2), chunk.clone(), false, ready(Some(source))).await.expect("it is kept");
         assert!(store.lookup(&chunk.cid().hash).expect("it reads").is_some());
     }
     assert!(a.transferred().0 > 800_000 && fabric.bans().is_empty());
     // A silent source times out after a second, and a lying source is banned.
     let began = tokio::time::Instant::now();
     let silent = mock_peer(&fabric, 7).await;
-    a.store(peer(2), chunk(6, 200_000), ready(Some(peer(7)))).await.expect("it is kept");
+    a.store_unless_held(peer(2), chunk(6, 200_000), false, ready(Some(peer(7)))).await.expect("it is kept");
     assert!(began.elapsed() < Duration::from_secs(2), "{:?}", began.elapsed());
     drop(silent.await);
     let liar = mock_peer(&fabric, 8).await;
@@ -590,7 +598,7 @@ async fn take_fetches_from_the_source_or_falls_back_to_upload() {
         write(&mut stream, request, &TransferMessage::Chunk(Bytes::from_static(b"something else"))).await;
         stream
     });
-    a.store(peer(2), chunk(7, 200_000), ready(Some(peer(8)))).await.expect("it is kept");
+    a.store_unless_held(peer(2), chunk(7, 200_000), false, ready(Some(peer(8)))).await.expect("it is kept");
     eventually("the liar is refused", || fabric.bans().iter().any(|ban| ban.by == peer(2) && ban.peer == peer(8)))
         .await;
     assert_eq!(fabric.bans().len(), 1);
@@ -616,7 +624,7 @@ async fn only_adjacent_versions_interoperate() {
     for (from, to) in [(1, 2), (2, 1), (2, 3), (3, 2)] {
         let chunk = chunk(from * 16 + to, 50_000);
         let node = &nodes[from as usize - 1];
-        node.store(peer(to as u8), chunk.clone(), ready(None)).await.expect("it is kept");
+        node.store_unless_held(peer(to as u8), chunk.clone(), false, ready(None)).await.expect("it is kept");
         assert_eq!(node.fetch(peer(to as u8), *chunk.cid()).await, Ok(Some(chunk)));
         let hello = node.handshake(peer(to as u8)).await.expect("it greets").hello;
         assert_eq!(hello, Hello { version: to as u8, features: u64::MAX });

@@ -1,10 +1,8 @@
 //! Measures the upload rate to a peer during periods with chunks continuously in flight.
 
-use std::{
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{sync::Mutex, time::Duration};
 
+use p2p_node_util::lock;
 use tokio::time::Instant;
 
 /// Bytes of uninterrupted upload per sample. A smaller sample would measure the disk's sync latency.
@@ -37,14 +35,9 @@ impl Default for ThroughputMeter {
 }
 
 impl ThroughputMeter {
-    fn sample(&self) -> MutexGuard<'_, ThroughputSample> {
-        // Nothing under this lock panics.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Records the start of an upload.
     pub(super) fn start_upload(&self) -> MeteredUpload<'_> {
-        let mut sample = self.sample();
+        let mut sample = lock(&self.0);
         if sample.in_flight == 0 {
             (sample.since, sample.bytes) = (Instant::now(), 0);
         }
@@ -54,14 +47,14 @@ impl ThroughputMeter {
 
     /// Returns the latest measured rate in bytes per second.
     pub(super) fn last(&self) -> Option<u64> {
-        self.sample().last
+        lock(&self.0).last
     }
 }
 
 impl MeteredUpload<'_> {
     /// Records that the peer acknowledged `bytes` bytes.
     pub(super) fn complete(self, bytes: usize) {
-        let mut sample = self.0.sample();
+        let mut sample = lock(&self.0.0);
         sample.bytes += bytes as u64;
         if sample.bytes >= SAMPLE_BYTES {
             let time = sample.since.elapsed().max(Duration::from_micros(1));
@@ -77,7 +70,7 @@ impl MeteredUpload<'_> {
 
 impl Drop for MeteredUpload<'_> {
     fn drop(&mut self) {
-        self.0.sample().in_flight -= 1;
+        lock(&self.0.0).in_flight -= 1;
     }
 }
 

@@ -1,7 +1,8 @@
 //! Collects the replies to a batch of chunk requests and answers the caller once all have arrived.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 
+use p2p_node_util::lock;
 use p2p_protocol::Chunk;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
@@ -47,19 +48,14 @@ impl WantBatch {
         bytes <= self.max_chunk_bytes
     }
 
-    fn state(&self) -> MutexGuard<'_, WantBatchState> {
-        // Nothing that could panic runs under this lock.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns whether the caller is still waiting.
     pub(super) fn is_awaited(&self) -> bool {
-        self.state().answer.as_ref().is_some_and(|answer| !answer.is_closed())
+        lock(&self.state).answer.as_ref().is_some_and(|answer| !answer.is_closed())
     }
 
     /// Records the reply for `index`, or `None` if the peer lacks the chunk. Must be called once per index.
     pub(super) fn record(&self, index: usize, chunk: Option<Chunk>) {
-        let mut state = self.state();
+        let mut state = lock(&self.state);
         if let Some(slot) = state.chunks.get_mut(index) {
             *slot = chunk;
         }
@@ -74,7 +70,7 @@ impl WantBatch {
 
     /// Fails the whole batch.
     pub(super) fn fail(&self, error: TransferError) {
-        if let Some(answer) = self.state().answer.take() {
+        if let Some(answer) = lock(&self.state).answer.take() {
             let _ = answer.send(Err(error));
         }
     }

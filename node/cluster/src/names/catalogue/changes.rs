@@ -92,7 +92,7 @@ impl Catalogue {
     pub async fn changes(&self, since: Option<u64>) -> Result<ChangeStream, ReplayError> {
         let last = self.ledger.position();
         // The subscription precedes the replay, so that concurrent changes are not missed.
-        let live = self.ledger.changes();
+        let live = self.ledger.changes.subscribe();
         let cursor = since.unwrap_or(last);
         let mut changes =
             ChangeStream { past: VecDeque::new(), ledger: self.ledger.clone(), cursor, live, lagged: false };
@@ -104,13 +104,11 @@ impl Catalogue {
         }
         Ok(changes)
     }
-}
 
-impl Catalogue {
     /// Subscribes to changes in the set of live publications, each delivered in order once it is on disk. A lagging
     /// receiver loses the oldest changes, gets an error, and must then rescan [`live_pages`](Self::live_pages).
     pub fn subscribe_live(&self) -> broadcast::Receiver<LiveChange> {
-        self.ledger.subscribe_live()
+        self.ledger.live.subscribe()
     }
 }
 

@@ -107,7 +107,7 @@ impl Ledger {
     /// Merges a removal to which this node agrees.
     pub(crate) fn accept_removal(&self, signed: SignedPublication) -> MergeOutcome {
         lock(&self.deferred.waiting).remove(&signed.id());
-        self.merge(signed).0
+        self.merge(signed)
     }
 
     /// Returns whether `publication` is a *spent* tombstone, which can be deleted: it belongs to an ephemeral machine,

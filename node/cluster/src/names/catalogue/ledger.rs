@@ -3,8 +3,7 @@
 
 use std::{
     collections::HashSet,
-    fmt,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
 };
 
 use bytes::Bytes;
@@ -12,6 +11,7 @@ use futures::future::join_all;
 use libp2p::identity::Keypair;
 use p2p_node_net::{Keyring, Network};
 use p2p_node_store::{Store, StoreError};
+use p2p_node_util::lock;
 use p2p_protocol::{
     PeerId,
     catalogue::{
@@ -32,7 +32,7 @@ use super::{
     gossip_payload,
     load::{LoadedLog, load_map},
     lookup::{self, PublicationLookup, UnwrittenPublications},
-    publish::{name_or_label, removal_of},
+    publish::name_or_label,
     records::{self, NetworkTag, PublicationRecord},
     recovery::OwnPublications,
     writer,
@@ -50,6 +50,8 @@ pub(super) const PAGE_RECORDS: usize = 64;
 const MAX_KNOWN_PUBLISHERS: usize = 8192;
 
 /// State shared by gossip, catalogue sync and the catalogue handle.
+#[derive(derive_more::Debug)]
+#[debug("Ledger({local}, {topic})")]
 pub struct Ledger {
     network: Network,
     store: Store,
@@ -64,20 +66,21 @@ pub struct Ledger {
     /// await.
     state: Mutex<LedgerState>,
     /// Wakes the writer when a change is queued.
-    queued: Notify,
-    progress: watch::Receiver<CatalogueWriteProgress>,
+    pub(super) queued: Notify,
+    pub(super) progress: watch::Receiver<CatalogueWriteProgress>,
     pub(super) own: OwnPublications,
     pub(super) conflicts: VersionConflicts,
     pub(crate) copy_rules: CopyRules,
     pub(super) recent_drops: RecentDrops,
     pub(crate) member_list: Arc<SharedMemberList>,
     pub(crate) deferred: DeferredRemovals,
-    changes: broadcast::Sender<CatalogueChange>,
-    live: broadcast::Sender<LiveChange>,
-    new_publications: Notify,
+    pub(super) changes: broadcast::Sender<CatalogueChange>,
+    pub(super) live: broadcast::Sender<LiveChange>,
+    /// Notified of new publications that gossip may not have spread. Supports one waiter.
+    pub(crate) new_publications: Notify,
     /// Whether the catalogue has been synced with all connected peers.
-    caught_up: watch::Sender<bool>,
-    first_catalogue_sync: watch::Sender<FirstCatalogueSync>,
+    pub(crate) caught_up: watch::Sender<bool>,
+    pub(crate) first_catalogue_sync: watch::Sender<FirstCatalogueSync>,
     /// Whether a publication with a prefix-tree manifest was retained at startup or since.
     pub(crate) prefix_trees: watch::Sender<bool>,
     /// Whether every known machine can read prefix-tree manifests, even if none was published yet.
@@ -95,19 +98,6 @@ pub(super) struct LedgerState {
     /// A superset of the names and unnamed roots that are in the trash. Bounded by the map, and pruned whenever the
     /// trash is listed.
     pub(super) maybe_trashed: HashSet<EntrySubject>,
-}
-
-impl LedgerState {
-    /// Returns the last assigned position.
-    pub(super) fn last_position(&self) -> u64 {
-        self.position
-    }
-}
-
-impl fmt::Debug for Ledger {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Ledger").field("local", &self.local).field("topic", &self.topic).finish_non_exhaustive()
-    }
 }
 
 /// Read access to the map, holding the ledger's lock.
@@ -194,20 +184,11 @@ impl Ledger {
         &self.store
     }
 
-    /// Subscribes to whether the catalogue has been synced with all connected peers.
-    pub(crate) fn caught_up(&self) -> watch::Receiver<bool> {
-        self.caught_up.subscribe()
-    }
-
-    pub(crate) fn first_catalogue_sync(&self) -> watch::Receiver<FirstCatalogueSync> {
-        self.first_catalogue_sync.subscribe()
-    }
-
     pub(crate) fn advance_first_catalogue_sync(&self, stage: FirstCatalogueSync) {
         self.first_catalogue_sync.send_modify(|before| *before = stage.max(*before));
     }
 
-    /// See [`caught_up`](Self::caught_up).
+    /// Records whether the catalogue has been synced with all connected peers.
     pub(crate) fn set_caught_up(&self, caught_up: bool) {
         self.caught_up.send_if_modified(|before| std::mem::replace(before, caught_up) != caught_up);
     }
@@ -224,7 +205,7 @@ impl Ledger {
 
     pub(super) fn state(&self) -> MutexGuard<'_, LedgerState> {
         // No code panics under this lock, and even after a panic the retained publications are signed and complete.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 
     /// Locks the map. Hold the guard only briefly.
@@ -303,38 +284,9 @@ impl Ledger {
         }
     }
 
-    pub(super) fn changes(&self) -> broadcast::Receiver<CatalogueChange> {
-        self.changes.subscribe()
-    }
-
     /// Returns the last assigned position.
     pub(crate) fn position(&self) -> u64 {
         self.state().position
-    }
-
-    pub(super) fn progress(&self) -> watch::Receiver<CatalogueWriteProgress> {
-        self.progress.clone()
-    }
-
-    /// Waits until the queue may have changes. Cancel-safe; supports one waiter.
-    pub(super) async fn queued(&self) {
-        self.queued.notified().await;
-    }
-
-    /// Sends a change to the subscribers.
-    pub(super) fn notify_change(&self, change: CatalogueChange) {
-        // There may be no subscribers.
-        let _ = self.changes.send(change);
-    }
-
-    pub(super) fn subscribe_live(&self) -> broadcast::Receiver<LiveChange> {
-        self.live.subscribe()
-    }
-
-    /// Sends a change of the live set to the subscribers that reference its chunks.
-    pub(super) fn notify_live(&self, live: LiveChange) {
-        // There may be no subscribers.
-        let _ = self.live.send(live);
     }
 
     /// Marks storing peers as known, so that publications of unknown publishers cannot evict theirs from a full
@@ -353,19 +305,9 @@ impl Ledger {
         signed_bytes.len() <= MAX_SIGNED_BYTES && self.map().ids().contains(blake3::hash(signed_bytes).as_bytes())
     }
 
-    /// Waits for new publications that gossip may not have spread. Cancel-safe; supports one waiter.
-    pub(crate) async fn wait_for_new(&self) {
-        self.new_publications.notified().await;
-    }
-
     /// Signals that a new publication was made here or arrived by catalogue sync.
     pub(crate) fn notify_new(&self) {
         self.new_publications.notify_one();
-    }
-
-    /// Waits until every change merged so far is on disk. See [`writer::flushed`].
-    pub(crate) async fn flushed(&self) -> Result<(), StoreError> {
-        writer::flushed(self).await
     }
 
     /// Merges a publication from gossip or catalogue sync, first waiting if the write queue is full. It reaches the
@@ -387,7 +329,7 @@ impl Ledger {
         if !signed.is_on_behalf() {
             self.save_conflict(signed.publication()).await;
         }
-        self.merge(signed).0
+        self.merge(signed)
     }
 
     /// Returns whether a publisher was locked out of the network, in which case any member may remove its entries.
@@ -402,12 +344,6 @@ impl Ledger {
     /// Returns whether the network is private, so that every machine may change every name.
     pub(crate) fn shares_names(&self) -> bool {
         self.keyring.as_ref().is_some_and(|keyring| keyring.current().secret().is_some())
-    }
-
-    /// Publishes the removal of the entry `key` of a [locked-out](Self::is_excluded) publisher. Not cancel-safe.
-    pub(super) async fn remove_on_behalf(&self, publisher: PeerId, key: EntryKey) -> Result<Publication, PublishError> {
-        let current = self.with_map(|map, stored| map.get(&publisher, &key, stored));
-        self.publish_on_behalf(removal_of(current)?).await
     }
 
     /// Signs and publishes a removal on behalf of its publisher, which is locked out or has left the network. Not
@@ -556,21 +492,16 @@ impl Ledger {
     pub(crate) fn purge(&self, tombstone: &Publication) {
         let mut state = self.state();
         state.map.forget(&tombstone.publisher, &tombstone.key(), tombstone.version);
-        let deleted = vec![tombstone.version_key()];
-        let position = state.position;
-        state.queue.push(QueuedChange {
-            write: None,
-            deleted,
-            position,
-            live: Vec::new(),
-            after_write: AfterWrite::Nothing,
-        });
-        self.wake_writer();
+        self.queue_deletions(&mut state, vec![tombstone.version_key()], Vec::new());
     }
 
-    /// Wakes the writer after a change was queued.
-    pub(super) fn wake_writer(&self) {
-        self.queued.notify_one();
+    /// Queues a change that writes no record, unless it is empty.
+    pub(super) fn queue_deletions(&self, state: &mut LedgerState, deleted: Vec<VersionKey>, live: Vec<LiveChange>) {
+        if !deleted.is_empty() || !live.is_empty() {
+            let position = state.position;
+            state.queue.push(QueuedChange { write: None, deleted, position, live, after_write: AfterWrite::Nothing });
+            self.queued.notify_one();
+        }
     }
 
     /// Merges a publication of this node that is already in the log.
@@ -580,16 +511,12 @@ impl Ledger {
         if matches!(outcome, MergeOutcome::Obsolete | MergeOutcome::Refused) {
             deleted.push(signed.publication().version_key());
         }
-        if !deleted.is_empty() || !live.is_empty() {
-            let position = state.position;
-            state.queue.push(QueuedChange { write: None, deleted, position, live, after_write: AfterWrite::Nothing });
-            self.queued.notify_one();
-        }
+        self.queue_deletions(&mut state, deleted, live);
         outcome
     }
 
-    /// Merges a publication and queues the change. Also returns the previously current version.
-    pub(super) fn merge(&self, signed: SignedPublication) -> (MergeOutcome, Option<Publication>) {
+    /// Merges a publication and queues the change.
+    pub(super) fn merge(&self, signed: SignedPublication) -> MergeOutcome {
         let mut state = self.state();
         let (publisher, key) = (&signed.publication().publisher, signed.publication().key());
         let previous = state.map.get(publisher, &key, &self.lookup(&state.pending));
@@ -619,7 +546,7 @@ impl Ledger {
             }
             self.queued.notify_one();
         }
-        (outcome, previous)
+        outcome
     }
 
     /// Returns the event, if any, that watchers see when `new` is merged. Call it before the merge. `previous` is the

@@ -1,9 +1,9 @@
 //! Lists the retained publications page by page, because a catalogue may not fit in memory.
 
-use std::{collections::HashSet, sync::Arc};
+use std::collections::HashSet;
 
 use bytes::Bytes;
-use futures::stream::{self, BoxStream, StreamExt as _};
+use futures::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
 use p2p_node_store::StoreError;
 use p2p_protocol::{
     catalogue::{Publication, SubjectCursor},
@@ -32,20 +32,15 @@ impl Catalogue {
     /// meanwhile appears once, with any of its current versions.
     pub fn list(&self) -> BoxStream<'static, Result<Publication, StoreError>> {
         let ledger = self.ledger.clone();
-        let all = self.highest_pages().map(move |page| page.map(|page| current_versions(&ledger, page)));
-        if self.ledger.map().len() > MAX_SORTED {
-            return all.flat_map(|page| stream::iter(flatten_page(page))).boxed();
-        }
-        let sorted = async move {
-            let pages: Vec<_> = all.collect().await;
-            let entries: Result<Vec<_>, _> = pages.into_iter().collect();
-            let mut entries = entries.map(|pages| pages.concat());
-            if let Ok(entries) = &mut entries {
+        let mut pages = self.highest_pages().map_ok(move |page| current_versions(&ledger, page)).boxed();
+        if self.ledger.map().len() <= MAX_SORTED {
+            let sort = |mut entries: Vec<Publication>| {
                 entries.sort_by(|a, b| sort_key(a).cmp(&sort_key(b)));
-            }
-            stream::iter(flatten_page(entries))
-        };
-        stream::once(sorted).flatten().boxed()
+                entries
+            };
+            pages = stream::once(pages.try_concat()).map_ok(sort).boxed();
+        }
+        pages.map_ok(|page| stream::iter(page).map(Ok::<_, StoreError>)).try_flatten().boxed()
     }
 
     /// Streams all live publications in pages, in no order. A publication that becomes live after
@@ -75,9 +70,18 @@ impl Catalogue {
     }
 
     /// Like [`live_pages`](Self::live_pages), but with each version's signed replica count instead of the count that
-    /// the copy rules apply.
+    /// the copy rules apply. It yields the publications that are live both at the call and when their page is read.
     pub(crate) fn signed_live_pages(&self) -> BoxStream<'static, Result<Vec<Publication>, StoreError>> {
-        log_pages(self.ledger.clone()).boxed()
+        let pages = stream::try_unfold((self.ledger.clone(), None::<Bytes>), |(ledger, after)| async move {
+            if after.is_none() {
+                // The flush puts all merged publications in the log. If it fails, the log is listed as it is.
+                let _ = ledger.flushed().await;
+            }
+            tokio::task::yield_now().await;
+            let (page, next) = read_page(&ledger, after.as_deref())?;
+            Ok::<_, StoreError>(next.map(|next| (page, (ledger, Some(next)))))
+        });
+        pages.boxed()
     }
 }
 
@@ -101,38 +105,8 @@ fn current_versions(ledger: &Ledger, mut highest: Vec<Publication>) -> Vec<Publi
     current
 }
 
-fn flatten_page<T>(page: Result<Vec<T>, StoreError>) -> Vec<Result<T, StoreError>> {
-    match page {
-        Ok(page) => page.into_iter().map(Ok).collect(),
-        Err(error) => vec![Err(error)],
-    }
-}
-
 fn sort_key(entry: &Publication) -> (&str, [u8; 36], Vec<u8>) {
     (entry.name.as_deref().unwrap_or(&entry.label), entry.root.to_bytes(), entry.publisher.to_bytes())
-}
-
-/// Streams the publications that are live both at the call and when their page is read. The last item may be an error.
-fn log_pages(ledger: Arc<Ledger>) -> impl futures::Stream<Item = Result<Vec<Publication>, StoreError>> + Send {
-    enum PageCursor {
-        Start,
-        After(Bytes),
-        End,
-    }
-    stream::unfold((ledger, PageCursor::Start), |(ledger, cursor)| async move {
-        let after = match cursor {
-            // The flush puts all merged publications in the log. If it fails, the log is listed as it is.
-            PageCursor::Start => ledger.flushed().await.map(|()| None).unwrap_or_default(),
-            PageCursor::After(after) => Some(after),
-            PageCursor::End => return None,
-        };
-        tokio::task::yield_now().await;
-        match read_page(&ledger, after.as_deref()) {
-            Ok((page, Some(next))) => Some((Ok(page), (ledger, PageCursor::After(next)))),
-            Ok((_, None)) => None,
-            Err(error) => Some((Err(error), (ledger, PageCursor::End))),
-        }
-    })
 }
 
 /// Reads a page of the log and returns it with the cursor for the next page, which is `None` past the end.

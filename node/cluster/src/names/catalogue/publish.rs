@@ -126,8 +126,9 @@ impl Catalogue {
     /// [`publish`](CataloguePublisher::publish).
     #[boxed]
     pub(crate) async fn remove_on_behalf(&self, publisher: PeerId, key: EntryKey) -> Result<Publication> {
+        let removal = removal_of(self.ledger.with_map(|map, stored| map.get(&publisher, &key, stored)))?;
         let ledger = self.ledger.clone();
-        self.run_to_completion(async move { ledger.remove_on_behalf(publisher, key).await }).await
+        self.run_to_completion(async move { ledger.publish_on_behalf(removal).await }).await
     }
 
     /// Waits for the first catalogue sync with the connected peers. The data directory may have been restored from an
@@ -270,7 +271,7 @@ impl PublicationDraft {
 /// Returns the publication that removes `current`, which must exist and must not be a removal itself.
 pub(super) fn removal_of(current: Option<Publication>) -> Result<Publication> {
     let current = current.filter(|current| !current.removed).ok_or(PublishError::NotFound)?;
-    let version = version_after(Some(&current), &current)?;
+    let version = current.version.checked_add(1).ok_or_else(|| no_number_left(&current))?;
     let time_milliseconds = now_milliseconds();
     Ok(Publication { version, floor: version, time_milliseconds, removed: true, ..current })
 }
@@ -279,11 +280,6 @@ pub(super) fn removal_of(current: Option<Publication>) -> Result<Publication> {
 pub fn now_milliseconds() -> u64 {
     let now = crate::date::since_epoch().as_millis();
     u64::try_from(now).unwrap_or(u64::MAX).min(MAX_TIME_MILLISECONDS)
-}
-
-fn version_after(current: Option<&Publication>, publication: &Publication) -> Result<u64> {
-    let version = current.map_or(0, |current| current.version).checked_add(1);
-    version.ok_or_else(|| no_number_left(publication))
 }
 
 fn no_number_left(publication: &Publication) -> PublishError {

@@ -18,7 +18,7 @@ const MAX_TRACKED: usize = 4096;
 
 /// A token bucket for each recently active peer.
 #[derive(Debug)]
-struct GossipBuckets {
+pub(super) struct GossipBuckets {
     limit: (u32, u32),
     buckets: HashMap<PeerId, TokenBucket>,
 }
@@ -28,7 +28,7 @@ impl GossipBuckets {
         Self { limit, buckets: HashMap::new() }
     }
 
-    fn try_take(&mut self, peer: PeerId, now: Instant) -> bool {
+    pub(super) fn try_take(&mut self, peer: PeerId, now: Instant) -> bool {
         if self.buckets.len() >= MAX_TRACKED && !self.buckets.contains_key(&peer) {
             self.buckets.retain(|_, bucket| !bucket.is_full(now));
             if self.buckets.len() >= MAX_TRACKED {
@@ -43,23 +43,15 @@ impl GossipBuckets {
 /// Rate limiter for incoming gossip.
 #[derive(Debug)]
 pub(super) struct GossipLimiter {
-    forwarders: GossipBuckets,
-    publishers: GossipBuckets,
+    /// Limits the messages that are verified, by the peer that forwarded them.
+    pub(super) forwarders: GossipBuckets,
+    /// Limits the publications that are accepted and forwarded, by the peer that signed them.
+    pub(super) publishers: GossipBuckets,
 }
 
 impl GossipLimiter {
     pub(super) fn new() -> Self {
         Self { forwarders: GossipBuckets::new(FORWARDER_LIMIT), publishers: GossipBuckets::new(PUBLISHER_LIMIT) }
-    }
-
-    /// Returns whether to verify another message forwarded by this peer.
-    pub(super) fn allow_forwarder(&mut self, from: PeerId, now: Instant) -> bool {
-        self.forwarders.try_take(from, now)
-    }
-
-    /// Returns whether to accept and forward another publication signed by this peer.
-    pub(super) fn allow_publisher(&mut self, publisher: PeerId, now: Instant) -> bool {
-        self.publishers.try_take(publisher, now)
     }
 }
 
@@ -72,12 +64,12 @@ mod tests {
     #[test]
     fn flooding_publisher_is_limited_without_affecting_others() {
         let (mut limiter, now, flooder) = (GossipLimiter::new(), Instant::now(), PeerId::random());
-        let passed = (0..10_000).filter(|_| limiter.allow_publisher(flooder, now)).count();
+        let passed = (0..10_000).filter(|_| limiter.publishers.try_take(flooder, now)).count();
         assert_eq!(passed, PUBLISHER_LIMIT.0 as usize);
-        assert!(limiter.allow_publisher(PeerId::random(), now) && limiter.allow_forwarder(flooder, now));
+        assert!(limiter.publishers.try_take(PeerId::random(), now) && limiter.forwarders.try_take(flooder, now));
         let later = now + Duration::from_secs(2);
         assert_eq!(
-            (0..10_000).filter(|_| limiter.allow_publisher(flooder, later)).count(),
+            (0..10_000).filter(|_| limiter.publishers.try_take(flooder, later)).count(),
             2 * PUBLISHER_LIMIT.1 as usize
         );
     }
@@ -86,7 +78,7 @@ mod tests {
     fn idle_publishers_are_evicted_from_a_full_table() {
         let (mut limiter, now) = (GossipLimiter::new(), Instant::now());
         for at in [now, now + Duration::from_secs(1)] {
-            let allowed = (0..=MAX_TRACKED).filter(|_| limiter.allow_publisher(PeerId::random(), at)).count();
+            let allowed = (0..=MAX_TRACKED).filter(|_| limiter.publishers.try_take(PeerId::random(), at)).count();
             assert_eq!(allowed, MAX_TRACKED);
         }
     }

@@ -46,7 +46,6 @@ use super::{
     ledger::{Ledger, PAGE_RECORDS},
     publish::{name_or_label, now_milliseconds},
     records,
-    writer::{AfterWrite, QueuedChange},
 };
 
 /// Maximum number of held-back publications that are gossiped when they are released. Catalogue sync spreads the rest.
@@ -125,12 +124,8 @@ impl OwnPublications {
             Some(confirmed) => confirmed,
             None => {
                 // The log is new, or from an older release that never held publications back.
-                store
-                    .tidy_records(vec![(
-                        Bytes::from_static(records::CONFIRMED),
-                        Some(records::CONFIRMED_POSITION.encode(&loaded)),
-                    )])
-                    .await?;
+                let value = records::CONFIRMED_POSITION.encode(&loaded);
+                store.tidy_records(vec![(Bytes::from_static(records::CONFIRMED), Some(value))]).await?;
                 loaded
             }
         };
@@ -236,7 +231,7 @@ impl Ledger {
         if !retracted.is_empty() {
             unconfirmed.recent.remove(&key);
         }
-        let outcome = self.merge(signed).0;
+        let outcome = self.merge(signed);
         if outcome.is_accepted() {
             self.own.record_position(self.position());
         }
@@ -369,12 +364,7 @@ impl Ledger {
             versions.iter().map(|version| VersionKey { entry: key.prefix(), version: *version }).collect();
         let publications = versions.iter().filter_map(|version| self.forget(&mut state, key, *version));
         let live: Vec<_> = publications.filter(|publication| !publication.removed).map(LiveChange::Dropped).collect();
-        if !deleted.is_empty() {
-            let position = state.last_position();
-            state.queue.push(QueuedChange { write: None, deleted, position, live, after_write: AfterWrite::Nothing });
-            drop(state);
-            self.wake_writer();
-        }
+        self.queue_deletions(&mut state, deleted, live);
     }
 
     /// Republishes displaced publications and stops holding back new ones. Called once this node has received all of

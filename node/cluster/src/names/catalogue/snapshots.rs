@@ -277,9 +277,7 @@ impl CataloguePublisher {
     #[boxed]
     pub async fn drop_own_snapshots(&self, name: &str) -> Result<(), PublishError> {
         for series in SnapshotSeries::ALL {
-            if let Some(newest) = self.newest_of(series, name).filter(|of| of.lineage.snapshot_of.is_some()) {
-                self.remove_series(newest).await?;
-            }
+            self.drop_until(series, name, u64::MAX).await?;
         }
         Ok(())
     }

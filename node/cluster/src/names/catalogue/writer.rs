@@ -109,7 +109,7 @@ impl ChangeQueue {
 
 /// Waits until the queue can take another change.
 pub(super) async fn wait_for_capacity(ledger: &Ledger) {
-    let mut progress = ledger.progress();
+    let mut progress = ledger.progress.clone();
     while ledger.state().queue.items.len() >= MAX_QUEUED {
         if progress.changed().await.is_err() {
             return;
@@ -120,24 +120,26 @@ pub(super) async fn wait_for_capacity(ledger: &Ledger) {
 /// Returns whether a change is not on disk yet, so that no subscriber knows of it.
 pub(super) fn has_unsaved(ledger: &Ledger) -> bool {
     let enqueued = ledger.state().queue.enqueued;
-    ledger.progress().borrow().done < enqueued
+    ledger.progress.borrow().done < enqueued
 }
 
-/// Waits until every change merged so far is on disk.
-///
-/// # Errors
-///
-/// Fails if a write fails in the meantime. The remaining changes may then not be on disk, and are retried.
-pub(super) async fn flushed(ledger: &Ledger) -> Result<(), StoreError> {
-    let mut progress = ledger.progress();
-    let enqueued = ledger.state().queue.enqueued;
-    let failures = progress.borrow_and_update().failures;
-    let reached = progress.wait_for(|now| now.done >= enqueued || now.failures != failures).await;
-    match reached {
-        // Abandoned changes count as done, so `done` proves nothing if a write failed during the wait.
-        Ok(now) if now.failures == failures => Ok(()),
-        Ok(now) => Err(now.error.clone().unwrap_or(StoreError::Closed)),
-        Err(_) => Err(StoreError::Closed),
+impl Ledger {
+    /// Waits until every change merged so far is on disk.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a write fails in the meantime. The remaining changes may then not be on disk, and are retried.
+    pub(crate) async fn flushed(&self) -> Result<(), StoreError> {
+        let mut progress = self.progress.clone();
+        let enqueued = self.state().queue.enqueued;
+        let failures = progress.borrow_and_update().failures;
+        let reached = progress.wait_for(|now| now.done >= enqueued || now.failures != failures).await;
+        match reached {
+            // Abandoned changes count as done, so `done` proves nothing if a write failed during the wait.
+            Ok(now) if now.failures == failures => Ok(()),
+            Ok(now) => Err(now.error.clone().unwrap_or(StoreError::Closed)),
+            Err(_) => Err(StoreError::Closed),
+        }
     }
 }
 
@@ -149,7 +151,7 @@ pub(super) async fn run(ledger: Arc<Ledger>, progress: watch::Sender<CatalogueWr
         let items = ledger.state().queue.take_batch();
         if items.is_empty() {
             work.idle();
-            ledger.queued().await;
+            ledger.queued.notified().await;
             continue;
         }
         work.working(0, Some(items.len() as u64));
@@ -218,17 +220,18 @@ async fn write(ledger: &Ledger, items: &[(u64, QueuedChange)]) -> Result<(), Sto
 
 /// Runs the follow-up actions of a change that is on disk.
 fn on_written(ledger: &Ledger, item: QueuedChange) {
-    item.live.into_iter().for_each(|live| ledger.notify_live(live));
+    // Send errors are ignored, because there may be no subscribers.
+    item.live.into_iter().for_each(|live| drop(ledger.live.send(live)));
     match item.after_write {
         AfterWrite::Nothing => {}
-        AfterWrite::Notify(change) => ledger.notify_change(*change),
+        AfterWrite::Notify(change) => drop(ledger.changes.send(*change)),
         AfterWrite::Merge(own) => {
             let PendingPublish { signed, change, reply } = *own;
             let outcome = ledger.merge_written(signed);
             if matches!(outcome, MergeOutcome::Accepted { current: true, .. })
                 && let Some(change) = change
             {
-                ledger.notify_change(change);
+                let _ = ledger.changes.send(change);
             }
             // The caller may have stopped waiting.
             let _ = reply.send(Ok(outcome));

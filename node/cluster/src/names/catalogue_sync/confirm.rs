@@ -13,12 +13,11 @@ use std::{
 use bytes::Bytes;
 use futures::{StreamExt as _, stream::FuturesUnordered};
 use libp2p::PeerId;
-use p2p_node_net::BAN_DURATION;
 use p2p_node_util::boxed;
 use p2p_protocol::{catalogue::Publication, fresh::WriteQuorum, wire::fresh_read::FreshResponse};
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
-use super::{CatalogueSyncService, SessionError, capable_peers, hello, session};
+use super::{CatalogueSyncService, SessionError, capable_peers, session};
 
 /// Timeout for one peer's confirmation: many times a disk batch plus the round trips of a slow link.
 const PEER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -192,24 +191,15 @@ impl CatalogueSyncService {
         if !self.ledger.has_compared(Duration::ZERO).await {
             return Err("this machine has not synced its catalogue with another machine since it started".to_owned());
         }
-        let push = async {
-            let (_, stream) = self.network.open_versioned(peer, &self.protocol).await?;
-            session::push_one(hello(&self.network), stream, bytes, asked.then(|| self.member_store.build_request(None)))
-                .await
-        };
         let _permit = self.limiter.acquire(peer).await;
-        match timeout(PEER_TIMEOUT, push).await.unwrap_or(Err(SessionError::Timeout)) {
-            Ok((true, Some(response))) => match self.member_store.handle_response(peer, &response).await {
-                Ok(()) => Ok(Some(response)),
-                Err(error) => Err(error.to_string()),
-            },
-            Ok((true, None)) => Ok(None),
-            Ok((false, _)) => Err("it did not accept the new version".to_owned()),
-            Err(SessionError::Hostile(reason)) => {
-                self.network.ban(peer, BAN_DURATION, reason.clone()).await;
-                Err(reason)
-            }
-            Err(error) => Err(error.to_string()),
+        let pushed = timeout(PEER_TIMEOUT, session::push_one(self, peer, bytes, asked)).await;
+        let (is_stored, response) = self.ban_if_hostile(peer, pushed.unwrap_or(Err(SessionError::Timeout))).await?;
+        if !is_stored {
+            return Err("it did not accept the new version".to_owned());
         }
+        if let Some(response) = &response {
+            self.member_store.handle_response(peer, response).await.map_err(|error| error.to_string())?;
+        }
+        Ok(response)
     }
 }

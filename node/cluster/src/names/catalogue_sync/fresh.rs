@@ -10,7 +10,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
@@ -19,9 +19,9 @@ use std::{
 use bytes::Bytes;
 use futures::{StreamExt as _, stream, stream::FuturesUnordered};
 use libp2p::PeerId;
-use p2p_node_net::{BAN_DURATION, Network};
+use p2p_node_net::Network;
 use p2p_node_store::{RecordKind, RecordTable, Store, StoreError, StoredFormats};
-use p2p_node_util::{boxed, rest::REST_INTERVAL, worker::WorkerHandle};
+use p2p_node_util::{boxed, lock, rest::REST_INTERVAL, worker::WorkerHandle};
 use p2p_protocol::{
     catalogue::{SignedBytesSource as _, SignedPublication},
     fresh::{
@@ -36,7 +36,7 @@ use tokio::{
     time::{Instant, sleep_until, timeout, timeout_at},
 };
 
-use super::{CatalogueSyncService, SessionError, capable_peers, hello, run_session, session};
+use super::{CatalogueSyncService, SessionError, capable_peers, session};
 use crate::{
     names::catalogue::{ledger::Ledger, records::peer_in_key},
     peers::clock_check::unix_seconds,
@@ -109,6 +109,8 @@ pub(super) struct MemberQuestion {
 }
 
 /// This node's quorum members, in memory and on disk.
+#[derive(derive_more::Debug)]
+#[debug("MemberStore")]
 pub(super) struct MemberStore {
     ledger: Arc<Ledger>,
     network: Network,
@@ -127,12 +129,6 @@ pub(super) struct MemberStore {
     writing: AsyncMutex<()>,
     /// Signals a change that may require an introduction.
     changed: Notify,
-}
-
-impl std::fmt::Debug for MemberStore {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("MemberStore").finish_non_exhaustive()
-    }
 }
 
 impl MemberStore {
@@ -175,8 +171,7 @@ impl MemberStore {
 
     /// Locks the members. Hold the guard only briefly.
     pub(super) fn members(&self) -> MutexGuard<'_, QuorumMembers> {
-        // Nothing under this lock panics.
-        self.members.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.members)
     }
 
     /// Updates the members and returns once the change is on disk, so that it is durable before a peer learns of it.
@@ -491,7 +486,7 @@ impl CatalogueSyncService {
     async fn query_versions(&self, peer: PeerId, name: NameQuery) -> Result<FreshResponse, String> {
         let mut response = self.query(peer, Some(name)).await?;
         if response.truncated && self.ledger.shares_names() {
-            let session = run_session(&self.ledger, &self.refused, &self.blocking, &self.network, peer, &self.protocol);
+            let session = self.run_session(peer, &self.refused);
             response.truncated = !session.await.is_ok_and(|summary| !summary.withheld);
         }
         Ok(response)
@@ -499,29 +494,11 @@ impl CatalogueSyncService {
 
     /// Queries one peer and merges the publications and members in its response.
     pub(super) async fn query(&self, peer: PeerId, name: Option<NameQuery>) -> Result<FreshResponse, String> {
-        let query = async {
-            let (_, stream) = self.network.open_versioned(peer, &self.protocol).await?;
-            session::query(
-                &self.ledger,
-                &self.blocking,
-                hello(&self.network),
-                stream,
-                self.member_store.build_request(name),
-            )
-            .await
-        };
         let _permit = self.limiter.acquire(peer).await;
-        match timeout(PEER_TIMEOUT, query).await.unwrap_or(Err(SessionError::Timeout)) {
-            Ok(response) => match self.member_store.handle_response(peer, &response).await {
-                Ok(()) => Ok(response),
-                Err(error) => Err(error.to_string()),
-            },
-            Err(SessionError::Hostile(reason)) => {
-                self.network.ban(peer, BAN_DURATION, reason.clone()).await;
-                Err(reason)
-            }
-            Err(error) => Err(error.to_string()),
-        }
+        let answered = timeout(PEER_TIMEOUT, session::query(self, peer, name)).await;
+        let response = self.ban_if_hostile(peer, answered.unwrap_or(Err(SessionError::Timeout))).await?;
+        self.member_store.handle_response(peer, &response).await.map_err(|error| error.to_string())?;
+        Ok(response)
     }
 
     /// Introduces this node to a peer: exchanges member lists, then syncs catalogues. Returns whether the peer was
@@ -540,19 +517,10 @@ impl CatalogueSyncService {
         if is_needless {
             return Ok(None);
         }
-        let compared =
-            run_session(&self.ledger, &self.refused, &self.blocking, &self.network, peer, &self.protocol).await;
-        match compared {
-            Ok(summary) => match self.member_store.record_introduction(peer, &response).await {
-                Ok(()) => Ok((!summary.outdated).then_some(response.complete)),
-                Err(error) => Err(error.to_string()),
-            },
-            Err(SessionError::Hostile(reason)) => {
-                self.network.ban(peer, BAN_DURATION, reason.clone()).await;
-                Err(reason)
-            }
-            Err(error) => Err(error.to_string()),
-        }
+        let compared = self.run_session(peer, &self.refused).await;
+        let summary = self.ban_if_hostile(peer, compared).await?;
+        self.member_store.record_introduction(peer, &response).await.map_err(|error| error.to_string())?;
+        Ok((!summary.outdated).then_some(response.complete))
     }
 }
 
@@ -567,7 +535,7 @@ struct IntroductionRetry {
 /// Introduces this node to connected storing peers until the network stops.
 pub(super) async fn run(catalogue_sync: CatalogueSyncService, work: WorkerHandle) {
     let mut peers = catalogue_sync.network.peers();
-    let mut caught_up = catalogue_sync.ledger.caught_up();
+    let mut caught_up = catalogue_sync.ledger.caught_up.subscribe();
     let mut retries: HashMap<PeerId, IntroductionRetry> = HashMap::new();
     let mut refresh = Instant::now();
     let mut founding = Some(Instant::now() + FOUNDING_DELAY);

@@ -42,7 +42,7 @@ pub(super) fn load(ledger: &Arc<Ledger>, workers: &TaskGroup) -> watch::Sender<b
         let ledger = ledger.clone();
         let mark = mark.clone();
         drop(workers.task(async move {
-            let mut stage = ledger.first_catalogue_sync();
+            let mut stage = ledger.first_catalogue_sync.subscribe();
             let _ledger_has_the_sender = stage.wait_for(|stage| *stage == FirstCatalogueSync::Finished).await.map(drop);
             mark.send_replace(false);
             // The catalogue is flushed first, so that a crash cannot leave the flag cleared while the received

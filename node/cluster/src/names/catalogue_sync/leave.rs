@@ -9,7 +9,7 @@ use p2p_node_store::StoreError;
 use p2p_protocol::fresh::WriteQuorum;
 use tokio::time::{Instant, sleep};
 
-use super::{CatalogueSyncService, capable_peers, fresh::MemberStore, refused::RefusalCache, run_session};
+use super::{CatalogueSyncService, capable_peers, fresh::MemberStore, refused::RefusalCache};
 
 /// How long a drain waits for connected members whose acknowledgements do not count yet, because they have just joined
 /// or are draining too.
@@ -56,7 +56,7 @@ impl CatalogueSyncService {
         for peer in self.members().into_iter().filter(|peer| self.is_capable(peer)) {
             // An empty refusal cache is used, so that publications which the peer refused earlier are offered again.
             let refused = RefusalCache::new();
-            let session = run_session(&self.ledger, &refused, &self.blocking, &self.network, peer, &self.protocol);
+            let session = self.run_session(peer, &refused);
             // The peer is queried after the sync. If it still counts as a member then, any later drain of that peer
             // will hand these publications on.
             if session.await.is_ok_and(|summary| !summary.outdated && !summary.was_refused)

@@ -3,10 +3,11 @@
 
 use std::{
     collections::HashMap,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
 };
 
 use libp2p::PeerId;
+use p2p_node_util::lock;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Maximum served or queued sessions per peer. It allows for [`MAX_EXCHANGES`] running exchanges, as many finished ones
@@ -23,8 +24,7 @@ impl ExchangeLimiter {
     /// Waits for a permit for one exchange with `peer`.
     pub(super) async fn acquire(&self, peer: PeerId) -> Option<OwnedSemaphorePermit> {
         let semaphore = {
-            // Nothing under this lock panics.
-            let mut limits = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut limits = lock(&self.0);
             // Unused semaphores are dropped.
             limits.retain(|_, semaphore| Arc::strong_count(semaphore) > 1);
             limits.entry(peer).or_insert_with(|| Arc::new(Semaphore::new(MAX_EXCHANGES))).clone()

@@ -5,12 +5,12 @@
 
 use std::{
     collections::HashSet,
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{Mutex, MutexGuard},
     time::{Duration, Instant},
 };
 
 use libp2p::PeerId;
-use p2p_node_util::runner::now;
+use p2p_node_util::{lock, runner::now};
 use p2p_protocol::{Key, reconcile::ItemId};
 
 /// Maximum number of refusals: twice a full default catalogue, about 6 MiB. Beyond that the older half is forgotten and
@@ -64,8 +64,7 @@ impl RefusalCache {
     }
 
     fn generations(&self) -> MutexGuard<'_, RefusalGenerations> {
-        // No code panics under this lock.
-        let mut generations = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut generations = lock(&self.0);
         let age = now().saturating_duration_since(generations.started);
         if age >= REFUSAL_TTL {
             generations.rotate();

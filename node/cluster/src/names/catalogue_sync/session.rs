@@ -1,34 +1,26 @@
 //! Implements both sides of one catalogue sync session (`protocol/SPEC.md`, "Catalogue sync").
 
-use std::{
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{sync::Mutex, time::Duration, vec::IntoIter};
 
 use bytes::Bytes;
 use futures::future::try_join_all;
 use libp2p::PeerId;
 use p2p_node_net::Stream;
-use p2p_node_util::{blocking::BlockingPool, runner::now};
+use p2p_node_util::{blocking::BlockingPool, lock, runner::now};
 use p2p_protocol::{
     catalogue::{InvalidPublication, MergeOutcome, SignedPublication},
     member_list::SignedMembershipNote,
     reconcile::{IdSet, Initiator, ItemId, ReconcileLimits, ReconcileStep, respond},
     token_bucket::TokenBucket,
     wire::{
-        fresh_read::{FreshRequest, FreshResponse},
+        fresh_read::{FreshRequest, FreshResponse, NameQuery},
         session::SessionFrameError,
         sync::{CatalogueSyncFrame, MAX_PAYLOAD_BYTES, MAX_WANT_IDS, try_pack},
-        version::{Hello, MEMBER_LIST},
+        version::MEMBER_LIST,
     },
 };
-use tokio::time::sleep;
 
-use super::{
-    fresh::{MemberQuestion, MemberStore},
-    outdated,
-    refused::RefusalCache,
-};
+use super::{CatalogueSyncService, fresh::MemberQuestion, outdated, refused::RefusalCache};
 use crate::{
     names::catalogue::ledger::Ledger,
     sessions,
@@ -94,92 +86,165 @@ type CatalogueSyncRequester = sessions::SessionRequester<CatalogueSyncFrame>;
 /// The difference in each response is transferred before the next is requested, which bounds memory and limits the work
 /// lost to a broken session. Publications that either side recently `refused` are skipped.
 pub(super) async fn catalogue_sync(
-    ledger: &Ledger,
-    (peer, refused): (PeerId, &RefusalCache),
-    blocking: &BlockingPool,
-    handshake: Hello,
+    service: &CatalogueSyncService,
+    peer: PeerId,
+    refused: &RefusalCache,
     stream: Stream,
 ) -> Result<CatalogueSyncSummary, SessionError> {
+    let (ledger, blocking) = (&*service.ledger, &service.blocking);
     let mut summary = CatalogueSyncSummary { compared: true, ..CatalogueSyncSummary::default() };
     let held_back = ledger.holds_back();
-    let mut requester = CatalogueSyncRequester::begin(stream, handshake, FRAME_TIMEOUT).await?;
-    reconcile(ledger, (peer, refused), blocking, &mut requester, &mut summary).await?;
+    let requester = CatalogueSyncRequester::begin(stream, service.hello(), FRAME_TIMEOUT).await?;
+    let mut sync = OutboundSync { ledger, blocking, peer, refused, requester };
+    sync.reconcile(&mut summary).await?;
     if held_back {
         // The peer considers itself up to date when the session ends, so the held-back publications are released and
         // sent within this session.
         ledger.release_held_back().await;
-        reconcile(ledger, (peer, refused), blocking, &mut requester, &mut summary).await?;
+        sync.reconcile(&mut summary).await?;
     }
-    ignore_unsupported(return_conflicts(ledger, peer, &mut requester, &mut summary).await)?;
-    requester.close().await;
+    ignore_unsupported(sync.return_conflicts(&mut summary).await)?;
+    sync.requester.close().await;
     Ok(summary)
 }
 
-/// Runs one reconciliation and transfers the difference.
-async fn reconcile(
-    ledger: &Ledger,
-    (peer, refused): (PeerId, &RefusalCache),
-    blocking: &BlockingPool,
-    requester: &mut CatalogueSyncRequester,
-    summary: &mut CatalogueSyncSummary,
-) -> Result<(), SessionError> {
-    let mut initiator = Initiator::new(ReconcileLimits::default());
-    let mut message = initiator.initiate(ledger.map().ids());
-    let mut wants_notes = ledger.shares_names();
-    loop {
-        let CatalogueSyncFrame::Difference(response) =
-            requester.request(&CatalogueSyncFrame::Reconcile(message.into())).await?
-        else {
-            return Err(unexpected_frame());
-        };
-        let step = initiator.handle(ledger.map().ids(), &response)?;
-        summary.outdated = ledger.is_outdated(requester.features());
-        // Membership notes are synced first, because a removal on behalf of a departed machine is refused until its
-        // note has arrived.
-        if std::mem::take(&mut wants_notes) && requester.features() & MEMBER_LIST != 0 {
-            ignore_unsupported(reconcile_notes(ledger, peer, refused, blocking, requester, summary).await)?;
+/// The opener's side of one session.
+struct OutboundSync<'a> {
+    ledger: &'a Ledger,
+    blocking: &'a BlockingPool,
+    peer: PeerId,
+    refused: &'a RefusalCache,
+    requester: CatalogueSyncRequester,
+}
+
+impl OutboundSync<'_> {
+    /// Runs one reconciliation and transfers the difference.
+    async fn reconcile(&mut self, summary: &mut CatalogueSyncSummary) -> Result<(), SessionError> {
+        let ledger = self.ledger;
+        let mut initiator = Initiator::new(ReconcileLimits::default());
+        let mut message = initiator.initiate(ledger.map().ids());
+        let mut wants_notes = ledger.shares_names();
+        loop {
+            let answer = self.requester.request(&CatalogueSyncFrame::Reconcile(message.into())).await?;
+            let CatalogueSyncFrame::Difference(response) = answer else { return Err(unexpected_frame()) };
+            let step = initiator.handle(ledger.map().ids(), &response)?;
+            summary.outdated = ledger.is_outdated(self.requester.features());
+            // Membership notes are synced first, because a removal on behalf of a departed machine is refused until its
+            // note has arrived.
+            if std::mem::take(&mut wants_notes) && self.requester.features() & MEMBER_LIST != 0 {
+                ignore_unsupported(self.reconcile_notes(summary).await)?;
+            }
+            let (mut need, mut have) = initiator.take_found();
+            ledger.deferred.record_holder(self.peer, &need);
+            self.refused.remove_refused(&ledger.local(), &mut need);
+            self.refused.remove_refused(&self.peer, &mut have);
+            ignore_unsupported(self.pull(need, summary).await)?;
+            ignore_unsupported(self.push(&have, summary).await)?;
+            match step {
+                ReconcileStep::Send(next) => message = next,
+                ReconcileStep::Done => return Ok(()),
+            }
         }
-        let (mut need, mut have) = initiator.take_found();
-        ledger.deferred.record_holder(peer, &need);
-        refused.remove_refused(&ledger.local(), &mut need);
-        refused.remove_refused(&peer, &mut have);
-        ignore_unsupported(pull(ledger, refused, blocking, requester, need, summary).await)?;
-        ignore_unsupported(push(ledger, (peer, refused), requester, &have, summary).await)?;
-        match step {
-            ReconcileStep::Send(next) => message = next,
-            ReconcileStep::Done => return Ok(()),
+    }
+
+    /// Reconciles the two peers' sets of membership notes.
+    async fn reconcile_notes(&mut self, summary: &mut CatalogueSyncSummary) -> Result<(), SessionError> {
+        let own: IdSet = self.ledger.note_ids();
+        let mut initiator = Initiator::new(ReconcileLimits::default());
+        let mut step = ReconcileStep::Send(initiator.initiate(&own));
+        // Notes use a separate summary, because a note that was replaced meanwhile must not mark the session as
+        // withheld or refused.
+        let mut moved = CatalogueSyncSummary::default();
+        while let ReconcileStep::Send(message) = step {
+            let answer = self.requester.request(&CatalogueSyncFrame::ReconcileNotes(message.into())).await?;
+            let CatalogueSyncFrame::Difference(response) = answer else { return Err(unexpected_frame()) };
+            step = initiator.handle(&own, &response)?;
+            let (need, have) = initiator.take_found();
+            self.pull(need, &mut moved).await?;
+            self.push(&have, &mut moved).await?;
         }
+        summary.pulled += moved.pulled;
+        Ok(())
+    }
+
+    /// Requests each id in `need` that is still missing, once. The next request is already in flight while a response
+    /// is verified.
+    async fn pull(&mut self, need: Vec<ItemId>, summary: &mut CatalogueSyncSummary) -> Result<(), SessionError> {
+        let mut need = need.into_iter();
+        let mut asked = Vec::new();
+        self.request_more(&mut need, &mut asked).await?;
+        while !asked.is_empty() {
+            let CatalogueSyncFrame::Entries { answered, entries } = self.requester.receive().await? else {
+                return Err(unexpected_frame());
+            };
+            let answered = usize::from(answered);
+            if answered == 0 || answered > asked.len() {
+                return Err(SessionError::Hostile("it answered none of the requested ids, or too many".to_owned()));
+            }
+            summary.withheld |= entries.len() < answered;
+            let rest = asked.split_off(answered);
+            let answered = std::mem::replace(&mut asked, rest);
+            self.request_more(&mut need, &mut asked).await?;
+            let received = verify_and_merge(self.ledger, self.blocking, entries, Some(&answered)).await?;
+            self.refused.record(&self.ledger.local(), received.refused);
+            summary.pulled += received.new;
+        }
+        Ok(())
+    }
+
+    /// Fills `asked` up to one frame with ids from `need` that are still missing, and requests it unless it is empty.
+    async fn request_more(&mut self, need: &mut IntoIter<ItemId>, asked: &mut Vec<ItemId>) -> Result<(), SessionError> {
+        fill_request(self.ledger, need, asked);
+        if asked.is_empty() { Ok(()) } else { self.requester.send(&CatalogueSyncFrame::Want(asked.clone())).await }
+    }
+
+    /// Pushes the publications in `have` that are still retained.
+    async fn push(&mut self, have: &[ItemId], summary: &mut CatalogueSyncSummary) -> Result<(), SessionError> {
+        let (ledger, peer) = (self.ledger, self.peer);
+        let mut have = have.iter().peekable();
+        while have.peek().is_some() {
+            let entries =
+                pack_publications(ledger, &mut have, |bytes| !summary.outdated || outdated::may_send(&peer, bytes));
+            if entries.is_empty() {
+                break;
+            }
+            let pushed: Vec<ItemId> = entries.iter().map(|entry| *blake3::hash(entry).as_bytes()).collect();
+            let has_content = entries.iter().any(|entry| {
+                SignedPublication::decode_trusted(entry).is_ok_and(|signed| !signed.publication().removed)
+            });
+            let count = push_entries(&mut self.requester, entries).await?;
+            summary.was_refused |= has_content && count == 0;
+            summary.pushed += count;
+            // The peer does not say which publications it refused, so all are recorded as refused. That is harmless for
+            // the accepted ones, which no longer appear in the difference.
+            if count < pushed.len() {
+                self.refused.record(&peer, pushed);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns to the peer its own publications whose version number it used twice.
+    async fn return_conflicts(&mut self, summary: &mut CatalogueSyncSummary) -> Result<(), SessionError> {
+        let mut conflicts = self.ledger.conflicts_of(&self.peer).into_iter().peekable();
+        while conflicts.peek().is_some() {
+            let mut packed = 0;
+            let entries: Vec<_> =
+                std::iter::from_fn(|| conflicts.next_if(|next| try_pack(&mut packed, next.len()))).collect();
+            push_entries(&mut self.requester, entries.clone()).await?;
+            self.ledger.forget_conflicts(&self.peer, &entries).await;
+            summary.returned = true;
+        }
+        Ok(())
     }
 }
 
-/// Reconciles the two peers' sets of membership notes.
-async fn reconcile_notes(
-    ledger: &Ledger,
-    peer: PeerId,
-    refused: &RefusalCache,
-    blocking: &BlockingPool,
-    requester: &mut CatalogueSyncRequester,
-    summary: &mut CatalogueSyncSummary,
-) -> Result<(), SessionError> {
-    let own: IdSet = ledger.note_ids();
-    let mut initiator = Initiator::new(ReconcileLimits::default());
-    let mut step = ReconcileStep::Send(initiator.initiate(&own));
-    // Notes use a separate summary, because a note that was replaced meanwhile must not mark the session as withheld or
-    // refused.
-    let mut moved = CatalogueSyncSummary::default();
-    while let ReconcileStep::Send(message) = step {
-        let CatalogueSyncFrame::Difference(response) =
-            requester.request(&CatalogueSyncFrame::ReconcileNotes(message.into())).await?
-        else {
-            return Err(unexpected_frame());
-        };
-        step = initiator.handle(&own, &response)?;
-        let (need, have) = initiator.take_found();
-        pull(ledger, refused, blocking, requester, need, &mut moved).await?;
-        push(ledger, (peer, refused), requester, &have, &mut moved).await?;
+/// Pushes one frame of publications, and returns how many of them the peer has on disk.
+async fn push_entries(requester: &mut CatalogueSyncRequester, entries: Vec<Bytes>) -> Result<usize, SessionError> {
+    match requester.request(&CatalogueSyncFrame::Push(entries)).await? {
+        CatalogueSyncFrame::Taken(count) => Ok(count.into()),
+        _ => Err(unexpected_frame()),
     }
-    summary.pulled += moved.pulled;
-    Ok(())
 }
 
 /// Sends a fresh-read request. If the peer supports it, a digest replaces the member list, and the full list is sent
@@ -202,40 +267,18 @@ async fn ask(requester: &mut CatalogueSyncRequester, question: MemberQuestion) -
     }
 }
 
-/// Returns to a peer its own publications whose version number it used twice.
-async fn return_conflicts(
-    ledger: &Ledger,
-    peer: PeerId,
-    requester: &mut CatalogueSyncRequester,
-    summary: &mut CatalogueSyncSummary,
-) -> Result<(), SessionError> {
-    let mut conflicts = ledger.conflicts_of(&peer).into_iter().peekable();
-    while conflicts.peek().is_some() {
-        let mut packed = 0;
-        let entries: Vec<_> =
-            std::iter::from_fn(|| conflicts.next_if(|next| try_pack(&mut packed, next.len()))).collect();
-        let CatalogueSyncFrame::Taken(_) = requester.request(&CatalogueSyncFrame::Push(entries.clone())).await? else {
-            return Err(unexpected_frame());
-        };
-        ledger.forget_conflicts(&peer, &entries).await;
-        summary.returned = true;
-    }
-    Ok(())
-}
-
-/// Pushes one publication, and then asks `question` if it is given. Returns whether the peer has the publication on
-/// disk, and its response to the question if it supports the request.
+/// Pushes one publication, and then asks for the peer's members if `asks` is set. Returns whether the peer has the
+/// publication on disk, and its response to the question if it supports the request.
 pub(super) async fn push_one(
-    handshake: Hello,
-    stream: Stream,
+    service: &CatalogueSyncService,
+    peer: PeerId,
     signed_bytes: Bytes,
-    question: Option<MemberQuestion>,
+    asks: bool,
 ) -> Result<(bool, Option<FreshResponse>), SessionError> {
-    let mut requester = CatalogueSyncRequester::begin(stream, handshake, FRAME_TIMEOUT).await?;
-    let CatalogueSyncFrame::Taken(count) = requester.request(&CatalogueSyncFrame::Push(vec![signed_bytes])).await?
-    else {
-        return Err(unexpected_frame());
-    };
+    let (_, stream) = service.network.open_versioned(peer, &service.protocol).await?;
+    let question = asks.then(|| service.member_store.build_request(None));
+    let mut requester = CatalogueSyncRequester::begin(stream, service.hello(), FRAME_TIMEOUT).await?;
+    let count = push_entries(&mut requester, vec![signed_bytes]).await?;
     let mut answer = None;
     if count > 0
         && let Some(question) = question
@@ -252,13 +295,14 @@ pub(super) async fn push_one(
 
 /// Queries a peer and merges the publications in its response.
 pub(super) async fn query(
-    ledger: &Ledger,
-    blocking: &BlockingPool,
-    handshake: Hello,
-    stream: Stream,
-    question: MemberQuestion,
+    service: &CatalogueSyncService,
+    peer: PeerId,
+    name: Option<NameQuery>,
 ) -> Result<FreshResponse, SessionError> {
-    let mut requester = CatalogueSyncRequester::begin(stream, handshake, FRAME_TIMEOUT).await?;
+    let CatalogueSyncService { ledger, blocking, .. } = service;
+    let (_, stream) = service.network.open_versioned(peer, &service.protocol).await?;
+    let question = service.member_store.build_request(name);
+    let mut requester = CatalogueSyncRequester::begin(stream, service.hello(), FRAME_TIMEOUT).await?;
     let mut response = ask(&mut requester, question).await?;
     verify_and_merge(ledger, blocking, std::mem::take(&mut response.entries), None).await?;
     // An outdated peer's response does not count towards a quorum, because that peer does not know which versions it
@@ -276,95 +320,22 @@ fn ignore_unsupported(outcome: Result<(), SessionError>) -> Result<(), SessionEr
     }
 }
 
-/// Requests each id in `need` that is still missing, once. The next request is already in flight while a response is
-/// verified.
-async fn pull(
-    ledger: &Ledger,
-    refused: &RefusalCache,
-    blocking: &BlockingPool,
-    requester: &mut CatalogueSyncRequester,
-    need: Vec<ItemId>,
-    summary: &mut CatalogueSyncSummary,
-) -> Result<(), SessionError> {
-    let mut need = need.into_iter();
-    let mut asked = Vec::new();
-    fill_request(ledger, &mut need, &mut asked);
-    if asked.is_empty() {
-        return Ok(());
-    }
-    requester.send(&CatalogueSyncFrame::Want(asked.clone())).await?;
-    loop {
-        let CatalogueSyncFrame::Entries { answered, entries } = requester.receive().await? else {
-            return Err(unexpected_frame());
-        };
-        let answered = usize::from(answered);
-        if answered == 0 || answered > asked.len() {
-            return Err(SessionError::Hostile("it answered none of the requested ids, or too many".to_owned()));
-        }
-        summary.withheld |= entries.len() < answered;
-        let rest = asked.split_off(answered);
-        let answered = std::mem::replace(&mut asked, rest);
-        fill_request(ledger, &mut need, &mut asked);
-        if !asked.is_empty() {
-            requester.send(&CatalogueSyncFrame::Want(asked.clone())).await?;
-        }
-        let received = verify_and_merge(ledger, blocking, entries, Some(&answered)).await?;
-        refused.record(&ledger.local(), received.refused);
-        summary.pulled += received.new;
-        if asked.is_empty() {
-            return Ok(());
-        }
-    }
-}
-
-/// Pushes the publications in `have` that are still retained.
-async fn push(
-    ledger: &Ledger,
-    (peer, refused): (PeerId, &RefusalCache),
-    requester: &mut CatalogueSyncRequester,
-    have: &[ItemId],
-    summary: &mut CatalogueSyncSummary,
-) -> Result<(), SessionError> {
-    let mut have = have.iter().peekable();
-    while have.peek().is_some() {
-        let entries =
-            pack_publications(ledger, &mut have, |bytes| !summary.outdated || outdated::may_send(&peer, bytes));
-        if entries.is_empty() {
-            break;
-        }
-        let pushed: Vec<ItemId> = entries.iter().map(|entry| *blake3::hash(entry).as_bytes()).collect();
-        let has_content = entries
-            .iter()
-            .any(|entry| SignedPublication::decode_trusted(entry).is_ok_and(|signed| !signed.publication().removed));
-        let CatalogueSyncFrame::Taken(count) = requester.request(&CatalogueSyncFrame::Push(entries)).await? else {
-            return Err(unexpected_frame());
-        };
-        summary.was_refused |= has_content && count == 0;
-        summary.pushed += usize::from(count);
-        // The peer does not say which publications it refused, so all are recorded as refused. That is harmless for the
-        // accepted ones, which no longer appear in the difference.
-        if usize::from(count) < pushed.len() {
-            refused.record(&peer, pushed);
-        }
-    }
-    Ok(())
-}
-
 /// Runs the acceptor's side until the opener closes the stream. The summary counts received pushes as pulled.
 pub(super) async fn serve_session(
-    ledger: &Ledger,
-    member_store: &MemberStore,
-    blocking: &BlockingPool,
-    handshake: Hello,
-    (peer, stream): (PeerId, Stream),
+    service: &CatalogueSyncService,
+    peer: PeerId,
+    stream: Stream,
     budget: &CatalogueSyncBudget,
 ) -> Result<CatalogueSyncSummary, SessionError> {
+    let CatalogueSyncService { ledger, member_store, blocking, .. } = service;
     let mut summary = CatalogueSyncSummary::default();
-    let Some(mut responder) = SessionResponder::begin(stream, handshake, FRAME_TIMEOUT, MAX_FRAMES).await? else {
+    let Some(mut responder) = SessionResponder::begin(stream, service.hello(), FRAME_TIMEOUT, MAX_FRAMES).await? else {
         return Ok(summary);
     };
     while let Some(asked) = responder.next().await? {
-        budget.charge_frame().await;
+        // At most one task waits for the budget per session of the peer.
+        let owed = lock(&budget.0).take(now(), 1);
+        serve::wait_for_tokens(owed).await;
         let answer = match asked {
             Ok(CatalogueSyncFrame::Reconcile(message)) if ledger.is_outdated(responder.features) => {
                 (summary.compared, summary.declined) = (false, Some(blake3::hash(&message)));
@@ -545,28 +516,13 @@ impl Default for CatalogueSyncBudget {
     }
 }
 
-impl CatalogueSyncBudget {
-    fn bucket(&self) -> MutexGuard<'_, TokenBucket> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Charges for one frame, waiting for the budget to refill. At most one caller waits per session of the peer.
-    async fn charge_frame(&self) {
-        let wait = self.bucket().take(now(), 1);
-        // A zero-length sleep would still take a timer tick.
-        if !wait.is_zero() {
-            sleep(wait).await;
-        }
-    }
-}
-
 impl serve::SessionBudget for CatalogueSyncBudget {
     fn try_open(&self) -> bool {
         // The session's first frame waits until this cost is paid.
-        self.bucket().take(now(), OPENING_COST) < MAX_DEBT
+        lock(&self.0).take(now(), OPENING_COST) < MAX_DEBT
     }
 
     fn is_full(&self) -> bool {
-        self.bucket().is_full(now())
+        lock(&self.0).is_full(now())
     }
 }

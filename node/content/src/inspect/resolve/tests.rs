@@ -14,7 +14,35 @@ fn read(reference: &str, names: &impl CatalogueQueries) -> Result<ReferenceTarge
     find_target(parse(reference)?, names)
 }
 
+/// Resolves a root and path without a catalogue.
+pub(crate) async fn resolve_root<S: ChunkSource>(
+    root: Cid,
+    path: &[&str],
+    label: &str,
+    source: S,
+) -> Result<ResolvedNode<S>> {
+    let path = path.iter().map(|&name| name.to_owned()).collect();
+    let target = ReferenceTarget { label: label.to_owned(), path, ..target_of_root(root, &StubCatalogue(Vec::new())) };
+    follow_path("it", target, source).await
+}
+
 impl CatalogueQueries for StubCatalogue {
+    fn snapshots(&self, _: &Timeline) -> Vec<Publication> {
+        Vec::new()
+    }
+
+    fn pinned(&self) -> Vec<Publication> {
+        Vec::new()
+    }
+
+    fn held(&self, _: &str) -> Vec<Publication> {
+        Vec::new()
+    }
+
+    fn trusts(&self, _: &PeerId) -> bool {
+        false
+    }
+
     fn machine(&self, publisher: &PeerId) -> String {
         publisher.to_string()
     }

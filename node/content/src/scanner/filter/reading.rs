@@ -13,7 +13,7 @@ use p2p_node_util::lock;
 
 use super::{DirectoryRules, FilterQuery, FilterRules, FolderFilter, OtherPatterns};
 use crate::scanner::{
-    DirectoryListing, HoldCause, PATTERN_FILE, PatternList, PatternMemory, SYNCTHING_FILE, WithheldPaths,
+    DirectoryListing, EntryScanner, HoldCause, PATTERN_FILE, PatternList, PatternMemory, SYNCTHING_FILE, WithheldPaths,
     checkout::{may_be_put_back, pattern_file_identity},
     memory::{ActiveMemory, HeldPatterns, ListedDirectory, UNREADABLE_SYNCTHING},
     patterns::{slips::find_slips, syncthing},
@@ -92,20 +92,16 @@ impl FilterRules {
     }
 }
 
-impl FolderFilter {
-    /// See [`EntryScanner::read_patterns`](crate::scanner::EntryScanner::read_patterns).
-    pub(in crate::scanner) fn read_directory(
-        &self,
-        directory: &Dir,
-        path: &[String],
-        listing: &DirectoryListing,
-        top: &Path,
-        stored: Vec<PatternList>,
-    ) -> io::Result<()> {
+impl EntryScanner<'_> {
+    /// Loads the directory's pattern file, and the `stored` versions of that file, into the filter. `top` is the
+    /// folder's path on disk. Fails if the file cannot be read, because scanning the directory could then expose files
+    /// that must not leave this machine.
+    pub fn read_patterns(&self, listing: &DirectoryListing, top: &Path, stored: Vec<PatternList>) -> io::Result<()> {
+        let Self { directory, path, filter, .. } = *self;
         let mut others: Vec<_> = stored.into_iter().map(|list| OtherPatterns { list, hold: None }).collect();
         let place = top.join(path.join("/"));
         let read = listing.has(PATTERN_FILE).then(|| PatternList::read_text(directory));
-        self.note_text(path, &read);
+        filter.note_text(path, &read);
         let text = read.transpose();
         let text = text.map_err(|why| io::Error::other(format!("{PATTERN_FILE} in it cannot be used: {why}")))?;
         let mut own = PatternList::default();
@@ -116,34 +112,35 @@ impl FolderFilter {
             warnings.extend(find_slips(text, &place).iter().map(|slip| format!("{}, {slip}", file.display())));
         }
         let mut syncthing = None;
-        let obeys_syncthing = lock(&self.0).memory.as_ref().is_some_and(|memory| memory.syncthing().is_some());
+        let obeys_syncthing = lock(&filter.0).memory.as_ref().is_some_and(|memory| memory.syncthing().is_some());
         if path.is_empty() && obeys_syncthing && listing.has(SYNCTHING_FILE) {
             syncthing = Some(syncthing::read_text(top).unwrap_or_else(|why| {
                 warnings.push(format!("{SYNCTHING_FILE} excludes everything until it can be read: {why}"));
                 UNREADABLE_SYNCTHING.to_owned()
             }));
         }
-        let is_synced = lock(&self.0).memory.is_some();
+        let is_synced = lock(&filter.0).memory.is_some();
         if is_synced && !path.is_empty() && listing.has(SYNCTHING_FILE) && !listing.has(PATTERN_FILE) {
             let file = place.join(SYNCTHING_FILE);
             warnings.push(format!("{} is ignored; copy its lines into a {PATTERN_FILE} beside it", file.display()));
         }
         if is_synced {
             let git_rules = GitRules::read(&place, listing);
-            let read = &mut lock(&self.0).read;
+            let read = &mut lock(&filter.0).read;
             read.work_trees.set(path, git_rules);
             read.open_to_git.remove(path);
         }
         let listed = ListedDirectory { path, own: text, syncthing, ..ListedDirectory::default() };
-        for HeldPatterns { text, cause, .. } in self.remember(directory, listed, &place)? {
+        for HeldPatterns { text, cause, .. } in filter.remember(directory, listed, &place)? {
             let list = match cause {
-                HoldCause::Syncthing => self.syncthing_list(text, top),
+                HoldCause::Syncthing => filter.syncthing_list(text, top),
                 _ => PatternList::of_file(&text, &place),
             };
             others.push(OtherPatterns { list, hold: Some(cause) });
         }
-        self.set_directory(path, DirectoryRules { own, others, edited: None, is_repository: listing.is_repository() });
-        let known = &mut lock(&self.0).read.warnings;
+        let is_repository = listing.is_repository();
+        filter.set_directory(path, DirectoryRules { own, others, edited: None, is_repository });
+        let known = &mut lock(&filter.0).read.warnings;
         if warnings.is_empty() {
             known.remove(path);
         } else {
@@ -151,7 +148,9 @@ impl FolderFilter {
         }
         Ok(())
     }
+}
 
+impl FolderFilter {
     /// Records the text of the pattern file in the directory `path`. Returns whether it differs from the text recorded
     /// before.
     fn note_text(&self, path: &[String], text: &PatternText) -> bool {
@@ -221,7 +220,8 @@ impl FolderFilter {
         filter.set_memory(PatternMemory::default());
         let read = |path: &[String]| {
             let directory = Dir::open(&top.join(path.join("/")))?;
-            filter.read_directory(&directory, path, &DirectoryListing::read(&directory)?, top, Vec::new())
+            let listing = DirectoryListing::read(&directory)?;
+            EntryScanner::new(&directory, path, &filter, &[]).read_patterns(&listing, top, Vec::new())
         };
         if read(&[]).is_ok() {
             search(top, &[], |path, is_directory| {

@@ -118,21 +118,7 @@ pub(crate) fn backup_lines(node: &LocalNode) -> Vec<BackupLine> {
 
 fn own_line(node: &LocalNode, standing: BackupStanding) -> BackupLine {
     let line = SharedBackupStatus::of(&standing).line(node, &node.fs().local(), &standing.name);
-    let BackupStanding {
-        target,
-        progress,
-        lacking,
-        damage,
-        failure,
-        waiting_bytes,
-        stale_lock,
-        lost,
-        needs_password,
-        unchecked,
-        lacks_snapshots,
-        unsaved,
-        ..
-    } = standing;
+    let BackupStanding { lacking, damage, failure, unsaved, .. } = standing;
     let lacks = (!lacking.is_empty()).then(|| format!("it is missing files from {}", crate::messages::listed(lacking)));
     let failure = failure.map(|why| why.to_string());
     let problem = match line.state {
@@ -144,15 +130,15 @@ fn own_line(node: &LocalNode, standing: BackupStanding) -> BackupLine {
         _ => failure,
     };
     BackupLine {
-        target: Some(target),
-        progress: progress.map(|now| BackupProgress { bytes: now.bytes, total_bytes: now.total_bytes }),
+        target: Some(standing.target),
+        progress: standing.progress.map(|now| BackupProgress { bytes: now.bytes, total_bytes: now.total_bytes }),
         problem,
-        prunable_bytes: (waiting_bytes > 0).then_some(waiting_bytes),
-        stale_lock,
-        lost,
-        needs_password,
-        unchecked,
-        lacks_snapshots,
+        prunable_bytes: (standing.waiting_bytes > 0).then_some(standing.waiting_bytes),
+        stale_lock: standing.stale_lock,
+        lost: standing.lost,
+        needs_password: standing.needs_password,
+        unchecked: standing.unchecked,
+        lacks_snapshots: standing.lacks_snapshots,
         ..line
     }
 }

@@ -72,6 +72,11 @@ impl PeerReport {
         self.unsaved.clone().unwrap_or_else(dated)
     }
 
+    /// Returns the machine's capacity and free bytes, if it stores copies.
+    pub(crate) fn space(&self) -> Option<(u64, u64)> {
+        self.stores.then_some((self.capacity, self.free_bytes))
+    }
+
     /// Returns whether the two reports differ in anything but their space figures. Other programs change the free space
     /// constantly, which alone is not worth waking a sleeping disk to save the record.
     pub(super) fn differs_beyond_space(&self, other: &Self) -> bool {

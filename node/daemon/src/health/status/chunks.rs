@@ -1,9 +1,9 @@
 //! Implements the commands that list, verify and garbage-collect the stored chunks.
 
-use futures::{StreamExt as _, future::OptionFuture, stream, stream::BoxStream};
+use futures::{StreamExt as _, TryStreamExt as _, future::OptionFuture, stream, stream::BoxStream};
 use p2p_node_cluster::copies::{
     read_cache::ReadCache,
-    repair::{CopyKind, gc::GcOutcome},
+    repair::{ChunkRole, gc::GcOutcome},
 };
 use p2p_node_content::inspect::{DagCheck, ListingDiff};
 use p2p_node_util::progress::JobProgress;
@@ -56,22 +56,18 @@ impl NodeStatus<'_> {
             let last = page.last().map(|entry| (&entry.cid.hash).into());
             let done = page.len() < PAGE;
             let roles = repair.copy_kinds(page.iter().map(|entry| entry.cid.hash).collect()).await?;
-            let line = |(entry, (part, wanted)): (&ChunkRef, (CopyKind, u8))| {
+            let line = |(entry, (part, wanted)): (&ChunkRef, (ChunkRole, u8))| {
                 let role = match part {
-                    CopyKind::Replica => "replica",
-                    CopyKind::Cache => "cache",
-                    CopyKind::Pending => "pending",
+                    ChunkRole::Assigned => "replica",
+                    ChunkRole::Cached => "cache",
+                    ChunkRole::Unreferenced => "pending",
                 };
                 LocalChunk { cid: entry.cid.to_string(), size: u64::from(entry.length), role: role.to_owned(), wanted }
             };
             let lines: Vec<_> = page.iter().zip(roles).map(line).collect();
-            Ok(Some((stream::iter(lines.into_iter().map(Ok)), (store, repair, last, done))))
+            Ok(Some((stream::iter(lines.into_iter().map(Ok::<_, Error>)), (store, repair, last, done))))
         });
-        stream::StreamExt::flat_map(pages, |page| match page {
-            Ok(lines) => lines.left_stream(),
-            Err(error) => stream::once(std::future::ready(Err(error))).right_stream(),
-        })
-        .boxed()
+        pages.try_flatten().boxed()
     }
 
     /// Rehashes all local chunks, and waits for the repairs.

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use p2p_node_cluster::copies::holders::HolderFinder;
 use p2p_node_util::progress::JobProgress;
 use p2p_protocol::{PeerId, admission::RecoveryCode};
 use tokio::sync::watch::Sender;
@@ -38,17 +37,15 @@ impl NodeStatus<'_> {
         let machines = resolve_peers(node, names, false)?;
         self.check_absent(&machines)?;
         let forgotten = with_labels(node, &machines);
-        let mut report =
-            ForgottenMachines { forgotten, lost: Vec::new(), lost_history: Vec::new(), warnings: Vec::new() };
-        let finder = HolderFinder::new(services.transfer.clone(), services.locate.clone());
-        let forecast = services.fs.what_if(machines.clone(), finder, progress).await?;
+        let mut warnings = Vec::new();
+        let forecast = self.forecast_loss(machines.clone(), progress).await?;
         let mut holders =
             Vec::from_iter(machines.union(&forecast.silent).map(|peer| services.locate.display_name(peer)));
         holders.sort();
         let holders = listed(holders);
         // Warn instead of refusing. If the only machine that knew the names is dead, a refusal would be permanent.
         if forecast.may_lack_names {
-            report.warnings.push(format!(
+            warnings.push(format!(
                 "This machine has not received the full list of folders yet. Some may be only on {holders}: keep the \
                  disks."
             ));
@@ -56,7 +53,7 @@ impl NodeStatus<'_> {
         for (what, names) in [("files", &forecast.lost), ("earlier versions", &forecast.lost_history)] {
             if !names.is_empty() {
                 let names = listed(names.clone());
-                report.warnings.push(format!(
+                warnings.push(format!(
                     "Some {what} of {names} are not on any connected machine. Only {holders} may have them: keep the \
                      disks."
                 ));
@@ -65,14 +62,12 @@ impl NodeStatus<'_> {
         for peer_report in machines.iter().filter_map(|machine| node.monitor().peer_report(&machine.to_string())) {
             if !peer_report.folders.is_empty() {
                 let names = listed(peer_report.folders.iter().map(|folder| folder.name.clone()).collect());
-                report.warnings.push(format!(
+                warnings.push(format!(
                     "Changes that {} had not saved to {names} exist only on its disk.",
                     peer_report.label
                 ));
             }
         }
-        report.lost = forecast.lost;
-        report.lost_history = forecast.lost_history;
         // Check again, because a machine may have reconnected during the search, which can take minutes.
         self.check_absent(&machines)?;
         services.leaving.forget(code, machines).await?;
@@ -80,7 +75,7 @@ impl NodeStatus<'_> {
         if services.fs.is_joining() && services.fs.absent_members().is_empty() {
             services.catalogue_sync.end_joining().await?;
         }
-        Ok(report)
+        Ok(ForgottenMachines { forgotten, lost: forecast.lost, lost_history: forecast.lost_history, warnings })
     }
 
     fn check_absent(self, machines: &BTreeSet<PeerId>) -> Result<()> {

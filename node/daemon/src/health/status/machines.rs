@@ -24,19 +24,14 @@ pub(super) fn list(node: &LocalNode, status: &StatusReport, findings: Option<&Co
     let mut storing: BTreeMap<_, _> =
         services.locate.storing().into_iter().map(|(peer, connected, flags)| (peer, (connected, flags))).collect();
     if own.storing {
-        storing.insert(
-            local,
-            (
-                true,
-                PeerFlags {
-                    storing: true,
-                    full: own.full,
-                    failing: own.failing,
-                    draining: own.draining,
-                    indexes_all: false,
-                },
-            ),
-        );
+        let flags = PeerFlags {
+            storing: true,
+            full: own.full,
+            failing: own.failing,
+            draining: own.draining,
+            indexes_all: false,
+        };
+        storing.insert(local, (true, flags));
     }
     let shared = services.catalogue.member_list();
     let date = shared.now();
@@ -64,14 +59,15 @@ pub(super) fn list(node: &LocalNode, status: &StatusReport, findings: Option<&Co
     let now = crate::report::timestamp_now();
     let report = |(peer, ago): (PeerId, Duration)| {
         let peer_report = node.monitor().peer_report(&peer.to_string());
+        let peer_report = peer_report.as_deref();
         let stores = shared.lock().stores(&peer);
         let lacks_room = if peer == local {
             services.repair.health().is_full
         } else {
-            peer_report.as_ref().is_some_and(|peer_report| peer_report.lacks_room)
+            peer_report.is_some_and(|peer_report| peer_report.lacks_room)
         };
         let is_failing = storing.get(&peer).is_some_and(|(connected, flags)| *connected && flags.failing);
-        let mut disk = peer_report.as_ref().map(|peer_report| peer_report.disk.clone());
+        let mut disk = peer_report.map(|peer_report| peer_report.disk.clone());
         // Prefer the handshake's flag. It is sent from memory, whereas a hung disk can delay the peer's status report.
         if is_failing && disk.as_ref().is_none_or(|disk| disk.state != DiskState::Failing) {
             disk = Some(DiskStatus { state: DiskState::Failing, writable: false, ..disk.unwrap_or_default() });
@@ -95,10 +91,7 @@ pub(super) fn list(node: &LocalNode, status: &StatusReport, findings: Option<&Co
         let repair_at = repairable.filter(|_| !connected).and_then(|found| found.local.repair_at.get(&peer));
         let repair_in = repair_at.map(|at| Instant::from_std(*at).saturating_duration_since(Instant::now()));
         let space = handshake.map(|handshake| (handshake.capacity_bytes, handshake.free_bytes));
-        let space = space.or(peer_report
-            .as_ref()
-            .filter(|peer_report| peer_report.stores)
-            .map(|peer_report| (peer_report.capacity, peer_report.free_bytes)));
+        let space = space.or_else(|| peer_report?.space());
         let mut machine = MachineReport {
             peer_id: peer.to_string(),
             label: peer_label(&services.locate, &peer),
@@ -109,16 +102,16 @@ pub(super) fn list(node: &LocalNode, status: &StatusReport, findings: Option<&Co
             capacity: space.map(|(capacity, _)| capacity),
             free_bytes: space.map(|(_, free)| free),
             repair_at: repair_in.and_then(|wait| now.checked_add(wait).ok()).map(|at| format!("{at:.0}")),
-            role: peer_report.as_ref().map(|peer_report| peer_report.role),
-            version: peer_report.as_ref().map(|peer_report| peer_report.version.clone()),
+            role: peer_report.map(|peer_report| peer_report.role),
+            version: peer_report.map(|peer_report| peer_report.version.clone()),
             disk,
-            sleeps: peer_report.as_ref().is_some_and(|peer_report| peer_report.sleeps),
-            folders: peer_report.as_ref().map(|peer_report| peer_report.folders.clone()).unwrap_or_default(),
+            sleeps: peer_report.is_some_and(|peer_report| peer_report.sleeps),
+            folders: peer_report.map(|peer_report| peer_report.folders.clone()).unwrap_or_default(),
             pins: Vec::new(),
         };
         add_dates(
             &mut machine,
-            peer_report.as_ref().and_then(|peer_report| peer_report.dates.as_ref()),
+            peer_report.and_then(|peer_report| peer_report.dates.as_ref()),
             ago,
             node.monitor().now(),
         );

@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use p2p_node_cluster::copies::holders::HolderFinder;
 use p2p_node_util::progress::JobProgress;
-use p2p_node_vfs::{LossForecast, SaveCheck, SaveState};
+use p2p_node_vfs::{SaveCheck, SaveState};
 use p2p_protocol::member_list::Departure;
 use tokio::{
     sync::watch::Sender,
@@ -73,7 +72,7 @@ impl NodeStatus<'_> {
     /// read afterwards.
     async fn hand_over_last_copies(self, report: &mut DrainReport, progress: &Sender<JobProgress>) -> Result<()> {
         let fs = &self.services.fs;
-        let mut forecast = self.forecast_leaving(progress).await?;
+        let mut forecast = self.forecast_loss([self.services.locate.local()].into(), progress).await?;
         if !forecast.endangered.is_empty() {
             for version in &forecast.endangered {
                 match fs.hand_over(version).await {
@@ -82,7 +81,7 @@ impl NodeStatus<'_> {
                     _ => report.unsaved.push(format!("{}: no other machine accepted it", fs.exact_reference(version))),
                 }
             }
-            forecast = self.forecast_leaving(progress).await?;
+            forecast = self.forecast_loss([self.services.locate.local()].into(), progress).await?;
         }
         let only_pinned =
             |pin| format!("{pin}: it was removed, and only a pin on this machine keeps it; get it, then unpin it");
@@ -95,12 +94,6 @@ impl NodeStatus<'_> {
             report.lost.extend(earlier.map(|name| format!("earlier versions of {name}")));
         }
         Ok(())
-    }
-
-    async fn forecast_leaving(self, progress: &Sender<JobProgress>) -> Result<LossForecast> {
-        let services = self.services;
-        let finder = HolderFinder::new(services.transfer.clone(), services.locate.clone());
-        Ok(services.fs.what_if([services.locate.local()].into(), finder, progress).await?)
     }
 
     async fn save_to_leave(self) -> SaveState {

@@ -39,10 +39,9 @@ impl NodeStatus<'_> {
         peers.extend(services.locate.missing());
         peers.remove(&services.network.local());
         let told = |peer: p2p_protocol::PeerId| {
-            let peer_report =
-                self.node.monitor().peer_report(&peer.to_string()).filter(|peer_report| peer_report.stores);
             let handshake = || services.copy_check.handshake(&peer).map(|of| (of.capacity_bytes, of.free_bytes));
-            peer_report.map(|peer_report| (peer_report.capacity, peer_report.free_bytes)).or_else(handshake)
+            let peer_report = self.node.monitor().peer_report(&peer.to_string());
+            peer_report.and_then(|peer_report| peer_report.space()).or_else(handshake)
         };
         let mut machines: Vec<_> = peers.into_iter().filter_map(told).collect();
         // A light machine that knows of no storing machine reports the space of its outbox.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use futures::future::join_all;
 use p2p_node_cluster::copies::holders::HolderFinder;
 use p2p_node_util::progress::JobProgress;
-use p2p_node_vfs::{FsError, SaveCheck, SaveState};
+use p2p_node_vfs::{FsError, LossForecast, SaveCheck, SaveState};
 use p2p_protocol::PeerId;
 use tokio::sync::watch::Sender;
 
@@ -26,10 +26,9 @@ impl NodeStatus<'_> {
         self.discovered().await;
         let dead = resolve_peers(node, machines, true)?;
         let remaining = self.storing_peers().iter().filter(|peer| !dead.contains(peer)).count();
-        let finder = HolderFinder::new(services.transfer.clone(), services.locate.clone());
         let asking = join_all(dead.iter().map(|peer| self.unsaved_on(*peer)));
         let unsaved = asking.await.into_iter().filter(|found| !found.folders.is_empty() || found.doubt.is_some());
-        let forecast = services.fs.what_if(dead.clone(), finder, progress).await?;
+        let forecast = self.forecast_loss(dead.clone(), progress).await?;
         if forecast.may_lack_names {
             return Err(FsError::missing_names().into());
         }
@@ -51,6 +50,16 @@ impl NodeStatus<'_> {
             safety: None,
         };
         Ok(WhatIfReport { safety: Some(report.judge()), ..report })
+    }
+
+    /// Asks the other machines what they could no longer read without `machines`.
+    pub(super) async fn forecast_loss(
+        self,
+        machines: BTreeSet<PeerId>,
+        progress: &Sender<JobProgress>,
+    ) -> Result<LossForecast> {
+        let finder = HolderFinder::new(self.services.transfer.clone(), self.services.locate.clone());
+        Ok(self.services.fs.what_if(machines, finder, progress).await?)
     }
 
     /// Returns the changes on `peer` that are not in any version yet, or are in a version that other machines have not
@@ -76,12 +85,9 @@ impl NodeStatus<'_> {
             unsaved.seconds = last_seen.filter(|_| !is_connected).map(|seen| member_list.now().saturating_sub(seen));
             unsaved.doubt = Some(if is_connected { "is not responding" } else { "is offline" }.to_owned());
         }
-        unsaved.folders = self
-            .node
-            .monitor()
-            .peer_report(&peer.to_string())
-            .map(|peer_report| peer_report.unsaved())
-            .unwrap_or_default();
+        if let Some(peer_report) = self.node.monitor().peer_report(&peer.to_string()) {
+            unsaved.folders = peer_report.unsaved();
+        }
         unsaved
     }
 }

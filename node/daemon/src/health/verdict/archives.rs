@@ -2,7 +2,7 @@
 //!
 //! Machines in an open network exchange no status reports, so an archive there appears only in its own `status`.
 
-use super::{Act, Facts, Finding, FindingKind, Patience, Remedy, obstacles::make_space};
+use super::{Act, Facts, Finding, FindingKind, Patience, Remedy, date_of, obstacles::make_space};
 use crate::{
     calendar::DAY,
     report::{ArchiveReport, MachineReport, MachineState::Away, SafetyLevel::Warning},
@@ -18,10 +18,6 @@ impl Facts {
         let fewest = self.check.as_ref().and_then(|check| check.wanted.counts.first());
         let machines = self.keepers().len() + self.in_state(&[Away]).len();
         self.status.archives.is_empty() && fewest.is_some_and(|copies| machines > usize::from(*copies))
-    }
-
-    fn is_day_old(&self, time: &str) -> bool {
-        self.seconds_since(time) >= DAY as i64
     }
 }
 
@@ -49,8 +45,8 @@ pub(super) fn behind(facts: &Facts, machine: &MachineReport) -> Option<Finding> 
     let label = machine.name();
     let (summary, patience) = match archive.complete_as_of.as_deref() {
         None => (format!("The archive {label} does not have everything yet"), Patience::Day),
-        Some(time) if facts.is_day_old(time) => {
-            let day = time.split('T').next().unwrap_or_default();
+        Some(time) if facts.seconds_since(time) >= DAY as i64 => {
+            let day = date_of(time);
             (format!("The archive {label} is behind: it last had everything on {day}"), facts.patience_with_others())
         }
         Some(_) => return None,

@@ -108,7 +108,7 @@ fn behind(facts: &Facts, backup: &BackupLine, writer: Option<&MachineReport>) ->
     if facts.seconds_since(behind_from) <= 0 {
         return None;
     }
-    let since = match complete_as_of.as_deref().and_then(|time| time.split('T').next()) {
+    let since = match complete_as_of.as_deref().map(super::date_of) {
         Some(day) => format!("it was last complete on {day}"),
         None => "it has never been complete".to_owned(),
     };

@@ -93,7 +93,7 @@ fn doubt_note(UnsavedMachine { machine, doubt, seconds, .. }: &UnsavedMachine) -
 }
 
 fn backup_note(BackupLine { name, label, complete_as_of, state, .. }: &BackupLine) -> String {
-    let standing = match complete_as_of.as_deref().and_then(|time| time.split('T').next()) {
+    let standing = match complete_as_of.as_deref().map(super::date_of) {
         _ if *state == BackupState::Damaged => "is damaged".to_owned(),
         Some(day) => format!("was complete on {day}"),
         None => "has not completed a run yet".to_owned(),

@@ -5,7 +5,7 @@ use p2p_node_content::scanner::{HoldCause, PatternMemory};
 use p2p_node_store::{RecordKind, RecordTable, Store, StoreError};
 
 use super::KnownFolder;
-use crate::sync::{SyncDeps, SyncOptions, memory_file::PatternMemoryFile};
+use crate::sync::{SyncDeps, SyncOptions, short_hex};
 
 /// Exclude patterns, by the hash of a path, of a name or of an identity.
 pub(super) const STOPPED: RecordTable<Vec<String>> = RecordTable::json(RecordKind::StoppedFolder);
@@ -23,7 +23,7 @@ pub(super) fn find(store: &Store, folder: &KnownFolder) -> Result<Vec<KnownFolde
         let exclude = STOPPED.get(store, &key(text))?.unwrap_or_default();
         Ok::<_, StoreError>(KnownFolder {
             options: SyncOptions { exclude, ..SyncOptions::default() },
-            held: PatternMemoryFile::name_for(text),
+            held: short_hex(text),
             stopped_at: STOPPED_AT,
             ..KnownFolder::default()
         })

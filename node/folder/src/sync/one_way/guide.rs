@@ -16,10 +16,9 @@ use p2p_node_vfs::tree::TreePath;
 
 use crate::sync::{
     busy::{BusyFiles, BusySign, MAX_DISTRUSTED_BYTES, is_unfinished},
-    changes::{ChangedPaths, FolderWatcher},
+    changes::{ChangeInbox, ChangedPaths, FolderWatcher},
     intake::{ChangedFile, FileIntake, IntakeVerdict, SMALL_BYTES, SmallAllowance},
     lock,
-    open_writers::OpenWriters,
     renames::FileInFolder,
     save_watch::{SaveWatch, WaitCause},
     space::NO_SPACE,
@@ -46,8 +45,7 @@ pub(super) struct RoundGuide {
     /// kinds of mount.
     pub(super) accepts_new_mounts: bool,
     pub(super) mounts: Mutex<BTreeSet<TreePath>>,
-    pub(super) filter: FolderFilter,
-    pub(super) writers: Arc<OpenWriters>,
+    pub(super) inbox: Arc<ChangeInbox>,
     /// [`PendingChanges::closed`](crate::sync::changes::PendingChanges::closed).
     pub(super) closed: HashSet<TreePath>,
     /// The files that the previous round postponed, with their deadlines. `None` if a user is waiting for this walk, in
@@ -191,7 +189,7 @@ impl RoundGuide {
 
 impl WalkGuide for RoundGuide {
     fn filter(&self) -> FolderFilter {
-        self.filter.clone()
+        self.inbox.filter.clone()
     }
 
     fn is_partial(&self) -> bool {
@@ -240,7 +238,7 @@ impl WalkGuide for RoundGuide {
             }
             let verdict = self.verdict(ChangedFile::new(path, found.status.size, saved_size, stamp_of(&found.status)));
             if let Some(file) = found.file.filter(|_| verdict == IntakeVerdict::Read) {
-                self.writers.note(file, found.status.size, || own_path.clone());
+                self.inbox.writers.note(file, found.status.size, || own_path.clone());
             }
             self.note_verdict(own_path.clone(), verdict)
         })

@@ -380,7 +380,7 @@ impl FolderWorker<OneWayRounds> {
             Some(previous) if order.overtakes => {
                 WalkScope::Overtaking(self.saved_sizes(&order.changed, previous).await)
             }
-            _ if may_be_partial && lock(&self.intake).prefers_small() => WalkScope::Small,
+            _ if may_be_partial && !lock(&self.intake).takes_large => WalkScope::Small,
             _ => WalkScope::All,
         };
         if !order.overtakes {
@@ -393,8 +393,7 @@ impl FolderWorker<OneWayRounds> {
             resends_directories: self.record.has_put_back,
             accepts_mounts,
             accepts_new_mounts: !self.record.has_all_mounts,
-            filter: self.inbox.filter.clone(),
-            writers: self.inbox.writers.clone(),
+            inbox: self.inbox.clone(),
             closed: order.closed.clone(),
             mounts: if accepts_mounts { BTreeSet::new() } else { self.record.mounts.clone() }.into(),
             postponed_before: (order.decision.is_none() && previous.is_some()).then(|| self.busy.clone()),

@@ -4,8 +4,8 @@
 use std::{collections::HashSet, mem};
 
 use p2p_node_platform::OpenFiles;
-use p2p_node_util::{io_reason::SkipCause, lock, plain_text::composed};
-use p2p_node_vfs::tree::{TreePath, composed_path};
+use p2p_node_util::{io_reason::SkipCause, lock};
+use p2p_node_vfs::tree::TreePath;
 use p2p_protocol::two_way::{EntryContent, StateKind, StateLayout};
 
 use super::{
@@ -130,11 +130,6 @@ fn as_saved(disk_name: &str, note: &FileNote, layout: &StateLayout) -> Option<Re
     })
 }
 
-fn is_stored_too(scanned: &DirectoryOnDisk, name: &str, layout: &StateLayout) -> bool {
-    let Some(number) = layout.find(&composed_path(&scanned.path)) else { return false };
-    layout.directories[number].parts.iter().any(|part| !part.named(&composed(name)).is_empty())
-}
-
 impl TwoWayRound<'_> {
     /// Postpones the files that are being written to a later round, up to a deadline. Returns the files that the
     /// previous round postponed.
@@ -185,7 +180,7 @@ impl TwoWayRound<'_> {
         let small = SmallEntries::among(&found.scan, &found.changed);
         // Do not split the round if the user has answered a question: the answer applies to the whole folder as this
         // round found it.
-        let splits = lock(&self.worker.intake).prefers_small()
+        let splits = !lock(&self.worker.intake).takes_large
             && self.order.answer.is_none()
             && found.changed.iter().any(|(index, name)| directories[*index].files[name].size >= SMALL_BYTES)
             && found.changed.iter().any(|(index, name)| small.has(&directories[*index], name));
@@ -216,7 +211,7 @@ impl TwoWayRound<'_> {
                     self.worker.busy.keep_due(&path, were_busy);
                     found.has_more = true;
                     found.must_yield_later |=
-                        !folder.record.is_joined && is_stored_too(scanned, name, &self.snapshot.layout);
+                        !folder.record.is_joined && !scanned.stored_namesakes(name, &self.snapshot.layout).is_empty();
                 }
                 IntakeVerdict::NoRoom => {
                     folder.findings.skip_for(SkipCause::NoSpace, &scanned.path, name, NO_SPACE);

@@ -4,12 +4,7 @@
 //! log therefore consists of a marker, part of the plain digest, and part of the digest that the database will have
 //! after a checkpoint.
 
-use std::{
-    collections::BTreeMap,
-    fs::File,
-    io::{self, Seek as _},
-    ops::RangeFrom,
-};
+use std::{collections::BTreeMap, fs::File, io, ops::RangeFrom};
 
 use p2p_node_platform::{FileHandle as _, PositionedIo as _};
 
@@ -44,14 +39,11 @@ pub(super) fn marked(mut plain: EntryDigest, checkpointed: Option<EntryDigest>) 
 
 /// Hashes the content that `database` would have after a checkpoint. Returns `None` if `log` is not a valid write-ahead
 /// log for it. Blocks.
-pub(super) fn hash_checkpointed(mut database: &File, mut log: &File) -> io::Result<Option<EntryDigest>> {
+pub(super) fn hash_checkpointed(database: &File, log: &File) -> io::Result<Option<EntryDigest>> {
     let hash = match CommittedFrames::read(log) {
         Ok(Some(frames)) => frames.hash(database, log),
         other => other.map(|_| None),
     };
-    // On Windows, positional reads move the file cursors.
-    database.rewind()?;
-    log.rewind()?;
     match hash {
         Err(why) if why.kind() == io::ErrorKind::UnexpectedEof => Ok(None),
         hash => hash,

@@ -122,6 +122,11 @@ impl SyncDirection for TwoWayRounds {
     }
 }
 
+/// Returns whether a round has failed only because the folder or its stored name changed while it ran.
+fn is_concurrent_change(why: &FolderSyncError) -> bool {
+    matches!(why, FolderSyncError::Tree(FsError::Changed(_) | FsError::Publish(PublishError::Outdated(_))))
+}
+
 impl TwoWayWorker {
     /// Takes all due changes, and the next batch of the backlog. The batch includes the new changes, so that a new save
     /// does not wait for the whole backlog.
@@ -191,10 +196,7 @@ impl TwoWayWorker {
             order.answer.take_if(|answer| matches!(answer, UserAnswer::Send(_)));
             let is_overtaken = match &outcome {
                 Ok(outcome) => !self.revisit.is_empty() && !outcome.is_ahead && !self.record.deletions_wait,
-                Err(why) => matches!(
-                    why,
-                    FolderSyncError::Tree(FsError::Changed(_) | FsError::Publish(PublishError::Outdated(_)))
-                ),
+                Err(why) => is_concurrent_change(why),
             };
             let has_more = outcome.as_ref().is_ok_and(|outcome| outcome.has_more);
             report.receipt = outcome.as_ref().ok().and_then(|outcome| outcome.receipt.clone()).or(report.receipt);
@@ -335,9 +337,7 @@ impl TwoWayWorker {
             _ => WorkLeft::Retry,
         };
         let mut condition = match &outcome {
-            Err(FolderSyncError::Tree(FsError::Changed(_) | FsError::Publish(PublishError::Outdated(_)))) => {
-                FolderCondition::Saving
-            }
+            Err(why) if is_concurrent_change(why) => FolderCondition::Saving,
             Err(why) => FolderCondition::Failed(why.clone()),
             Ok(outcome) if outcome.is_unrelated => FolderCondition::BegunAnew,
             Ok(outcome) if outcome.is_ahead => FolderCondition::Ahead,

@@ -85,12 +85,6 @@ impl FolderDisk {
         Ok(Self { root, private, abilities, reserved, owner, staging, turn: None })
     }
 
-    /// Detects the file system's abilities again, because a different disk may now be mounted there.
-    pub(super) fn probe_again(&mut self) -> io::Result<()> {
-        self.abilities = probe(&self.private)?;
-        Ok(())
-    }
-
     /// Undoes [`create`](Self::create) for a folder whose sync never started, unless the private directory has other
     /// content.
     pub(super) fn remove_private(&self) {
@@ -113,15 +107,11 @@ impl FolderDisk {
             Err(why) if platform::is_other_kind(&why) => return Err(io::ErrorKind::NotFound.into()),
             opened => opened?,
         };
-        if self.is_reserved(name, &directory.status()?) {
+        if self.reserved.contains(&directory.status()?.id) || is_two_way_directory(name) {
             return Err(io::Error::other(RESERVED));
         }
         // Mount points are refused, because files could not be renamed between them and the private directory.
         if directory.is_mount_point()? { Err(io::Error::other(MOUNTED)) } else { Ok(directory) }
-    }
-
-    pub(super) fn is_reserved(&self, name: &str, status: &FileStatus) -> bool {
-        is_two_way_directory(name) || self.reserved.contains(&status.id)
     }
 
     /// Returns an identifier that a directory keeps when it is moved, if the file system provides one. The inode number
@@ -176,7 +166,7 @@ fn claim(private: &Dir) -> io::Result<()> {
     Err(io::Error::other("another daemon syncs it"))
 }
 
-fn probe(private: &Dir) -> io::Result<DiskAbilities> {
+pub(super) fn probe(private: &Dir) -> io::Result<DiskAbilities> {
     const NAME: &str = ".p2p-mode";
     /// A Unix time in 2001, which is in the range of every file system.
     const SECONDS: i64 = 1_000_000_000;

@@ -1,7 +1,5 @@
 //! Handles the first sync of a folder with an existing name. This first sync deletes nothing.
 
-use std::fmt;
-
 use p2p_node_util::plain_text::composed;
 use p2p_node_vfs::tree::composed_path;
 use p2p_protocol::two_way::StateLayout;
@@ -12,7 +10,8 @@ use super::{
 };
 
 /// How the files of a folder compare with those of the name that it joins.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, derive_more::Display)]
+#[display("{equal} equal, {different} different, {only_here} only in the folder, {only_stored} only in the store")]
 pub struct FirstContact {
     equal: u64,
     different: u64,
@@ -46,16 +45,6 @@ impl FirstContact {
         common + self.only_here > 0
             && common + self.only_stored > 0
             && self.different + self.only_here + self.only_stored > 0
-    }
-}
-
-impl fmt::Display for FirstContact {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { equal, different, only_here, only_stored } = self;
-        write!(
-            f,
-            "{equal} equal, {different} different, {only_here} only in the folder, {only_stored} only in the store"
-        )
     }
 }
 

@@ -13,7 +13,7 @@ use p2p_node_util::plain_text::composed;
 
 use super::{
     FolderDisk, FolderSettingsFile, OpenFolder, RoundFindings, SharedFolder, TwoWayRecord, TwoWayWorker,
-    backlog::SendBacklog, settings::network_of, unblock,
+    backlog::SendBacklog, disk::probe, settings::network_of, unblock,
 };
 use crate::sync::{
     FolderSyncError, Result,
@@ -71,7 +71,8 @@ impl TwoWayWorker {
             let must_scan = current.is_none();
             let is_other = was_loaded && must_scan;
             if is_other {
-                disk.probe_again()?;
+                // A different disk may now be mounted there.
+                disk.abilities = probe(&disk.private)?;
             }
             let record = match current.map_or_else(|| TwoWayRecord::load(file.clone()), Ok) {
                 Ok(record) if composed(&record.name) == composed(&name) => record,

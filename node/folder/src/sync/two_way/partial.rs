@@ -11,7 +11,7 @@ use std::{collections::HashSet, fs::File, io};
 use p2p_node_platform::{Dir, FileHandle as _};
 
 use super::{OpenFolder, disk::status_in, record::DirectoryKey, wanted::WantedFile};
-use crate::sync::intake::SMALL_BYTES;
+use crate::sync::{intake::SMALL_BYTES, short_hex};
 
 const ENDING: &str = ".part";
 
@@ -32,11 +32,6 @@ impl PartialStem {
     pub(super) fn name(&self, path: &str) -> String {
         format!("{}.{}{ENDING}", self.0, short_hex(path.as_bytes()))
     }
-}
-
-/// Returns a 128-bit hash in hex. It is this long because two downloads must never share a partial file.
-fn short_hex(bytes: &[u8]) -> String {
-    blake3::hash(bytes).to_hex()[..32].to_owned()
 }
 
 /// Opens a partial file for reading and writing, creating it if necessary. Blocks.

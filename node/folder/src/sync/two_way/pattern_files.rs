@@ -280,9 +280,3 @@ impl OpenFolder {
         has_ended
     }
 }
-
-impl FolderScan {
-    pub(super) fn withheld_entries(&self) -> Option<WithheldEntries> {
-        WithheldEntries::of(&self.withheld)
-    }
-}

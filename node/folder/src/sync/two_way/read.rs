@@ -12,7 +12,7 @@ use std::{
 
 use p2p_node_content::{
     ingest::{FedFile, FileFeed, capture_database, is_database},
-    scanner::{FolderFilter, check_git_file, may_be_database},
+    scanner::{check_git_file, may_be_database},
 };
 use p2p_node_platform::{Dir, FileKind};
 use p2p_node_util::lock;
@@ -35,7 +35,7 @@ use super::{
     send::FoundChanges,
     swap::displaced_name,
 };
-use crate::sync::{busy::MAX_DISTRUSTED_BYTES, open_writers::OpenWriters, view::WorkerView};
+use crate::sync::{busy::MAX_DISTRUSTED_BYTES, changes::ChangeInbox, view::WorkerView};
 
 /// The result of reading an entry from disk.
 #[derive(Clone, Debug)]
@@ -192,8 +192,7 @@ impl OpenFolder {
 /// Feeds the files of a list of entries to the ingest service, one entry at a time.
 pub(super) struct EntryFeed {
     pub(super) disk: Arc<FolderDisk>,
-    pub(super) filter: FolderFilter,
-    pub(super) writers: Arc<OpenWriters>,
+    pub(super) inbox: Arc<ChangeInbox>,
     /// The path and identity of each scanned directory.
     pub(super) directories: Vec<(TreePath, Option<u64>)>,
     pub(super) cursor: DirectoryCursor,
@@ -312,7 +311,7 @@ impl EntryFeed {
         if entry.kind == StateKind::Repository
             && let ReadPlace::Scanned(index) = job.place
         {
-            if self.filter.withholds_repository(&directory, &self.directories[index].0, &job.name)? {
+            if self.inbox.filter.withholds_repository(&directory, &self.directories[index].0, &job.name)? {
                 return Err(io::ErrorKind::NotFound.into());
             }
             // Skip objects that are already stored. They are not read again, so damage to them cannot spread.
@@ -370,7 +369,7 @@ impl EntryFeed {
                 let is_plain = captured.is_none() && path.is_empty();
                 let file = captured.map_or_else(|| directory.open_file(name), Ok)?;
                 if is_plain && let ReadPlace::Scanned(index) = job.place {
-                    self.writers.note(&file, status.size, || child_path(&self.directories[index].0, &job.name));
+                    self.inbox.writers.note(&file, status.size, || child_path(&self.directories[index].0, &job.name));
                 }
                 repository::check_finished(path, &file, status.size)?;
                 return Ok(Some(file));

@@ -182,8 +182,6 @@ pub(super) fn check_finished(path: &str, file: &File, size: u64) -> io::Result<(
     }
     let mut checksum = [0; SHA1_BYTES];
     file.read_exact_at(&mut checksum, start)?;
-    // On Windows, the positional read has moved the file cursor.
-    io::Seek::rewind(&mut &*file)?;
     if checksum == [0; SHA1_BYTES] { Err(io::Error::other(format!("{path} in it is not complete"))) } else { Ok(()) }
 }
 

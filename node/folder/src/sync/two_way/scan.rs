@@ -17,7 +17,7 @@ use p2p_node_content::{
 use p2p_node_platform::{Dir, FileHandle as _, FileKind};
 use p2p_node_util::{io_reason::reason, lock, plain_text::composed};
 use p2p_node_vfs::tree::{TreePath, composed_path};
-use p2p_protocol::two_way::{StateKind, StateLayout, is_repository_name};
+use p2p_protocol::two_way::{StateFile, StateKind, StateLayout, is_repository_name};
 
 use super::{
     OpenFolder, child_path,
@@ -95,6 +95,12 @@ impl DirectoryOnDisk {
                 && (file.kind, file.size, file.mode, file.stamp) == (note.kind, note.size, note.disk_mode, note.stamp)
         };
         self.files.keys().eq(noted.keys()) && self.files.values().zip(noted.values().map(Box::as_ref)).all(is_same)
+    }
+
+    /// Returns the stored entries that have the same path as this directory's entry `name`.
+    pub(super) fn stored_namesakes(&self, name: &str, layout: &StateLayout) -> Vec<Arc<StateFile>> {
+        let Some(number) = layout.find(&composed_path(&self.path)) else { return Vec::new() };
+        layout.directories[number].parts.iter().flat_map(|part| part.named(&composed(name))).collect()
     }
 
     /// Returns whether the scan would have found an entry of this name.
@@ -203,9 +209,11 @@ impl FolderScan {
     }
 }
 
-/// What the record and the merged state have at the location of a directory that is being listed.
+/// A directory that is being listed, with what the record and the merged state have at its location.
 #[derive(Clone, Copy)]
 struct DirectoryAsKnown<'a> {
+    directory: &'a Dir,
+    listing: &'a DirectoryListing,
     key: Option<DirectoryKey>,
     /// The directory's index in `layout`.
     stored: Option<usize>,
@@ -312,7 +320,7 @@ impl OpenFolder {
         }
         let stored = scanned.key.and_then(|key| layout.number_of(self.record.directory(key).note.id()));
         let stored = stored.or_else(|| layout.find(&composed_path(&scanned.path)));
-        let known = DirectoryAsKnown { key: scanned.key.or(expected), stored, layout };
+        let known = DirectoryAsKnown { directory, listing: &listing, key: scanned.key.or(expected), stored, layout };
         let mut taken = HashSet::new();
         #[cfg(feature = "simulated")]
         scanned.unsteady.extend(crate::sync::blind_spots::overlooked_in(&self.watcher.root, &scanned.path));
@@ -325,7 +333,7 @@ impl OpenFolder {
                 continue;
             }
             let added = match self.scanner(directory, &scanned.path).look_at(listed) {
-                Ok(EntryVerdict::Read(kind)) => self.add_entry(directory, scanned, name, kind, &listing, known),
+                Ok(EntryVerdict::Read(kind)) => self.add_entry(scanned, name, kind, known),
                 Ok(verdict) => self.leave_out(scanned, name, verdict).map(|()| None),
                 Err(why) => Err(why),
             };
@@ -348,7 +356,7 @@ impl OpenFolder {
     /// Returns whether the directory `name` is a git repository that is synced as one entry. A repository that is
     /// already synced file by file stays that way: release 0.2 splits a bare repository into files, and the two
     /// machines would otherwise undo each other's changes for ever.
-    fn is_repository(&self, above: &Dir, name: &str, known: DirectoryAsKnown<'_>) -> io::Result<bool> {
+    fn is_repository(&self, name: &str, known: DirectoryAsKnown<'_>) -> io::Result<bool> {
         if is_repository_name(name) {
             return Ok(true);
         }
@@ -357,7 +365,7 @@ impl OpenFolder {
         if recorded.is_some_and(|key| !self.record.directory(*key).is_empty()) {
             return Ok(false);
         }
-        let directory = self.disk.enter(above, name)?;
+        let directory = self.disk.enter(known.directory, name)?;
         let has = |entry: &&str| directory.status_of(entry).is_ok();
         let note = known.key.and_then(|key| self.record.file(key, name));
         if note.is_some_and(|note| note.kind == StateKind::Repository) {
@@ -424,19 +432,12 @@ impl OpenFolder {
 
     /// Prevents the [index and empty logs](p2p_node_vfs::two_way::database_scraps) of a `database` from counting as new
     /// or deleted. The record can contain such a file if it arrived before its database, or under an earlier release.
-    fn hide_scraps(
-        &self,
-        directory: &Dir,
-        scanned: &mut DirectoryOnDisk,
-        database: &str,
-        listing: &DirectoryListing,
-        known: DirectoryAsKnown<'_>,
-    ) {
+    fn hide_scraps(&self, scanned: &mut DirectoryOnDisk, database: &str, known: DirectoryAsKnown<'_>) {
         for name in companions(database) {
             let is_index = name.ends_with(DATABASE_INDEX);
             let note = known.key.and_then(|key| self.record.file(key, &name));
             let is_noted = note.is_some_and(|note| note.kind == StateKind::File && (is_index || note.size == 0));
-            let is_scrap = match listing.has(&name).then(|| directory.status_of(&name)) {
+            let is_scrap = match known.listing.has(&name).then(|| known.directory.status_of(&name)) {
                 Some(Ok(found)) => found.kind == FileKind::File && (is_index || is_noted && found.size == 0),
                 _ => is_noted,
             };
@@ -449,18 +450,16 @@ impl OpenFolder {
     /// Adds an entry to `scanned`, and returns it unless it is a directory.
     fn add_entry(
         &self,
-        directory: &Dir,
         scanned: &mut DirectoryOnDisk,
         name: &str,
         kind: FileKind,
-        listing: &DirectoryListing,
         known: DirectoryAsKnown<'_>,
     ) -> io::Result<Option<DiskEntry>> {
         check_length(&self.record.name, &scanned.path, name)?;
-        if composed(name) != name && listing.has(&composed(name)) {
+        if composed(name) != name && known.listing.has(&composed(name)) {
             return Err(io::Error::other("another file has this name in another Unicode form; rename one"));
         }
-        if kind == FileKind::Directory && !self.is_repository(directory, name, known)? {
+        if kind == FileKind::Directory && !self.is_repository(name, known)? {
             scanned.children.insert(name.to_owned());
             return Ok(None);
         }
@@ -469,28 +468,20 @@ impl OpenFolder {
             scanned.hidden.insert(name.to_owned());
             return Ok(None);
         }
-        let entry = DiskEntry::inspect(directory, name, &|other| listing.has(other))?;
+        let entry = DiskEntry::inspect(known.directory, name, &|other| known.listing.has(other))?;
         let entry = entry.filter(|entry| entry.status().kind == kind).ok_or(io::ErrorKind::NotFound)?;
         self.check_members(scanned, name, &entry)?;
         if may_be_database(entry.status()) {
-            self.hide_scraps(directory, scanned, name, listing, known);
+            self.hide_scraps(scanned, name, known);
         }
+        let own_path = || scanned.path.iter().map(String::as_str).chain([name]);
         let inside = entry.members.iter().filter(|(_, status)| status.kind == FileKind::Directory);
         for (path, _) in inside.filter(|(path, _)| !path.starts_with("objects/")) {
-            self.watcher.watch(
-                &scanned
-                    .path
-                    .iter()
-                    .map(String::as_str)
-                    .chain([name])
-                    .chain(path.split_terminator('/'))
-                    .collect::<Vec<_>>(),
-            );
+            self.watcher.watch(&Vec::from_iter(own_path().chain(path.split_terminator('/'))));
         }
         let has_other_names = kind == FileKind::File && entry.status().links > 1;
         if has_other_names {
-            let path: Vec<_> = scanned.path.iter().map(String::as_str).chain([name]).collect();
-            self.watcher.watch_file(&path, entry.status().id.inode, scanned.only.is_some());
+            self.watcher.watch_file(&Vec::from_iter(own_path()), entry.status().id.inode, scanned.only.is_some());
         }
         let file = ScannedFile {
             has_other_names,

@@ -22,7 +22,7 @@ use p2p_protocol::{
 use tokio::time::Instant;
 
 use super::{
-    FirstContact, OpenFolder,
+    FirstContact, OpenFolder, WithheldEntries,
     backlog::SendBacklog,
     child_path,
     dates::TouchedFile,
@@ -161,7 +161,7 @@ impl TwoWayRound<'_> {
             found.must_yield_later = found.has_more;
         }
         if found.scan.is_whole {
-            self.worker.direction.withheld = found.scan.withheld_entries();
+            self.worker.direction.withheld = WithheldEntries::of(&found.scan.withheld);
             self.worker.direction.placeholders =
                 found.scan.directories.iter().map(|scanned| scanned.placeholders).sum();
         }
@@ -352,8 +352,7 @@ impl TwoWayRound<'_> {
         let feed = Arc::new(Mutex::new(EntryFeed {
             disk: lock(&self.folder.0).disk.clone(),
             directories: scan.directories.iter().map(|scanned| (scanned.path.clone(), scanned.identity)).collect(),
-            filter: self.worker.inbox.filter.clone(),
-            writers: self.worker.inbox.writers.clone(),
+            inbox: self.worker.inbox.clone(),
             cursor: DirectoryCursor::default(),
             profile: profile.clone(),
             scratch: scratch(ingest.data_dir()),

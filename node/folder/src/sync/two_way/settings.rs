@@ -5,14 +5,15 @@ use std::{io, path::Path};
 
 use p2p_node_content::scanner::{PatternList, PatternMemory, TWO_WAY_DIRECTORY};
 use p2p_node_platform::Dir;
-use p2p_node_store::{LocalStateFile, RecordPurpose, StoredFormats};
+use p2p_node_store::{LocalStateFile, StoredFormats};
 use serde::{Deserialize, Serialize};
 
 use super::{pattern_files::AbsentPatterns, unblock};
-use crate::sync::{SyncOptions, memory_file::PatternMemoryFile};
+use crate::sync::{
+    SyncOptions,
+    memory_file::{PURPOSE, PatternMemoryFile},
+};
 
-const PURPOSE: RecordPurpose =
-    RecordPurpose { what: "a folder's exclusions", loss: "may send files that were excluded" };
 const FILE: LocalStateFile<FolderSettings> = LocalStateFile::json("settings", PURPOSE);
 pub(crate) const FORMATS: StoredFormats = &[&FILE];
 

@@ -4,9 +4,8 @@
 //! The merge cannot distinguish side effects from edits. The writer therefore sends a side effect only after it has
 //! heard from the other machines, and only if the entry that it changed is still current.
 
-use p2p_node_util::{lock, plain_text::composed};
-use p2p_node_vfs::tree::composed_path;
-use p2p_protocol::two_way::{StateKind, StateLayout};
+use p2p_node_util::lock;
+use p2p_protocol::two_way::StateKind;
 
 use super::{
     OpenFolder, checkpoint,
@@ -48,7 +47,7 @@ impl TwoWayRound<'_> {
             found.changed.retain(|(index, name)| {
                 let scanned = &found.scan.directories[*index];
                 if folder.is_new_and_empty(scanned, name) {
-                    found.yields |= has_namesake(scanned, name, &layout);
+                    found.yields |= scanned.stored_namesakes(name, &layout).iter().any(|file| file.content.size > 0);
                     if !has_heard {
                         folder.findings.look_again(&scanned.path, name);
                         found.waiting += 1;
@@ -88,12 +87,6 @@ impl TwoWayRound<'_> {
 
 fn had_log(note: &FileNote) -> bool {
     note.digest.as_ref().is_some_and(checkpoint::is_marked)
-}
-
-fn has_namesake(scanned: &DirectoryOnDisk, name: &str, layout: &StateLayout) -> bool {
-    let Some(number) = layout.find(&composed_path(&scanned.path)) else { return false };
-    let mut namesakes = layout.directories[number].parts.iter().flat_map(|part| part.named(&composed(name)));
-    namesakes.any(|file| file.content.size > 0)
 }
 
 impl OpenFolder {

@@ -63,9 +63,7 @@ impl TwoWayRound<'_> {
     /// Returns the id of the stored file at the same path if it has the same content with different chunk boundaries.
     /// In-place writes leave boundaries that no chunker produces.
     async fn twin_in_other_cuts(&self, scanned: &DirectoryOnDisk, name: &str, read: &ReadEntry) -> Option<ContentId> {
-        let layout = &self.snapshot.layout;
-        let parts = &layout.directories[layout.find(&composed_path(&scanned.path))?].parts;
-        let stored = parts.iter().flat_map(|part| part.named(&composed(name))).max_by_key(|file| file.dot)?;
+        let stored = scanned.stored_namesakes(name, &self.snapshot.layout).into_iter().max_by_key(|file| file.dot)?;
         let disk = lock(&self.folder.0).disk.clone();
         let path = scanned.path.clone();
         let name = name.to_owned();

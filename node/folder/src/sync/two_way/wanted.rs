@@ -9,10 +9,7 @@ use std::{
 use p2p_node_content::scanner::{PATTERN_FILE, is_two_way_directory};
 use p2p_node_platform::FileHandle as _;
 use p2p_node_vfs::two_way::database_scraps;
-use p2p_protocol::{
-    dag::ChildLink,
-    two_way::{Dot, ShownFile, StateFile, StateKind, StateLayout},
-};
+use p2p_protocol::two_way::{Dot, ShownFile, StateFile, StateKind, StateLayout};
 
 use super::{
     OpenFolder,
@@ -166,24 +163,20 @@ impl OpenFolder {
                 Some((_, file))
                     if note.dots == dots_of(&file)
                         && (note.id, note.mode) == (file.content().id, file.content().mode) => {}
-                Some((name, file)) if note.has_bytes_of(&file) => {
+                Some((_, file)) if note.has_bytes_of(&file) => {
                     let all =
                         || noted.iter().flat_map(|(name, of)| of.dots.iter().map(move |dot| (*dot, name))).collect();
                     let names: &HashMap<_, _> = names_of_dots.get_or_insert_with(all);
                     match dots_of(&file).iter().all(|dot| names.get(dot).is_none_or(|other| *other == disk_name)) {
-                        true => updates.push((
-                            disk_name.clone(),
-                            FileNote::of(&file, &name, disk_name),
-                            file.content().node,
-                        )),
+                        true => updates.push((disk_name.clone(), file)),
                         false => self.findings.unwritten += 1,
                     }
                 }
                 file => steps.push(WantedFile { directory, disk_name: disk_name.clone(), file }),
             }
         }
-        for (disk_name, new, root) in updates {
-            if let Err(why) = self.update_note(directory, &disk_name, new, root) {
+        for (disk_name, file) in updates {
+            if let Err(why) = self.update_note(directory, &disk_name, &file) {
                 self.note_unwritten(&path, &disk_name, &why);
             }
         }
@@ -192,16 +185,11 @@ impl OpenFolder {
     }
 
     /// Applies new dots and a new mode to a file whose content is unchanged. Its modification time is applied later,
-    /// once the new `root` chunk has been read.
-    fn update_note(
-        &mut self,
-        directory: DirectoryKey,
-        disk_name: &str,
-        new: FileNote,
-        root: ChildLink,
-    ) -> io::Result<()> {
+    /// once the new root chunk has been read.
+    fn update_note(&mut self, directory: DirectoryKey, disk_name: &str, shown: &ShownFile) -> io::Result<()> {
+        let new = shown.content();
         let old = self.record.file(directory, disk_name).ok_or(io::ErrorKind::NotFound)?;
-        let mut note = FileNote { dots: new.dots, id: new.id, mode: new.mode, ..old.clone() };
+        let mut note = FileNote { dots: dots_of(shown), id: new.id, mode: new.mode, ..old.clone() };
         // Check that the file is unchanged first. A local change or deletion that has not been scanned yet must not
         // replace dots that arrived after it.
         let above = self.open(directory)?;
@@ -212,7 +200,7 @@ impl OpenFolder {
             note.disk_mode = self.disk.mode(&file.status()?);
         }
         if note.dots != old.dots && note.kind == StateKind::File && self.disk.abilities.keeps_times {
-            self.findings.resent.push(ResentFile { directory, disk_name: disk_name.to_owned(), root });
+            self.findings.resent.push(ResentFile { directory, disk_name: disk_name.to_owned(), root: new.node });
         }
         self.record.change(RecordChange::File(directory, disk_name.to_owned(), Some(note)));
         Ok(())

@@ -389,9 +389,10 @@ impl FolderWalk {
         let mut done_bytes = 0;
         for (entry, node) in mem::take(&mut files) {
             let compared = match (entry.status.kind, &node) {
-                (FileKind::Symlink, StoredNode::Symlink(target)) => {
-                    open.directory.read_link(&entry.name).map(|found| PageOutcome::of(found == *target))
-                }
+                (FileKind::Symlink, StoredNode::Symlink(target)) => match open.directory.read_link(&entry.name) {
+                    Ok(found) if found == *target => Ok(PageOutcome::Equal),
+                    read => read.map(|_| PageOutcome::Different),
+                },
                 (FileKind::File, StoredNode::File(leaves)) => self.compare_page(&open, &entry, leaves),
                 _ => Ok(PageOutcome::Different),
             };
@@ -448,12 +449,6 @@ enum PageOutcome {
     Equal,
     EqualSoFar,
     Different,
-}
-
-impl PageOutcome {
-    fn of(is_equal: bool) -> Self {
-        if is_equal { Self::Equal } else { Self::Different }
-    }
 }
 
 /// The entries of a stored directory that no entry on the disk has been paired with yet.

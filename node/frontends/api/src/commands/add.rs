@@ -1,6 +1,5 @@
 //! `add`: reads, stores, replicates and publishes content.
 
-use futures::{FutureExt as _, future::ready};
 use p2p_node_content::ingest::{IngestOutcome, ReadOptions};
 use p2p_node_daemon::{
     error::{Error, Result},
@@ -16,7 +15,7 @@ use p2p_protocol::{Cid, Codec, chunker::ChunkerKind, seal::RootKey};
 use serde::{Deserialize, Serialize};
 use tokio::{sync::watch, time::Instant};
 
-use super::{ApiCommand, CommandContext, ResponseFuture, add_into::TargetFolder, receipt, single_item};
+use super::{ApiCommand, CommandContext, CommandResult, add_into::TargetFolder, no_content, receipt, single_item};
 use crate::wire::WirePath;
 
 /// Request for `add PATH`.
@@ -35,16 +34,13 @@ impl ApiCommand for AddRequest {
     const USES_PATHS: bool = true;
     type Answer = Added;
 
-    fn execute(self, node: LocalNode, call: CommandContext) -> ResponseFuture<Added> {
+    async fn execute(self, node: LocalNode, call: CommandContext) -> CommandResult<Added> {
         let Self { path: WirePath(path), shown, options } = self;
-        async move {
-            // A name that is not UTF-8 is rejected later, during reading.
-            let label = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-            let folder = if options.name.is_some() { identify_async(&path).await } else { None };
-            let adding = Adding { node: &node, options: &options, label, shown: &shown, folder };
-            Ok(single_item(adding.run(AddSource::Path(&path), &call.progress).await?))
-        }
-        .boxed()
+        // A name that is not UTF-8 is rejected later, during reading.
+        let label = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
+        let folder = if options.name.is_some() { identify_async(&path).await } else { None };
+        let adding = Adding { node: &node, options: &options, label, shown: &shown, folder };
+        Ok(single_item(adding.run(AddSource::Path(&path), &call.progress).await?))
     }
 }
 
@@ -61,14 +57,11 @@ impl ApiCommand for AddStreamRequest {
     const SENDS_CONTENT: bool = true;
     type Answer = Added;
 
-    fn execute(self, node: LocalNode, call: CommandContext) -> ResponseFuture<Added> {
-        let Some(content) = call.content else { return ready(Err(Error::failed("nothing was sent"))).boxed() };
-        async move {
-            check_no_folder(&self.options)?;
-            let adding = Adding { node: &node, options: &self.options, label: "", shown: "-", folder: None };
-            Ok(single_item(adding.run(AddSource::Stream(content), &call.progress).await?))
-        }
-        .boxed()
+    async fn execute(self, node: LocalNode, call: CommandContext) -> CommandResult<Added> {
+        let content = call.content.ok_or_else(no_content)?;
+        check_no_folder(&self.options)?;
+        let adding = Adding { node: &node, options: &self.options, label: "", shown: "-", folder: None };
+        Ok(single_item(adding.run(AddSource::Stream(content), &call.progress).await?))
     }
 }
 

@@ -4,7 +4,6 @@
 
 use std::collections::HashSet;
 
-use futures::{FutureExt as _, future::ready};
 use p2p_node_daemon::{
     error::{Error, Result},
     node::LocalNode,
@@ -19,7 +18,7 @@ use p2p_protocol::{Cid, seal::RootKey};
 use serde::{Deserialize, Serialize};
 use tokio::{io::AsyncReadExt as _, time::Instant};
 
-use super::{ApiCommand, CommandContext, ResponseFuture, add::copy_wait, item_stream, receipt};
+use super::{ApiCommand, CommandContext, CommandResult, add::copy_wait, item_stream, no_content, receipt};
 
 /// Maximum size of the JSON list of staged adds. It fits about as many paths as a command line can hold.
 const MAX_STAGED_BYTES: u64 = 32 << 20;
@@ -144,15 +143,12 @@ impl ApiCommand for PutStagedRequest {
     const SENDS_CONTENT: bool = true;
     type Answer = Result<Added>;
 
-    fn execute(self, node: LocalNode, call: CommandContext) -> ResponseFuture<Result<Added>> {
-        let Some(content) = call.content else { return ready(Err(Error::failed("nothing was sent"))).boxed() };
-        async move {
-            let mut bytes = Vec::new();
-            content.take(MAX_STAGED_BYTES).read_to_end(&mut bytes).await.map_err(|_| unreadable())?;
-            let staged = serde_json::from_slice(&bytes).map_err(|_| unreadable())?;
-            let folder = TargetFolder::find(node.fs(), &self.options).await?.ok_or_else(unreadable)?;
-            Ok(item_stream(folder.put(node.fs(), staged).await?))
-        }
-        .boxed()
+    async fn execute(self, node: LocalNode, call: CommandContext) -> CommandResult<Result<Added>> {
+        let content = call.content.ok_or_else(no_content)?;
+        let mut bytes = Vec::new();
+        content.take(MAX_STAGED_BYTES).read_to_end(&mut bytes).await.map_err(|_| unreadable())?;
+        let staged = serde_json::from_slice(&bytes).map_err(|_| unreadable())?;
+        let folder = TargetFolder::find(node.fs(), &self.options).await?.ok_or_else(unreadable)?;
+        Ok(item_stream(folder.put(node.fs(), staged).await?))
     }
 }

@@ -1,7 +1,6 @@
 //! `backup`: manages backups to repositories outside the network. Only the daemon's own user may specify a backup
 //! location or see a password.
 
-use futures::FutureExt as _;
 use p2p_node_daemon::{
     backups::{BackupChoices, BackupLocation},
     node::LocalNode,
@@ -9,7 +8,7 @@ use p2p_node_daemon::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{ApiCommand, CommandContext, ResponseFuture, item_stream, single_item};
+use super::{ApiCommand, CommandContext, CommandResult, item_stream, single_item};
 
 /// Request for `backup`, which lists the configured backups.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -21,8 +20,8 @@ impl ApiCommand for BackupListRequest {
     const LOCAL_ONLY: bool = true;
     type Answer = BackupLine;
 
-    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<BackupLine> {
-        async move { Ok(item_stream(node.backups().list())) }.boxed()
+    async fn execute(self, node: LocalNode, _: CommandContext) -> CommandResult<BackupLine> {
+        Ok(item_stream(node.backups().list()))
     }
 }
 
@@ -42,8 +41,8 @@ impl ApiCommand for BackupAddRequest {
     const USES_PATHS: bool = true;
     type Answer = BackupAccess;
 
-    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<BackupAccess> {
-        async move { Ok(single_item(node.backups().add(self.name, self.location, self.choices).await?)) }.boxed()
+    async fn execute(self, node: LocalNode, _: CommandContext) -> CommandResult<BackupAccess> {
+        Ok(single_item(node.backups().add(self.name, self.location, self.choices).await?))
     }
 }
 
@@ -59,8 +58,8 @@ impl ApiCommand for BackupRunRequest {
     const LOCAL_ONLY: bool = true;
     type Answer = BackupRunReport;
 
-    fn execute(self, node: LocalNode, call: CommandContext) -> ResponseFuture<BackupRunReport> {
-        async move { Ok(single_item(node.backups().run(&self.name, &call.progress).await?)) }.boxed()
+    async fn execute(self, node: LocalNode, call: CommandContext) -> CommandResult<BackupRunReport> {
+        Ok(single_item(node.backups().run(&self.name, &call.progress).await?))
     }
 }
 
@@ -76,8 +75,8 @@ impl ApiCommand for BackupVerifyRequest {
     const LOCAL_ONLY: bool = true;
     type Answer = BackupVerifyReport;
 
-    fn execute(self, node: LocalNode, call: CommandContext) -> ResponseFuture<BackupVerifyReport> {
-        async move { Ok(single_item(node.backups().verify(&self.name, &call.progress).await?)) }.boxed()
+    async fn execute(self, node: LocalNode, call: CommandContext) -> CommandResult<BackupVerifyReport> {
+        Ok(single_item(node.backups().verify(&self.name, &call.progress).await?))
     }
 }
 
@@ -95,8 +94,8 @@ impl ApiCommand for BackupPruneRequest {
     const USES_PATHS: bool = true;
     type Answer = BackupPruneReport;
 
-    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<BackupPruneReport> {
-        async move { Ok(single_item(node.backups().prune(&self.name, self.dry_run).await?)) }.boxed()
+    async fn execute(self, node: LocalNode, _: CommandContext) -> CommandResult<BackupPruneReport> {
+        Ok(single_item(node.backups().prune(&self.name, self.dry_run).await?))
     }
 }
 
@@ -112,8 +111,8 @@ impl ApiCommand for BackupRmRequest {
     const USES_PATHS: bool = true;
     type Answer = BackupAccess;
 
-    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<BackupAccess> {
-        async move { Ok(single_item(node.backups().remove(&self.name).await?)) }.boxed()
+    async fn execute(self, node: LocalNode, _: CommandContext) -> CommandResult<BackupAccess> {
+        Ok(single_item(node.backups().remove(&self.name).await?))
     }
 }
 
@@ -133,8 +132,8 @@ impl ApiCommand for BackupRestoreRequest {
     const USES_PATHS: bool = true;
     type Answer = BackupRestoreLine;
 
-    fn execute(self, node: LocalNode, call: CommandContext) -> ResponseFuture<BackupRestoreLine> {
+    async fn execute(self, node: LocalNode, call: CommandContext) -> CommandResult<BackupRestoreLine> {
         let Self { location, at, only } = self;
-        async move { Ok(item_stream(node.backups().restore(location, at, only, call.progress).await?)) }.boxed()
+        Ok(item_stream(node.backups().restore(location, at, only, call.progress).await?))
     }
 }

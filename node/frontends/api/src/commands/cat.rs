@@ -1,11 +1,11 @@
 //! `cat`: streams a file's bytes. Also looks up the log files that hold part of a database's data.
 
-use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
+use futures::{StreamExt as _, TryStreamExt as _};
 use p2p_node_content::export::ReferencedLogs;
 use p2p_node_daemon::node::LocalNode;
 use serde::{Deserialize, Serialize};
 
-use super::{ApiCommand, CommandContext, ResponseFuture, item_stream};
+use super::{ApiCommand, CommandContext, CommandResult, item_stream};
 use crate::encoding::ContentPiece;
 
 /// Request for `cat`.
@@ -28,13 +28,10 @@ impl ApiCommand for CatRequest {
     const READ_ONLY: bool = true;
     type Answer = ContentPiece;
 
-    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<ContentPiece> {
+    async fn execute(self, node: LocalNode, _: CommandContext) -> CommandResult<ContentPiece> {
         let Self { reference, offset, length, fresh } = self;
-        async move {
-            let file = node.fs().resolve(&reference, fresh).await?;
-            Ok(node.fs().read(file, &reference, offset, length)?.map_ok(ContentPiece).err_into().boxed())
-        }
-        .boxed()
+        let file = node.fs().resolve(&reference, fresh).await?;
+        Ok(node.fs().read(file, &reference, offset, length)?.map_ok(ContentPiece).err_into().boxed())
     }
 }
 
@@ -52,7 +49,7 @@ impl ApiCommand for DatabaseLogsRequest {
     const LOCAL_ONLY: bool = true;
     type Answer = ReferencedLogs;
 
-    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<ReferencedLogs> {
-        async move { Ok(item_stream(node.fs().database_logs(&self.reference).await?)) }.boxed()
+    async fn execute(self, node: LocalNode, _: CommandContext) -> CommandResult<ReferencedLogs> {
+        Ok(item_stream(node.fs().database_logs(&self.reference).await?))
     }
 }

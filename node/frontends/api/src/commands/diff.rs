@@ -2,7 +2,6 @@
 //!
 //! The whole result is held in memory. Versions that are encrypted with different keys differ in every file.
 
-use futures::FutureExt as _;
 use p2p_node_daemon::{
     node::LocalNode,
     report::{DiffLine, PathEvent},
@@ -10,7 +9,7 @@ use p2p_node_daemon::{
 use p2p_node_vfs::{FileChange, FileChangeKind};
 use serde::{Deserialize, Serialize};
 
-use super::{ApiCommand, CommandContext, ResponseFuture, item_stream};
+use super::{ApiCommand, CommandContext, CommandResult, item_stream};
 
 /// Request for `diff REF [REF]`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -18,7 +17,6 @@ pub struct DiffRequest {
     /// Reference to the earlier content.
     pub old: String,
     /// Reference to the later content. The default is the same path in the current version.
-    #[serde(default)]
     pub new: Option<String>,
 }
 
@@ -27,16 +25,13 @@ impl ApiCommand for DiffRequest {
     const READ_ONLY: bool = true;
     type Answer = DiffLine;
 
-    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<DiffLine> {
-        async move {
-            let (name, changes) = node.fs().past().diff(&self.old, self.new).await?;
-            Ok(item_stream(changes.into_iter().map(move |FileChange { path, kind }| DiffLine {
-                change: path_event(&kind),
-                path: if path.is_empty() { name.clone() } else { path.join("/") },
-                from: if let FileChangeKind::MovedFrom(from) = kind { Some(from.join("/")) } else { None },
-            })))
-        }
-        .boxed()
+    async fn execute(self, node: LocalNode, _: CommandContext) -> CommandResult<DiffLine> {
+        let (name, changes) = node.fs().past().diff(&self.old, self.new).await?;
+        Ok(item_stream(changes.into_iter().map(move |FileChange { path, kind }| DiffLine {
+            change: path_event(&kind),
+            path: if path.is_empty() { name.clone() } else { path.join("/") },
+            from: if let FileChangeKind::MovedFrom(from) = kind { Some(from.join("/")) } else { None },
+        })))
     }
 }
 

@@ -1,10 +1,9 @@
 //! `drain`: hands this node's replicas to its peers before it is retired.
 
-use futures::FutureExt as _;
 use p2p_node_daemon::{node::LocalNode, report::DrainReport};
 use serde::{Deserialize, Serialize};
 
-use super::{ApiCommand, CommandContext, ResponseFuture, single_item};
+use super::{ApiCommand, CommandContext, CommandResult, single_item};
 
 /// Request for `drain`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -18,7 +17,7 @@ impl ApiCommand for DrainRequest {
     const PATH: &'static str = "drain";
     type Answer = DrainReport;
 
-    fn execute(self, node: LocalNode, call: CommandContext) -> ResponseFuture<DrainReport> {
-        async move { Ok(single_item(node.status().drain(self.cancel, &call.progress).await?)) }.boxed()
+    async fn execute(self, node: LocalNode, call: CommandContext) -> CommandResult<DrainReport> {
+        Ok(single_item(node.status().drain(self.cancel, &call.progress).await?))
     }
 }

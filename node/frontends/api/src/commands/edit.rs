@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use futures::{FutureExt as _, StreamExt as _, stream};
+use futures::{StreamExt as _, stream};
 use p2p_node_daemon::{
     error::{Error, Result},
     node::LocalNode,
@@ -15,7 +15,7 @@ use p2p_node_vfs::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{ApiCommand, CommandContext, ResponseFuture, ResponseStream, item_stream, receipt};
+use super::{ApiCommand, CommandContext, CommandResult, ResponseStream, item_stream, receipt};
 
 /// The transactions of one command: one for each tree that the command edits.
 #[derive(Default)]
@@ -36,15 +36,11 @@ impl EditPlan {
     }
 }
 
-async fn commit(fs: &Fs, transaction: Transaction) -> Result<Changed> {
-    Ok(receipt::plain(fs, &transaction.commit(Durability::Copies).await?))
-}
-
 /// Commits the transactions one after the other, as their results are read.
 fn commit_each(fs: Fs, transactions: Vec<Transaction>) -> ResponseStream<Changed> {
-    let commit = move |transaction| {
+    let commit = move |transaction: Transaction| {
         let fs = fs.clone();
-        async move { commit(&fs, transaction).await }
+        async move { Ok(receipt::plain(&fs, &transaction.commit(Durability::Copies).await?)) }
     };
     stream::iter(transactions).then(commit).boxed()
 }
@@ -63,35 +59,32 @@ impl ApiCommand for MkdirRequest {
     const PATH: &'static str = "mkdir";
     type Answer = Changed;
 
-    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<Changed> {
+    async fn execute(self, node: LocalNode, _: CommandContext) -> CommandResult<Changed> {
         let Self { references, parents } = self;
-        async move {
-            let (fs, mut plan) = (node.fs(), EditPlan::default());
-            let mut new: Vec<(String, Transaction)> = Vec::new();
-            fs.refresh(&references).await;
-            for reference in &references {
-                match fs.resolve_tree(reference).await {
-                    Ok((tree, path)) => plan.of(&tree, fs.begin(tree.clone())?).mkdir(&path, parents),
-                    Err(why) if why.is_unused_name() => {
-                        let mut parts = reference.split('/').filter(|part| !part.is_empty());
-                        let name = fs.valid_name(parts.next().unwrap_or_default().trim())?;
-                        let path: Vec<_> = parts.map(str::to_owned).collect();
-                        let parents = parents || path.is_empty();
-                        if new.iter().all(|(known, _)| *known != name) {
-                            if !parents {
-                                return Err(FsError::NoFolder(name).into());
-                            }
-                            new.push((name.clone(), fs.begin_new(&name).await?));
+        let (fs, mut plan) = (node.fs(), EditPlan::default());
+        let mut new: Vec<(String, Transaction)> = Vec::new();
+        fs.refresh(&references).await;
+        for reference in &references {
+            match fs.resolve_tree(reference).await {
+                Ok((tree, path)) => plan.of(&tree, fs.begin(tree.clone())?).mkdir(&path, parents),
+                Err(why) if why.is_unused_name() => {
+                    let mut parts = reference.split('/').filter(|part| !part.is_empty());
+                    let name = fs.valid_name(parts.next().unwrap_or_default().trim())?;
+                    let path: Vec<_> = parts.map(str::to_owned).collect();
+                    let parents = parents || path.is_empty();
+                    if new.iter().all(|(known, _)| *known != name) {
+                        if !parents {
+                            return Err(FsError::NoFolder(name).into());
                         }
-                        new.iter_mut().filter(|(known, _)| *known == name).for_each(|(_, of)| of.mkdir(&path, parents));
+                        new.push((name.clone(), fs.begin_new(&name).await?));
                     }
-                    Err(why) => return Err(why.into()),
+                    new.iter_mut().filter(|(known, _)| *known == name).for_each(|(_, of)| of.mkdir(&path, parents));
                 }
+                Err(why) => return Err(why.into()),
             }
-            let created = new.into_iter().map(|(_, transaction)| transaction);
-            Ok(commit_each(fs.clone(), plan.into_transactions().chain(created).collect()))
         }
-        .boxed()
+        let created = new.into_iter().map(|(_, transaction)| transaction);
+        Ok(commit_each(fs.clone(), plan.into_transactions().chain(created).collect()))
     }
 }
 
@@ -112,30 +105,27 @@ impl ApiCommand for MvRequest {
     const PATH: &'static str = "mv";
     type Answer = Changed;
 
-    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<Changed> {
-        async move {
-            let fs = node.fs();
-            if self.sources.is_empty() {
-                return Err(Error::usage("There is nothing to move"));
-            }
-            fs.refresh(&[&self.sources[..], std::slice::from_ref(&self.destination)].concat()).await;
-            let (arrived, plan, names) = match fs.resolve_tree(&self.destination).await {
-                Ok((tree, path)) => self.move_into(fs, &tree, path).await?,
-                Err(why) if why.is_unused_name() && !self.destination.contains('/') && self.sources.len() == 1 => {
-                    return Ok(item_stream(self.rename(fs).await?));
-                }
-                Err(why) => return Err(why.into()),
-            };
-            // The sources are removed only after the destination has been committed, so a failure leaves the content in
-            // both places and loses nothing.
-            let paths = commit_each(fs.clone(), plan.into_transactions().collect());
-            let names = stream::iter(names).then(move |moved| {
-                let node = node.clone();
-                async move { Ok(receipt::plain(node.fs(), &node.fs().remove_moved(&moved).await?)) }
-            });
-            Ok(item_stream([arrived]).chain(paths).chain(names).boxed())
+    async fn execute(self, node: LocalNode, _: CommandContext) -> CommandResult<Changed> {
+        let fs = node.fs();
+        if self.sources.is_empty() {
+            return Err(Error::usage("There is nothing to move"));
         }
-        .boxed()
+        fs.refresh(&[&self.sources[..], std::slice::from_ref(&self.destination)].concat()).await;
+        let (arrived, plan, names) = match fs.resolve_tree(&self.destination).await {
+            Ok((tree, path)) => self.move_into(fs, &tree, path).await?,
+            Err(why) if why.is_unused_name() && !self.destination.contains('/') && self.sources.len() == 1 => {
+                return Ok(item_stream(self.rename(fs).await?));
+            }
+            Err(why) => return Err(why.into()),
+        };
+        // The sources are removed only after the destination has been committed, so a failure leaves the content in
+        // both places and loses nothing.
+        let paths = commit_each(fs.clone(), plan.into_transactions().collect());
+        let names = stream::iter(names).then(move |moved| {
+            let node = node.clone();
+            async move { Ok(receipt::plain(node.fs(), &node.fs().remove_moved(&moved).await?)) }
+        });
+        Ok(item_stream([arrived]).chain(paths).chain(names).boxed())
     }
 }
 

@@ -2,23 +2,20 @@
 
 use std::io;
 
-use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 use p2p_node_content::{
     export::{CarOptions, GetOptions},
     ingest,
     ingest::ReadOptions,
 };
-use p2p_node_daemon::{
-    error::{Error, Result},
-    node::LocalNode,
-};
+use p2p_node_daemon::{error::Error, node::LocalNode};
 use p2p_node_util::progress::JobProgress;
 use p2p_node_vfs::ChunkSource as _;
 use p2p_protocol::dag::FileMetadata;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, watch::Sender};
 
-use super::{ApiCommand, CommandContext, ResponseFuture, ResponseStream};
+use super::{ApiCommand, CommandContext, CommandResult};
 use crate::encoding::ContentPiece;
 
 /// Archive pieces buffered for a slow client.
@@ -39,18 +36,15 @@ impl ApiCommand for ExportRequest {
     const READ_ONLY: bool = true;
     type Answer = ContentPiece;
 
-    fn execute(self, node: LocalNode, call: CommandContext) -> ResponseFuture<ContentPiece> {
+    async fn execute(self, node: LocalNode, call: CommandContext) -> CommandResult<ContentPiece> {
         let Self { reference, fresh } = self;
-        async move {
-            let fs = node.fs();
-            let found = fs.resolve(&reference, fresh).await?;
-            if found.source.decrypts() {
-                let preserve = found.node().metadata() != FileMetadata::default();
-                return export_decrypted(&node, reference, preserve, &call.progress).await;
-            }
-            Ok(fs.archive(found, &reference, CarOptions::ALL)?.map_ok(ContentPiece).err_into().boxed())
+        let fs = node.fs();
+        let found = fs.resolve(&reference, fresh).await?;
+        if found.source.decrypts() {
+            let preserve = found.node().metadata() != FileMetadata::default();
+            return export_decrypted(&node, reference, preserve, &call.progress).await;
         }
-        .boxed()
+        Ok(fs.archive(found, &reference, CarOptions::ALL)?.map_ok(ContentPiece).err_into().boxed())
     }
 }
 
@@ -61,7 +55,7 @@ async fn export_decrypted(
     reference: String,
     preserve: bool,
     progress: &Sender<JobProgress>,
-) -> Result<ResponseStream<ContentPiece>> {
+) -> CommandResult<ContentPiece> {
     let cannot =
         |why: io::Error| Error::failed(format!("Cannot write the decrypted files to temporary storage: {why}"));
     let scratch = tempfile::Builder::new().prefix("export").tempdir_in(node.scratch()).map_err(cannot)?;

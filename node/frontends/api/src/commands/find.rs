@@ -1,21 +1,16 @@
 //! `find`: searches the names of files and folders.
 
-use futures::FutureExt as _;
 use p2p_node_content::{
     inspect::{NameFilter, ReadError},
     scanner::is_unlisted,
 };
-use p2p_node_daemon::{
-    error::{Error, Result},
-    node::LocalNode,
-    report::FoundLine,
-};
+use p2p_node_daemon::{error::Error, node::LocalNode, report::FoundLine};
 use p2p_node_util::boxed;
 use p2p_node_vfs::{FsError, search::TreeMatches, tree::join_path};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    ApiCommand, CommandContext, ResponseFuture, ResponseStream, item_stream,
+    ApiCommand, CommandContext, CommandResult, item_stream,
     ls::{display_name, entry_kind},
 };
 
@@ -30,10 +25,8 @@ pub struct FindRequest {
     /// The text that a file or folder name must contain. Case and Unicode normalisation form are ignored.
     pub text: String,
     /// The folder to search. Without it, all current content is searched.
-    #[serde(default)]
     pub reference: Option<String>,
     /// Number of matches after which the search ends.
-    #[serde(default)]
     pub limit: Option<u32>,
     /// Whether to search the files that were deleted from stored folders, instead of the current files.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -45,15 +38,15 @@ impl ApiCommand for FindRequest {
     const READ_ONLY: bool = true;
     type Answer = FoundLine;
 
-    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<FoundLine> {
-        self.search(node, None).boxed()
+    async fn execute(self, node: LocalNode, _: CommandContext) -> CommandResult<FoundLine> {
+        self.search(node, None).await
     }
 }
 
 impl FindRequest {
     /// Runs the search. Without a reference it searches all stored names, or those that the filter `only` allows.
     #[boxed]
-    pub async fn search(self, node: LocalNode, only: Option<&dyn NameFilter>) -> Result<ResponseStream<FoundLine>> {
+    pub async fn search(self, node: LocalNode, only: Option<&dyn NameFilter>) -> CommandResult<FoundLine> {
         let fs = node.fs();
         let words = self.text.replace('/', " ");
         let text = words.trim_matches(|c: char| c.is_whitespace() || "\u{feff}\u{200b}".contains(c));

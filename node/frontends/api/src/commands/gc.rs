@@ -1,10 +1,9 @@
 //! `gc`: deletes unreferenced chunks whose grace period has expired.
 
-use futures::FutureExt as _;
 use p2p_node_daemon::{health::GcResponse, node::LocalNode};
 use serde::{Deserialize, Serialize};
 
-use super::{ApiCommand, CommandContext, ResponseFuture, single_item};
+use super::{ApiCommand, CommandContext, CommandResult, single_item};
 
 /// Request for `gc`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -19,13 +18,10 @@ impl ApiCommand for GcRequest {
     const PATH: &'static str = "gc";
     type Answer = GcResponse;
 
-    fn execute(self, node: LocalNode, call: CommandContext) -> ResponseFuture<GcResponse> {
-        async move {
-            if !self.give_up.is_empty() {
-                node.status().give_up_unreadable(&self.give_up).await?;
-            }
-            Ok(single_item(node.status().collect_garbage(&call.progress).await?))
+    async fn execute(self, node: LocalNode, call: CommandContext) -> CommandResult<GcResponse> {
+        if !self.give_up.is_empty() {
+            node.status().give_up_unreadable(&self.give_up).await?;
         }
-        .boxed()
+        Ok(single_item(node.status().collect_garbage(&call.progress).await?))
     }
 }

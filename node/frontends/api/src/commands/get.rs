@@ -1,12 +1,11 @@
 //! `get`: fetches, verifies and writes content.
 
-use futures::FutureExt as _;
 use p2p_node_content::export::{GetOptions, OverwritePolicy};
 use p2p_node_daemon::{node::LocalNode, report::Got};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::{ApiCommand, CommandContext, ResponseFuture, names::others_of, single_item};
+use super::{ApiCommand, CommandContext, CommandResult, names::others_of, single_item};
 use crate::wire::WirePath;
 
 /// Request for `get`.
@@ -39,7 +38,7 @@ impl ApiCommand for GetRequest {
     const USES_PATHS: bool = true;
     type Answer = Got;
 
-    fn execute(self, node: LocalNode, call: CommandContext) -> ResponseFuture<Got> {
+    async fn execute(self, node: LocalNode, call: CommandContext) -> CommandResult<Got> {
         let fresh = self.fresh;
         let options = GetOptions {
             reference: self.reference,
@@ -51,18 +50,12 @@ impl ApiCommand for GetRequest {
             records: node.fs().get_records(),
             synced: Vec::new(),
         };
-        async move {
-            let began = Instant::now();
-            let reference = options.reference.clone();
-            let written = node.fs().get(options, fresh, &call.progress).await?;
-            let fs = node.fs();
-            let labels = written.from.keys().filter_map(|peer| Some((peer.to_base58(), fs.label(peer)?))).collect();
-            Ok(single_item(Got {
-                others: others_of(node.fs(), &reference),
-                ..Got::of(written, began.elapsed(), labels)
-            }))
-        }
-        .boxed()
+        let began = Instant::now();
+        let reference = options.reference.clone();
+        let written = node.fs().get(options, fresh, &call.progress).await?;
+        let fs = node.fs();
+        let labels = written.from.keys().filter_map(|peer| Some((peer.to_base58(), fs.label(peer)?))).collect();
+        Ok(single_item(Got { others: others_of(node.fs(), &reference), ..Got::of(written, began.elapsed(), labels) }))
     }
 }
 

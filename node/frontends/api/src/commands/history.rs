@@ -1,6 +1,5 @@
 //! `history`: lists the versions of a stored file or folder, or the versions in which a given path changed.
 
-use futures::FutureExt as _;
 use p2p_node_daemon::{
     node::LocalNode,
     report::{VersionChanges, VersionLine, rfc3339},
@@ -10,7 +9,7 @@ use p2p_protocol::catalogue::{ContentKind, Publication};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    ApiCommand, CommandContext, ResponseFuture, item_stream,
+    ApiCommand, CommandContext, CommandResult, item_stream,
     ls::{display_name, entry_kind},
 };
 
@@ -29,30 +28,27 @@ impl ApiCommand for HistoryRequest {
     const READ_ONLY: bool = true;
     type Answer = VersionLine;
 
-    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<VersionLine> {
-        async move {
-            let fs = node.fs();
-            if fs.is_path(&self.reference) {
-                return Ok(item_stream(path_lines(fs, &self.reference).await?));
-            }
-            let versions = fs.history(&self.reference).await?;
-            let current = versions.first().and_then(|newest| fs.current_of(newest));
-            let counts = if self.brief { vec![None; versions.len()] } else { fs.past().count_changes(&versions).await };
-            let devices = if self.brief { vec![None; versions.len()] } else { fs.authoring_devices(&versions).await };
-            let lines = versions.iter().zip(counts).zip(devices).map(|((version, counts), device)| VersionLine {
-                device,
-                current: current.as_ref() == Some(version),
-                changes: counts.map(|ChangeCounts { added, changed, removed, moved }| VersionChanges {
-                    added,
-                    changed,
-                    removed,
-                    moved,
-                }),
-                ..version_line(version, fs)
-            });
-            Ok(item_stream(lines.collect::<Vec<_>>()))
+    async fn execute(self, node: LocalNode, _: CommandContext) -> CommandResult<VersionLine> {
+        let fs = node.fs();
+        if fs.is_path(&self.reference) {
+            return Ok(item_stream(path_lines(fs, &self.reference).await?));
         }
-        .boxed()
+        let versions = fs.history(&self.reference).await?;
+        let current = versions.first().and_then(|newest| fs.current_of(newest));
+        let counts = if self.brief { vec![None; versions.len()] } else { fs.past().count_changes(&versions).await };
+        let devices = if self.brief { vec![None; versions.len()] } else { fs.authoring_devices(&versions).await };
+        let lines = versions.iter().zip(counts).zip(devices).map(|((version, counts), device)| VersionLine {
+            device,
+            current: current.as_ref() == Some(version),
+            changes: counts.map(|ChangeCounts { added, changed, removed, moved }| VersionChanges {
+                added,
+                changed,
+                removed,
+                moved,
+            }),
+            ..version_line(version, fs)
+        });
+        Ok(item_stream(lines.collect::<Vec<_>>()))
     }
 }
 

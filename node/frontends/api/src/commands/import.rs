@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use futures::{FutureExt as _, StreamExt as _, future::ready, stream};
+use futures::{StreamExt as _, stream};
 use p2p_node_content::{import::VerifiedCar, ingest::CompleteDag};
 use p2p_node_daemon::{
     error::{Error, Result},
@@ -13,8 +13,9 @@ use p2p_node_vfs::AddSource;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    ApiCommand, CommandContext, ResponseFuture,
+    ApiCommand, CommandContext, CommandResult,
     add::{Adding, begin_tree, check_no_folder},
+    no_content,
 };
 
 /// File extension of CAR archives.
@@ -34,33 +35,30 @@ impl ApiCommand for ImportRequest {
     const SENDS_CONTENT: bool = true;
     type Answer = Added;
 
-    fn execute(self, node: LocalNode, call: CommandContext) -> ResponseFuture<Added> {
+    async fn execute(self, node: LocalNode, call: CommandContext) -> CommandResult<Added> {
         let shown = self.shown;
         let options = AddOptions { encrypt: None, ..self.options };
-        let Some(content) = call.content else { return ready(Err(Error::failed("nothing was sent"))).boxed() };
-        async move {
-            let fs = node.fs();
-            check_no_folder(&options)?;
-            // Begin a throwaway transaction, so that an import that would be refused fails before the archive is read.
-            begin_tree(fs, &options, None).await?.take_key(None)?;
-            let archive = fs.archives().read(content, &shown, &call.progress).await?;
-            if options.name.is_some() && archive.roots.len() > 1 {
-                return Err(Error::usage(format!(
-                    "{shown} has {} roots, which cannot share one name",
-                    archive.roots.len()
-                ))
-                .hint("omit --name to publish each root under its CID"));
-            }
-            // All roots are checked for completeness before anything is stored.
-            let mut roots = VecDeque::new();
-            for root in &archive.roots {
-                roots.push_back(archive.complete_dag(*root).await?);
-            }
-            let label = if roots.len() == 1 { label(&shown) } else { String::new() };
-            let importing = ImportJob { node: node.clone(), archive, roots, label, options, progress: call.progress };
-            Ok(stream::try_unfold(importing, ImportJob::next).boxed())
+        let content = call.content.ok_or_else(no_content)?;
+        let fs = node.fs();
+        check_no_folder(&options)?;
+        // Begin a throwaway transaction, so that an import that would be refused fails before the archive is read.
+        begin_tree(fs, &options, None).await?.take_key(None)?;
+        let archive = fs.archives().read(content, &shown, &call.progress).await?;
+        if options.name.is_some() && archive.roots.len() > 1 {
+            return Err(Error::usage(format!(
+                "{shown} has {} roots, which cannot share one name",
+                archive.roots.len()
+            ))
+            .hint("omit --name to publish each root under its CID"));
         }
-        .boxed()
+        // All roots are checked for completeness before anything is stored.
+        let mut roots = VecDeque::new();
+        for root in &archive.roots {
+            roots.push_back(archive.complete_dag(*root).await?);
+        }
+        let label = if roots.len() == 1 { label(&shown) } else { String::new() };
+        let importing = ImportJob { node: node.clone(), archive, roots, label, options, progress: call.progress };
+        Ok(stream::try_unfold(importing, ImportJob::next).boxed())
     }
 }
 

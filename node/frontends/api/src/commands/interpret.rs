@@ -1,12 +1,11 @@
 //! Parses a reference that a user has typed into its name, version and path. The client supplies its current directory,
 //! and applies its own time zone.
 
-use futures::FutureExt as _;
 use p2p_node_daemon::node::LocalNode;
 use p2p_node_vfs::TypedReference;
 use serde::{Deserialize, Serialize};
 
-use super::{ApiCommand, CommandContext, ResponseFuture, single_item};
+use super::{ApiCommand, CommandContext, CommandResult, single_item};
 use crate::wire::WirePath;
 
 /// Request to determine which name, version and path a typed reference denotes.
@@ -24,7 +23,7 @@ impl ApiCommand for InterpretRequest {
     const LOCAL_ONLY: bool = true;
     type Answer = TypedReference;
 
-    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<TypedReference> {
-        async move { Ok(single_item(node.fs().interpret(&self.reference, &self.directory.0).await)) }.boxed()
+    async fn execute(self, node: LocalNode, _: CommandContext) -> CommandResult<TypedReference> {
+        Ok(single_item(node.fs().interpret(&self.reference, &self.directory.0).await))
     }
 }

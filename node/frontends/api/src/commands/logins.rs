@@ -2,7 +2,6 @@
 //!
 //! The dashboard has separate routes for these operations, because those routes know which login sent the request.
 
-use futures::FutureExt as _;
 use p2p_node_content::inspect::ReadError;
 use p2p_node_daemon::{
     error::{Error, FollowUp, Result},
@@ -13,7 +12,7 @@ use p2p_node_daemon::{
 use p2p_node_vfs::Fs;
 use serde::{Deserialize, Serialize};
 
-use super::{ApiCommand, CommandContext, ResponseFuture, item_stream, single_item};
+use super::{ApiCommand, CommandContext, CommandResult, item_stream, single_item};
 
 /// The user name that apps are told to log in with. The server accepts any user name.
 pub const ANY_USER: &str = "me";
@@ -87,7 +86,6 @@ fn out_of_reach() -> Error {
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct LoginCodeRequest {
     /// The name of the login. By default, it is named after the browser that logs in.
-    #[serde(default)]
     pub label: Option<String>,
     /// The permissions and limits of the login.
     #[serde(flatten)]
@@ -99,24 +97,21 @@ impl ApiCommand for LoginCodeRequest {
     const LOCAL_ONLY: bool = true;
     type Answer = LoginCode;
 
-    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<LoginCode> {
-        async move {
-            let label = self.label.as_deref().map(valid_label).transpose()?;
-            let (scope, warnings) = valid_scope(node.fs(), self.scope).await?;
-            let web = web::load(node.data_dir())?.filter(|web| web.served).ok_or_else(out_of_reach)?;
-            let origin = match node.origin_for_others(&web) {
-                Some(origin) => origin,
-                None if web.address.is_some_and(|address| address.ip().is_unspecified()) => {
-                    return Err(Error::refused("This machine has no IPv4 address that a phone could reach")
-                        .hint("connect it to the phone's network, or set its address with --http-origin"));
-                }
-                None => return Err(out_of_reach()),
-            };
-            let (code, until) = node.logins().new_code(web.login_salt(), label, scope.clone());
-            let url = format!("{origin}/login?code={code}");
-            Ok(single_item(LoginCode { url, until: rfc3339(until * 1000), scope, warnings }))
-        }
-        .boxed()
+    async fn execute(self, node: LocalNode, _: CommandContext) -> CommandResult<LoginCode> {
+        let label = self.label.as_deref().map(valid_label).transpose()?;
+        let (scope, warnings) = valid_scope(node.fs(), self.scope).await?;
+        let web = web::load(node.data_dir())?.filter(|web| web.served).ok_or_else(out_of_reach)?;
+        let origin = match node.origin_for_others(&web) {
+            Some(origin) => origin,
+            None if web.address.is_some_and(|address| address.ip().is_unspecified()) => {
+                return Err(Error::refused("This machine has no IPv4 address that a phone could reach")
+                    .hint("connect it to the phone's network, or set its address with --http-origin"));
+            }
+            None => return Err(out_of_reach()),
+        };
+        let (code, until) = node.logins().new_code(web.login_salt(), label, scope.clone());
+        let url = format!("{origin}/login?code={code}");
+        Ok(single_item(LoginCode { url, until: rfc3339(until * 1000), scope, warnings }))
     }
 }
 
@@ -135,32 +130,28 @@ impl ApiCommand for NewPasswordRequest {
     const LOCAL_ONLY: bool = true;
     type Answer = DevicePassword;
 
-    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<DevicePassword> {
+    async fn execute(self, node: LocalNode, _: CommandContext) -> CommandResult<DevicePassword> {
         let not_served = || Error::refused("The daemon is not serving WebDAV").hint("start it without `--http off`");
-        async move {
-            let label = valid_label(&self.label)?;
-            let (scope, mut warnings) = valid_scope(node.fs(), self.scope).await?;
-            let web = web::load(node.data_dir())?.filter(|web| web.served).ok_or_else(not_served)?;
-            let origin = match node.origin_for_others(&web) {
-                Some(origin) => origin,
-                None => {
-                    let is_on = web.address.is_some_and(|address| address.ip().is_unspecified());
-                    let until = if is_on { "it has an address on a local network" } else { "Phone access is on" };
-                    warnings.push(format!("The drive is reachable only from this machine until {until}."));
-                    node.origin_at(web::local_address(web.address.ok_or_else(not_served)?))
-                }
-            };
-            let fingerprint = node.https().and_then(|https| https.own_fingerprint());
-            let making =
-                tokio::task::spawn_blocking(move || node.logins().new_password(web.login_salt(), label, scope));
-            let (password, login) =
-                making.await.map_err(|why| Error::failed(format!("No password was created: {why}")))??;
-            // Nextcloud's iOS app needs the fields in this order, and does not percent-decode them.
-            let app_code = format!("nc://login/user:{ANY_USER}&password:{password}&server:{origin}");
-            let url = format!("{origin}/dav/");
-            Ok(single_item(DevicePassword { password, url, server: origin, app_code, fingerprint, login, warnings }))
-        }
-        .boxed()
+        let label = valid_label(&self.label)?;
+        let (scope, mut warnings) = valid_scope(node.fs(), self.scope).await?;
+        let web = web::load(node.data_dir())?.filter(|web| web.served).ok_or_else(not_served)?;
+        let origin = match node.origin_for_others(&web) {
+            Some(origin) => origin,
+            None => {
+                let is_on = web.address.is_some_and(|address| address.ip().is_unspecified());
+                let until = if is_on { "it has an address on a local network" } else { "Phone access is on" };
+                warnings.push(format!("The drive is reachable only from this machine until {until}."));
+                node.origin_at(web::local_address(web.address.ok_or_else(not_served)?))
+            }
+        };
+        let fingerprint = node.https().and_then(|https| https.own_fingerprint());
+        let making = tokio::task::spawn_blocking(move || node.logins().new_password(web.login_salt(), label, scope));
+        let (password, login) =
+            making.await.map_err(|why| Error::failed(format!("No password was created: {why}")))??;
+        // Nextcloud's iOS app needs the fields in this order, and does not percent-decode them.
+        let app_code = format!("nc://login/user:{ANY_USER}&password:{password}&server:{origin}");
+        let url = format!("{origin}/dav/");
+        Ok(single_item(DevicePassword { password, url, server: origin, app_code, fingerprint, login, warnings }))
     }
 }
 
@@ -174,8 +165,8 @@ impl ApiCommand for LoginListRequest {
     const LOCAL_ONLY: bool = true;
     type Answer = LoginLine;
 
-    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<LoginLine> {
-        async move { Ok(item_stream(node.logins().list())) }.boxed()
+    async fn execute(self, node: LocalNode, _: CommandContext) -> CommandResult<LoginLine> {
+        Ok(item_stream(node.logins().list()))
     }
 }
 
@@ -191,15 +182,12 @@ impl ApiCommand for LoginEndRequest {
     const LOCAL_ONLY: bool = true;
     type Answer = LoginLine;
 
-    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<LoginLine> {
-        async move {
-            let id = self.id.trim().to_ascii_lowercase();
-            let unknown =
-                || Error::not_found(format!("There is no login {id:.100}")).hint("`p2p-node web --logins` lists them");
-            let line = node.logins().list().into_iter().find(|line| line.id == id).ok_or_else(unknown)?;
-            node.end_login(id).await?;
-            Ok(single_item(line))
-        }
-        .boxed()
+    async fn execute(self, node: LocalNode, _: CommandContext) -> CommandResult<LoginLine> {
+        let id = self.id.trim().to_ascii_lowercase();
+        let unknown =
+            || Error::not_found(format!("There is no login {id:.100}")).hint("`p2p-node web --logins` lists them");
+        let line = node.logins().list().into_iter().find(|line| line.id == id).ok_or_else(unknown)?;
+        node.end_login(id).await?;
+        Ok(single_item(line))
     }
 }

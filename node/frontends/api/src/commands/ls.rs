@@ -1,6 +1,6 @@
 //! `ls`: lists the catalogue or a directory.
 
-use futures::{FutureExt as _, StreamExt as _};
+use futures::StreamExt as _;
 use p2p_node_content::inspect::DirectoryItem;
 use p2p_node_daemon::{
     node::LocalNode,
@@ -11,7 +11,7 @@ use p2p_protocol::catalogue::{ContentKind, Publication};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    ApiCommand, CommandContext, ResponseFuture, item_stream,
+    ApiCommand, CommandContext, CommandResult, item_stream,
     names::{other_version, others_of},
 };
 
@@ -24,16 +24,13 @@ impl ApiCommand for LsRequest {
     const READ_ONLY: bool = true;
     type Answer = CatalogueLine;
 
-    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<CatalogueLine> {
-        async move {
-            let lines = node.fs().names().await.map(move |entry| {
-                let (entry, fs) = (entry?, node.fs());
-                let others = fs.others(&entry).iter().map(|other| other_version(fs, other)).collect();
-                Ok(CatalogueLine { others, ..catalogue_line(&entry, fs) })
-            });
-            Ok(lines.boxed())
-        }
-        .boxed()
+    async fn execute(self, node: LocalNode, _: CommandContext) -> CommandResult<CatalogueLine> {
+        let lines = node.fs().names().await.map(move |entry| {
+            let (entry, fs) = (entry?, node.fs());
+            let others = fs.others(&entry).iter().map(|other| other_version(fs, other)).collect();
+            Ok(CatalogueLine { others, ..catalogue_line(&entry, fs) })
+        });
+        Ok(lines.boxed())
     }
 }
 
@@ -52,13 +49,10 @@ impl ApiCommand for LsInsideRequest {
     const READ_ONLY: bool = true;
     type Answer = DirectoryLine;
 
-    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<DirectoryLine> {
-        async move {
-            let items = node.fs().list(&self.reference, self.fresh).await?;
-            let others = others_of(node.fs(), &self.reference);
-            Ok(item_stream(items.into_iter().map(move |item| directory_line(item, others.clone()))))
-        }
-        .boxed()
+    async fn execute(self, node: LocalNode, _: CommandContext) -> CommandResult<DirectoryLine> {
+        let items = node.fs().list(&self.reference, self.fresh).await?;
+        let others = others_of(node.fs(), &self.reference);
+        Ok(item_stream(items.into_iter().map(move |item| directory_line(item, others.clone()))))
     }
 }
 

@@ -1,10 +1,9 @@
 //! Commands that control the daemon itself: stopping it, changing its role and reading its command line.
 
-use futures::{FutureExt as _, future::ready};
 use p2p_node_daemon::{node::LocalNode, settings::MachineRole};
 use serde::{Deserialize, Serialize};
 
-use super::{ApiCommand, CommandContext, ResponseFuture, single_item};
+use super::{ApiCommand, CommandContext, CommandResult, single_item};
 
 /// Request for `stop`. The response is sent before the daemon has stopped.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -25,13 +24,10 @@ impl ApiCommand for StopRequest {
     const USES_PATHS: bool = true;
     type Answer = StopResponse;
 
-    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<StopResponse> {
-        async move {
-            let unsaved = node.status().prepare_to_stop().await?;
-            node.exit_request().cancel();
-            Ok(single_item(StopResponse { unsaved }))
-        }
-        .boxed()
+    async fn execute(self, node: LocalNode, _: CommandContext) -> CommandResult<StopResponse> {
+        let unsaved = node.status().prepare_to_stop().await?;
+        node.exit_request().cancel();
+        Ok(single_item(StopResponse { unsaved }))
     }
 }
 
@@ -56,15 +52,12 @@ impl ApiCommand for RoleRequest {
     const PATH: &'static str = "role";
     type Answer = RoleResponse;
 
-    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<RoleResponse> {
-        async move {
-            let effect = node.role_effect(self.role).await;
-            if self.apply {
-                node.request_role(self.role)?;
-            }
-            Ok(single_item(RoleResponse { effect }))
+    async fn execute(self, node: LocalNode, _: CommandContext) -> CommandResult<RoleResponse> {
+        let effect = node.role_effect(self.role).await;
+        if self.apply {
+            node.request_role(self.role)?;
         }
-        .boxed()
+        Ok(single_item(RoleResponse { effect }))
     }
 }
 
@@ -78,7 +71,7 @@ impl ApiCommand for CommandLineRequest {
     const USES_PATHS: bool = true;
     type Answer = Vec<String>;
 
-    fn execute(self, _: LocalNode, _: CommandContext) -> ResponseFuture<Vec<String>> {
-        ready(Ok(single_item(std::env::args_os().map(|word| word.to_string_lossy().into_owned()).collect()))).boxed()
+    async fn execute(self, _: LocalNode, _: CommandContext) -> CommandResult<Vec<String>> {
+        Ok(single_item(std::env::args_os().map(|word| word.to_string_lossy().into_owned()).collect()))
     }
 }

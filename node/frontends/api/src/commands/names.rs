@@ -1,8 +1,8 @@
 //! Queries about stored names: the contents of the trash, and concurrent versions from other machines.
 
-use std::{cmp::Reverse, future::ready};
+use std::cmp::Reverse;
 
-use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 use p2p_node_daemon::{
     node::LocalNode,
     report::{LabelledPeer, OtherVersion, RemovalScope, RemovedLine, rfc3339},
@@ -12,7 +12,7 @@ use p2p_protocol::catalogue::{ContentKind, MAX_TIME_MILLISECONDS, Publication, T
 use serde::{Deserialize, Serialize};
 
 use super::{
-    ApiCommand, CommandContext, ResponseFuture, item_stream,
+    ApiCommand, CommandContext, CommandResult, item_stream,
     ls::{display_name, entry_kind},
 };
 
@@ -33,26 +33,23 @@ impl ApiCommand for LsRemovedRequest {
     const READ_ONLY: bool = true;
     type Answer = RemovedLine;
 
-    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<RemovedLine> {
-        async move {
-            let fs = node.fs();
-            let gap = fs.check_first_names().await.err();
-            let mut lines = Vec::new();
-            for line in fs.trashed().await {
-                let content = fs.past().content_in_trash(&line).await;
-                lines.push((line.current().time_milliseconds, removed_line(fs, &line, &content)));
-            }
-            if self.versions {
-                for dropped in fs.past().dropped_versions(None)? {
-                    lines.push((dropped.dropped_milliseconds, dropped_line(fs, &dropped)));
-                }
-            }
-            let failure = if self.paths { add_deleted_paths(fs, &mut lines).await.err() } else { None };
-            lines.sort_by_key(|(time, _)| Reverse(*time));
-            let lines = lines.into_iter().map(|(_, line)| Ok(line));
-            Ok(stream::iter(lines.chain(gap.or(failure).map(|why| Err(why.into())))).boxed())
+    async fn execute(self, node: LocalNode, _: CommandContext) -> CommandResult<RemovedLine> {
+        let fs = node.fs();
+        let gap = fs.check_first_names().await.err();
+        let mut lines = Vec::new();
+        for line in fs.trashed().await {
+            let content = fs.past().content_in_trash(&line).await;
+            lines.push((line.current().time_milliseconds, removed_line(fs, &line, &content)));
         }
-        .boxed()
+        if self.versions {
+            for dropped in fs.past().dropped_versions(None)? {
+                lines.push((dropped.dropped_milliseconds, dropped_line(fs, &dropped)));
+            }
+        }
+        let failure = if self.paths { add_deleted_paths(fs, &mut lines).await.err() } else { None };
+        lines.sort_by_key(|(time, _)| Reverse(*time));
+        let lines = lines.into_iter().map(|(_, line)| Ok(line));
+        Ok(stream::iter(lines.chain(gap.or(failure).map(|why| Err(why.into())))).boxed())
     }
 }
 
@@ -153,8 +150,8 @@ impl ApiCommand for OthersRequest {
     const READ_ONLY: bool = true;
     type Answer = OtherVersion;
 
-    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<OtherVersion> {
-        ready(Ok(item_stream(others_of(node.fs(), &self.reference)))).boxed()
+    async fn execute(self, node: LocalNode, _: CommandContext) -> CommandResult<OtherVersion> {
+        Ok(item_stream(others_of(node.fs(), &self.reference)))
     }
 }
 

@@ -1,13 +1,12 @@
 //! Records which version a client-side `get` wrote to a local folder, so that the next `add` of that folder uses the
 //! version as its parent.
 
-use futures::FutureExt as _;
 use p2p_node_daemon::{error::Error, node::LocalNode};
 use p2p_node_vfs::folder_base::FolderId;
 use p2p_protocol::catalogue::BaseVersion;
 use serde::{Deserialize, Serialize};
 
-use super::{ApiCommand, CommandContext, ResponseFuture, item_stream};
+use super::{ApiCommand, CommandContext, CommandResult, item_stream};
 
 /// Request to record that a client, which writes the files of a `get` itself, has written a complete version to a local
 /// folder.
@@ -26,12 +25,9 @@ impl ApiCommand for RememberRequest {
     const LOCAL_ONLY: bool = true;
     type Answer = ();
 
-    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<()> {
-        async move {
-            let base = BaseVersion::from_bytes(&self.base).ok_or_else(|| Error::usage("The version cannot be read"))?;
-            node.fs().remember_base(&self.name, &self.folder, &base).await;
-            Ok(item_stream([]))
-        }
-        .boxed()
+    async fn execute(self, node: LocalNode, _: CommandContext) -> CommandResult<()> {
+        let base = BaseVersion::from_bytes(&self.base).ok_or_else(|| Error::usage("The version cannot be read"))?;
+        node.fs().remember_base(&self.name, &self.folder, &base).await;
+        Ok(item_stream([]))
     }
 }

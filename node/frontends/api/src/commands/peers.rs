@@ -1,10 +1,9 @@
 //! `peers`: lists the connected peers.
 
-use futures::{FutureExt as _, future::ready};
 use p2p_node_daemon::{node::LocalNode, report::PeerLine};
 use serde::{Deserialize, Serialize};
 
-use super::{ApiCommand, CommandContext, ResponseFuture, item_stream};
+use super::{ApiCommand, CommandContext, CommandResult, item_stream};
 
 /// Request for `peers`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -15,7 +14,7 @@ impl ApiCommand for PeersRequest {
     const READ_ONLY: bool = true;
     type Answer = PeerLine;
 
-    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<PeerLine> {
-        ready(Ok(item_stream(node.status().peers()))).boxed()
+    async fn execute(self, node: LocalNode, _: CommandContext) -> CommandResult<PeerLine> {
+        Ok(item_stream(node.status().peers()))
     }
 }

@@ -1,6 +1,5 @@
 //! `pin`, `unpin` and `ls --pinned`: manage full local copies.
 
-use futures::FutureExt as _;
 use p2p_node_content::pin::ResolvedPin;
 use p2p_node_daemon::{
     node::LocalNode,
@@ -10,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::{
-    ApiCommand, CommandContext, ResponseFuture, item_stream,
+    ApiCommand, CommandContext, CommandResult, item_stream,
     ls::{catalogue_line, display_name},
     single_item,
 };
@@ -26,22 +25,19 @@ impl ApiCommand for PinRequest {
     const PATH: &'static str = "pin";
     type Answer = PinReport;
 
-    fn execute(self, node: LocalNode, call: CommandContext) -> ResponseFuture<PinReport> {
-        async move {
-            let began = Instant::now();
-            let whole = node.fs().pin(&self.reference, &call.progress).await?;
-            let ResolvedPin { content, .. } = &whole.pinned;
-            Ok(single_item(PinReport {
-                cid: content.root.to_string(),
-                name: display_name(content),
-                pinned: pinned_by(&whole.pinned),
-                size: content.size,
-                chunks: whole.chunks,
-                bytes: whole.bytes,
-                seconds: began.elapsed().as_secs_f64(),
-            }))
-        }
-        .boxed()
+    async fn execute(self, node: LocalNode, call: CommandContext) -> CommandResult<PinReport> {
+        let began = Instant::now();
+        let whole = node.fs().pin(&self.reference, &call.progress).await?;
+        let ResolvedPin { content, .. } = &whole.pinned;
+        Ok(single_item(PinReport {
+            cid: content.root.to_string(),
+            name: display_name(content),
+            pinned: pinned_by(&whole.pinned),
+            size: content.size,
+            chunks: whole.chunks,
+            bytes: whole.bytes,
+            seconds: began.elapsed().as_secs_f64(),
+        }))
     }
 }
 
@@ -56,12 +52,9 @@ impl ApiCommand for UnpinRequest {
     const PATH: &'static str = "unpin";
     type Answer = UnpinReport;
 
-    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<UnpinReport> {
-        async move {
-            let (cid, name) = node.fs().unpin(&self.reference).await?;
-            Ok(single_item(UnpinReport { cid: cid.to_string(), name }))
-        }
-        .boxed()
+    async fn execute(self, node: LocalNode, _: CommandContext) -> CommandResult<UnpinReport> {
+        let (cid, name) = node.fs().unpin(&self.reference).await?;
+        Ok(single_item(UnpinReport { cid: cid.to_string(), name }))
     }
 }
 
@@ -74,15 +67,12 @@ impl ApiCommand for LsPinnedRequest {
     const READ_ONLY: bool = true;
     type Answer = CatalogueLine;
 
-    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<CatalogueLine> {
-        async move {
-            let pinned = node.fs().pins()?;
-            Ok(item_stream(pinned.into_iter().map(move |pinned| CatalogueLine {
-                pinned: Some(pinned_by(&pinned)),
-                ..catalogue_line(&pinned.content, node.fs())
-            })))
-        }
-        .boxed()
+    async fn execute(self, node: LocalNode, _: CommandContext) -> CommandResult<CatalogueLine> {
+        let pinned = node.fs().pins()?;
+        Ok(item_stream(pinned.into_iter().map(move |pinned| CatalogueLine {
+            pinned: Some(pinned_by(&pinned)),
+            ..catalogue_line(&pinned.content, node.fs())
+        })))
     }
 }
 

@@ -1,7 +1,6 @@
 //! Looks up entries in the previous version of a name. `add` keeps the previous content of any file that it cannot read
 //! now.
 
-use futures::FutureExt as _;
 use p2p_node_content::ingest::PreviousEntry;
 use p2p_node_daemon::{
     error::Error,
@@ -15,7 +14,7 @@ use p2p_protocol::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{ApiCommand, CommandContext, ResponseFuture, add::begin_tree, add_into::TargetFolder, single_item};
+use super::{ApiCommand, CommandContext, CommandResult, add::begin_tree, add_into::TargetFolder, single_item};
 
 /// Queries the previous version, for a client that reads the files of an `add` itself (see [`super::remote`]).
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
@@ -92,44 +91,33 @@ impl ApiCommand for PreviousVersionRequest {
     const READ_ONLY: bool = true;
     type Answer = PreviousVersionResponse;
 
-    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<PreviousVersionResponse> {
-        async move {
-            let (fs, keep_going) = (node.fs(), node.keeps_going());
-            // Only the first request of an add, which has an empty path, queries the peers. Later requests use local
-            // state.
-            let options = AddOptions {
-                name: self.name,
-                encrypt: self.key.then_some(Encryption::Random),
-                into: self.into,
-                replace: self.replace,
-                local: self.local || !self.path.is_empty(),
-                ..AddOptions::default()
-            };
-            let transaction = match TargetFolder::find(fs, &options).await? {
-                Some(into) => into.transaction,
-                None => begin_tree(fs, &options, self.folder).await?,
-            };
-            let (key, preserve) = (transaction.key().map(|key| *key.bytes()), transaction.preserves());
-            let reread_period = fs.reread_period().map(|period| period.as_secs_f64().ceil() as u64);
-            let previous = transaction.previous_version();
-            let found =
-                if self.path.is_empty() { None } else { previous.entry(self.path).await.map_err(Error::failed)? };
-            let entry = found.map(|PreviousEntry { link, kind, attributes }| PreviousVersionEntry {
-                cid: link.cid.to_string(),
-                size: link.size,
-                tsize: link.tsize,
-                kind: kind.code(),
-                attributes: attributes.map(|link| (link.cid.to_string(), link.tsize)),
-            });
-            Ok(single_item(PreviousVersionResponse {
-                keep_going,
-                preserve,
-                attributes: true,
-                entry,
-                key,
-                reread_period,
-            }))
-        }
-        .boxed()
+    async fn execute(self, node: LocalNode, _: CommandContext) -> CommandResult<PreviousVersionResponse> {
+        let (fs, keep_going) = (node.fs(), node.keeps_going());
+        // Only the first request of an add, which has an empty path, queries the peers. Later requests use local
+        // state.
+        let options = AddOptions {
+            name: self.name,
+            encrypt: self.key.then_some(Encryption::Random),
+            into: self.into,
+            replace: self.replace,
+            local: self.local || !self.path.is_empty(),
+            ..AddOptions::default()
+        };
+        let transaction = match TargetFolder::find(fs, &options).await? {
+            Some(into) => into.transaction,
+            None => begin_tree(fs, &options, self.folder).await?,
+        };
+        let (key, preserve) = (transaction.key().map(|key| *key.bytes()), transaction.preserves());
+        let reread_period = fs.reread_period().map(|period| period.as_secs_f64().ceil() as u64);
+        let previous = transaction.previous_version();
+        let found = if self.path.is_empty() { None } else { previous.entry(self.path).await.map_err(Error::failed)? };
+        let entry = found.map(|PreviousEntry { link, kind, attributes }| PreviousVersionEntry {
+            cid: link.cid.to_string(),
+            size: link.size,
+            tsize: link.tsize,
+            kind: kind.code(),
+            attributes: attributes.map(|link| (link.cid.to_string(), link.tsize)),
+        });
+        Ok(single_item(PreviousVersionResponse { keep_going, preserve, attributes: true, entry, key, reread_period }))
     }
 }

@@ -1,10 +1,9 @@
 //! `release`: removes a name's single-writer claim, so that every machine can write to it.
 
-use futures::FutureExt as _;
 use p2p_node_daemon::{node::LocalNode, report::Changed};
 use serde::{Deserialize, Serialize};
 
-use super::{ApiCommand, CommandContext, ResponseFuture, receipt, single_item};
+use super::{ApiCommand, CommandContext, CommandResult, receipt, single_item};
 
 /// Request for `release NAME`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -17,7 +16,7 @@ impl ApiCommand for ReleaseRequest {
     const PATH: &'static str = "release";
     type Answer = Changed;
 
-    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<Changed> {
-        async move { Ok(single_item(receipt::plain(node.fs(), &node.fs().release(&self.reference).await?))) }.boxed()
+    async fn execute(self, node: LocalNode, _: CommandContext) -> CommandResult<Changed> {
+        Ok(single_item(receipt::plain(node.fs(), &node.fs().release(&self.reference).await?)))
     }
 }

@@ -7,7 +7,7 @@
 use std::io;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
-use futures::{FutureExt as _, StreamExt as _, future::ready, stream};
+use futures::{StreamExt as _, future::ready, stream};
 use p2p_node_content::inspect::fetch_error;
 use p2p_node_daemon::{
     error::Error,
@@ -19,7 +19,7 @@ use p2p_protocol::{Chunk, Cid, PeerId, seal::ContentKey};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
-use super::{ApiCommand, CommandContext, ResponseFuture, add::Adding, single_item};
+use super::{ApiCommand, CommandContext, CommandResult, add::Adding, no_content, single_item};
 use crate::encoding::ContentPiece;
 
 /// Maximum concurrent chunk fetches per client.
@@ -46,15 +46,12 @@ impl ApiCommand for ForwardedAddRequest {
     const SENDS_CONTENT: bool = true;
     type Answer = Added;
 
-    fn execute(self, node: LocalNode, call: CommandContext) -> ResponseFuture<Added> {
+    async fn execute(self, node: LocalNode, call: CommandContext) -> CommandResult<Added> {
         let Self { shown, label, options, key, folder } = self;
-        let Some(content) = call.content else { return ready(Err(Error::failed("nothing was sent"))).boxed() };
-        async move {
-            let adding = Adding { node: &node, options: &options, label: &label, shown: &shown, folder };
-            let source = AddSource::Forwarded(content, key.map(ContentKey::new));
-            Ok(single_item(adding.run(source, &call.progress).await?))
-        }
-        .boxed()
+        let content = call.content.ok_or_else(no_content)?;
+        let adding = Adding { node: &node, options: &options, label: &label, shown: &shown, folder };
+        let source = AddSource::Forwarded(content, key.map(ContentKey::new));
+        Ok(single_item(adding.run(source, &call.progress).await?))
     }
 }
 
@@ -188,59 +185,56 @@ impl ApiCommand for OpenRequest {
     const SENDS_CONTENT: bool = true;
     type Answer = ContentPiece;
 
-    fn execute(self, node: LocalNode, call: CommandContext) -> ResponseFuture<ContentPiece> {
+    async fn execute(self, node: LocalNode, call: CommandContext) -> CommandResult<ContentPiece> {
         let Self { reference, fresh, takes_missing } = self;
-        let Some(content) = call.content else { return ready(Err(Error::failed("nothing was sent"))).boxed() };
-        async move {
-            let found = node.fs().resolve(&reference, fresh).await?;
-            let opened = OpenResponse {
-                label: found.label.clone(),
-                origin: found.origin.clone(),
-                base: found.base.as_ref().map(|(name, base)| (name.clone(), base.to_bytes())),
-                root: found.source.stored_cid(*found.chunk.cid()).to_string(),
-                stated_bytes: found.node().file_size().or(found.stated_bytes),
-                attributes: found
-                    .attributes
-                    .filter(|_| found.is_trusted)
-                    .map(|root| (root.to_string(), found.path.clone())),
-                decrypted: found.source.decrypts(),
-            };
-            let opened = serde_json::to_vec(&opened).map_err(|why| Error::failed(why.to_string()))?;
-            let mut first = BytesMut::new();
-            first.put_u32_le(opened.len() as u32);
-            first.extend_from_slice(&opened);
-            let [head, root] = ServedChunk::encode(0, &found.chunk, found.from);
-            let first = stream::iter([ContentPiece(first.freeze()), head, root].map(Ok));
+        let content = call.content.ok_or_else(no_content)?;
+        let found = node.fs().resolve(&reference, fresh).await?;
+        let opened = OpenResponse {
+            label: found.label.clone(),
+            origin: found.origin.clone(),
+            base: found.base.as_ref().map(|(name, base)| (name.clone(), base.to_bytes())),
+            root: found.source.stored_cid(*found.chunk.cid()).to_string(),
+            stated_bytes: found.node().file_size().or(found.stated_bytes),
+            attributes: found
+                .attributes
+                .filter(|_| found.is_trusted)
+                .map(|root| (root.to_string(), found.path.clone())),
+            decrypted: found.source.decrypts(),
+        };
+        let opened = serde_json::to_vec(&opened).map_err(|why| Error::failed(why.to_string()))?;
+        let mut first = BytesMut::new();
+        first.put_u32_le(opened.len() as u32);
+        first.extend_from_slice(&opened);
+        let [head, root] = ServedChunk::encode(0, &found.chunk, found.from);
+        let first = stream::iter([ContentPiece(first.freeze()), head, root].map(Ok));
 
-            let requests = stream::unfold(Some(content), |content| async move {
-                let mut content = content?;
-                match read_chunk_request(&mut content).await {
-                    Ok(request) => Some((Ok(request?), Some(content))),
-                    Err(why) => Some((Err(Error::failed(format!("Cannot read a chunk request: {why}"))), None)),
-                }
-            });
-            let (source, window) = (found.source, node.fs().read_ahead());
-            let answers = requests.enumerate().map(move |(at, request)| {
-                let (source, reference, window) = (source.clone(), reference.clone(), window.clone());
-                async move {
-                    let (cid, bytes) = request?;
-                    let _lease = window.acquire(bytes).await;
-                    let number = at as u32 + 1;
-                    match ChunkSource::chunk(&source, cid, bytes).await {
-                        Ok((chunk, from)) => Ok(ServedChunk::encode(number, &chunk, from)),
-                        Err(FetchError::NotFound { asked, .. }) if takes_missing => {
-                            Ok(MissingChunk { number, asked: asked as u32 }.encode())
-                        }
-                        Err(why) => Err(Error::from(fetch_error(&reference, &why))),
+        let requests = stream::unfold(Some(content), |content| async move {
+            let mut content = content?;
+            match read_chunk_request(&mut content).await {
+                Ok(request) => Some((Ok(request?), Some(content))),
+                Err(why) => Some((Err(Error::failed(format!("Cannot read a chunk request: {why}"))), None)),
+            }
+        });
+        let (source, window) = (found.source, node.fs().read_ahead());
+        let answers = requests.enumerate().map(move |(at, request)| {
+            let (source, reference, window) = (source.clone(), reference.clone(), window.clone());
+            async move {
+                let (cid, bytes) = request?;
+                let _lease = window.acquire(bytes).await;
+                let number = at as u32 + 1;
+                match ChunkSource::chunk(&source, cid, bytes).await {
+                    Ok((chunk, from)) => Ok(ServedChunk::encode(number, &chunk, from)),
+                    Err(FetchError::NotFound { asked, .. }) if takes_missing => {
+                        Ok(MissingChunk { number, asked: asked as u32 }.encode())
                     }
+                    Err(why) => Err(Error::from(fetch_error(&reference, &why))),
                 }
-            });
-            let answers = answers.buffer_unordered(MAX_IN_FLIGHT).flat_map(|answer| match answer {
-                Ok(pieces) => stream::iter(pieces.map(Ok)).left_stream(),
-                Err(why) => stream::once(ready(Err(why))).right_stream(),
-            });
-            Ok(first.chain(answers).boxed())
-        }
-        .boxed()
+            }
+        });
+        let answers = answers.buffer_unordered(MAX_IN_FLIGHT).flat_map(|answer| match answer {
+            Ok(pieces) => stream::iter(pieces.map(Ok)).left_stream(),
+            Err(why) => stream::once(ready(Err(why))).right_stream(),
+        });
+        Ok(first.chain(answers).boxed())
     }
 }

@@ -1,6 +1,6 @@
 //! `ls --removed NAME` and `find --removed`: list and search the paths that were deleted from a stored folder.
 
-use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 use p2p_node_content::inspect::NameFilter;
 use p2p_node_daemon::{
     error::Result,
@@ -11,7 +11,7 @@ use p2p_node_vfs::{Fs, RemovedPath, tree::join_path};
 use p2p_protocol::catalogue::ContentKind;
 use serde::{Deserialize, Serialize};
 
-use super::{ApiCommand, CommandContext, ResponseFuture, ls::entry_kind};
+use super::{ApiCommand, CommandContext, CommandResult, ls::entry_kind};
 
 /// Request for `ls --removed NAME`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -25,13 +25,10 @@ impl ApiCommand for LsRemovedInsideRequest {
     const READ_ONLY: bool = true;
     type Answer = RemovedPathLine;
 
-    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<RemovedPathLine> {
-        async move {
-            let (removed, failure) = node.fs().past().removed_paths(&self.reference, None, usize::MAX).await?;
-            let lines: Vec<_> = removed.iter().map(|removed| Ok(removed_line(removed))).collect();
-            Ok(stream::iter(lines).chain(stream::iter(failure.map(|why| Err(why.into())))).boxed())
-        }
-        .boxed()
+    async fn execute(self, node: LocalNode, _: CommandContext) -> CommandResult<RemovedPathLine> {
+        let (removed, failure) = node.fs().past().removed_paths(&self.reference, None, usize::MAX).await?;
+        let lines: Vec<_> = removed.iter().map(|removed| Ok(removed_line(removed))).collect();
+        Ok(stream::iter(lines).chain(stream::iter(failure.map(|why| Err(why.into())))).boxed())
     }
 }
 

@@ -1,6 +1,6 @@
 //! `restore`: undoes a removal, or restores an earlier version of a stored file or folder, or of paths inside it.
 
-use futures::{FutureExt as _, StreamExt as _, stream};
+use futures::{StreamExt as _, stream};
 use p2p_node_daemon::{
     error::{Error, Kind, Result},
     node::LocalNode,
@@ -9,7 +9,7 @@ use p2p_node_daemon::{
 use p2p_protocol::catalogue::Publication;
 use serde::{Deserialize, Serialize};
 
-use super::{ApiCommand, CommandContext, ResponseFuture, receipt};
+use super::{ApiCommand, CommandContext, CommandResult, receipt};
 
 /// Request for `restore REF`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -22,17 +22,14 @@ impl ApiCommand for RestoreRequest {
     const PATH: &'static str = "restore";
     type Answer = Changed;
 
-    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<Changed> {
-        async move {
-            if node.fs().is_path(&self.reference) {
-                let (receipt, restored) = node.fs().past().restore_path(&self.reference).await?;
-                let changed = Changed { restored: Some(restored), ..receipt::plain(node.fs(), &receipt) };
-                return Ok(super::single_item(changed));
-            }
-            let versions = node.fs().find_to_restore(&self.reference).await?;
-            Ok(stream::iter(versions).then(move |version| restore(node.clone(), version)).boxed())
+    async fn execute(self, node: LocalNode, _: CommandContext) -> CommandResult<Changed> {
+        if node.fs().is_path(&self.reference) {
+            let (receipt, restored) = node.fs().past().restore_path(&self.reference).await?;
+            let changed = Changed { restored: Some(restored), ..receipt::plain(node.fs(), &receipt) };
+            return Ok(super::single_item(changed));
         }
-        .boxed()
+        let versions = node.fs().find_to_restore(&self.reference).await?;
+        Ok(stream::iter(versions).then(move |version| restore(node.clone(), version)).boxed())
     }
 }
 
@@ -47,12 +44,9 @@ impl ApiCommand for RestorePathsRequest {
     const PATH: &'static str = "restore-paths";
     type Answer = Changed;
 
-    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<Changed> {
-        async move {
-            let receipts = node.fs().past().restore_paths(&self.references).await?;
-            Ok(super::item_stream(receipts.into_iter().map(move |made| receipt::plain(node.fs(), &made))))
-        }
-        .boxed()
+    async fn execute(self, node: LocalNode, _: CommandContext) -> CommandResult<Changed> {
+        let receipts = node.fs().past().restore_paths(&self.references).await?;
+        Ok(super::item_stream(receipts.into_iter().map(move |made| receipt::plain(node.fs(), &made))))
     }
 }
 

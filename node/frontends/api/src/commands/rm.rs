@@ -1,7 +1,7 @@
 //! `rm`: moves stored files and folders to the trash or, with `--now`, deletes this node's versions immediately. A path
 //! inside a folder is removed by publishing a new version of the folder.
 
-use futures::{FutureExt as _, StreamExt as _, stream};
+use futures::{StreamExt as _, stream};
 use p2p_node_daemon::{
     error::{Error, Result},
     node::LocalNode,
@@ -14,7 +14,7 @@ use p2p_node_vfs::{
 use p2p_protocol::catalogue::Publication;
 use serde::{Deserialize, Serialize};
 
-use super::{ApiCommand, CommandContext, ResponseFuture, receipt};
+use super::{ApiCommand, CommandContext, CommandResult, receipt};
 
 /// Request for `rm REF…`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -62,49 +62,42 @@ impl ApiCommand for RmRequest {
         self.now
     }
 
-    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<RmResponse> {
-        async move {
-            let fs = node.fs();
-            let mut all: Vec<Publication> = Vec::new();
-            let mut inside: Vec<(EditableTree, Vec<TreePath>)> = Vec::new();
-            fs.refresh(&Vec::from_iter(self.references.iter().filter(|of| of.contains('/')).cloned())).await;
-            // All references are resolved first, so that nothing is removed if one fails.
-            for reference in &self.references {
-                match fs.find_to_remove(reference, self.now).await? {
-                    RemovalTarget::Whole(mut currents) => {
-                        currents.retain(|current| !all.contains(current));
-                        all.extend(currents);
-                    }
-                    RemovalTarget::Path(..) if self.now => {
-                        let why = format!("--now cannot remove {reference} from the earlier versions of its folder");
-                        return Err(
-                            Error::usage(why).hint("omit --now; `p2p-node add --keep` deletes earlier versions")
-                        );
-                    }
-                    RemovalTarget::Path(tree, path) => {
-                        match inside.iter_mut().find(|(known, _)| known.is_same(&tree)) {
-                            Some((_, paths)) => paths.push(path),
-                            None => inside.push((*tree, vec![path])),
-                        }
-                    }
+    async fn execute(self, node: LocalNode, _: CommandContext) -> CommandResult<RmResponse> {
+        let fs = node.fs();
+        let mut all: Vec<Publication> = Vec::new();
+        let mut inside: Vec<(EditableTree, Vec<TreePath>)> = Vec::new();
+        fs.refresh(&Vec::from_iter(self.references.iter().filter(|of| of.contains('/')).cloned())).await;
+        // All references are resolved first, so that nothing is removed if one fails.
+        for reference in &self.references {
+            match fs.find_to_remove(reference, self.now).await? {
+                RemovalTarget::Whole(mut currents) => {
+                    currents.retain(|current| !all.contains(current));
+                    all.extend(currents);
                 }
+                RemovalTarget::Path(..) if self.now => {
+                    let why = format!("--now cannot remove {reference} from the earlier versions of its folder");
+                    return Err(Error::usage(why).hint("omit --now; `p2p-node add --keep` deletes earlier versions"));
+                }
+                RemovalTarget::Path(tree, path) => match inside.iter_mut().find(|(known, _)| known.is_same(&tree)) {
+                    Some((_, paths)) => paths.push(path),
+                    None => inside.push((*tree, vec![path])),
+                },
             }
-            let mut edits = Vec::new();
-            for (tree, mut paths) in inside {
-                paths.sort_unstable();
-                paths.dedup();
-                let shown = paths.iter().map(|path| join_path(&tree.name, path)).collect();
-                let mut transaction = fs.begin_removal(tree, &paths).await?;
-                // Remove in reverse order, so that a folder's entries are removed before the folder itself.
-                paths.iter().rev().for_each(|path| transaction.remove(path));
-                edits.push((transaction, shown));
-            }
-            let editor = node.clone();
-            let edited =
-                stream::iter(edits).then(move |(transaction, paths)| remove_paths(editor.clone(), transaction, paths));
-            Ok(edited.chain(stream::iter(all).then(move |current| remove(node.clone(), current, self.now))).boxed())
         }
-        .boxed()
+        let mut edits = Vec::new();
+        for (tree, mut paths) in inside {
+            paths.sort_unstable();
+            paths.dedup();
+            let shown = paths.iter().map(|path| join_path(&tree.name, path)).collect();
+            let mut transaction = fs.begin_removal(tree, &paths).await?;
+            // Remove in reverse order, so that a folder's entries are removed before the folder itself.
+            paths.iter().rev().for_each(|path| transaction.remove(path));
+            edits.push((transaction, shown));
+        }
+        let editor = node.clone();
+        let edited =
+            stream::iter(edits).then(move |(transaction, paths)| remove_paths(editor.clone(), transaction, paths));
+        Ok(edited.chain(stream::iter(all).then(move |current| remove(node.clone(), current, self.now))).boxed())
     }
 }
 

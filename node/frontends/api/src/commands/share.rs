@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-use futures::FutureExt as _;
 use p2p_node_daemon::{node::LocalNode, report::ShareLine, shares::DEFAULT_LIFETIME};
 use serde::{Deserialize, Serialize};
 
-use super::{ApiCommand, CommandContext, ResponseFuture, item_stream, single_item};
+use super::{ApiCommand, CommandContext, CommandResult, item_stream, single_item};
 
 /// Request for `share REF`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -14,7 +13,6 @@ pub struct ShareRequest {
     /// Reference to a file or folder.
     pub reference: String,
     /// The lifetime of the link in seconds. If absent, the default lifetime applies.
-    #[serde(default)]
     pub seconds: Option<u64>,
 }
 
@@ -22,9 +20,9 @@ impl ApiCommand for ShareRequest {
     const PATH: &'static str = "share";
     type Answer = ShareLine;
 
-    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<ShareLine> {
+    async fn execute(self, node: LocalNode, _: CommandContext) -> CommandResult<ShareLine> {
         let lifetime = self.seconds.map_or(DEFAULT_LIFETIME, Duration::from_secs);
-        async move { Ok(single_item(node.share(&self.reference, lifetime).await?)) }.boxed()
+        Ok(single_item(node.share(&self.reference, lifetime).await?))
     }
 }
 
@@ -37,8 +35,8 @@ impl ApiCommand for ShareListRequest {
     const READ_ONLY: bool = true;
     type Answer = ShareLine;
 
-    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<ShareLine> {
-        async move { Ok(item_stream(node.list_shares().await)) }.boxed()
+    async fn execute(self, node: LocalNode, _: CommandContext) -> CommandResult<ShareLine> {
+        Ok(item_stream(node.list_shares().await))
     }
 }
 
@@ -53,7 +51,7 @@ impl ApiCommand for ShareStopRequest {
     const PATH: &'static str = "share-stop";
     type Answer = ShareLine;
 
-    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<ShareLine> {
-        async move { Ok(single_item(node.stop_share(&self.id).await?)) }.boxed()
+    async fn execute(self, node: LocalNode, _: CommandContext) -> CommandResult<ShareLine> {
+        Ok(single_item(node.stop_share(&self.id).await?))
     }
 }

@@ -1,6 +1,6 @@
 //! `du` and `forget`: report disk usage, and free space by deleting old versions.
 
-use futures::{FutureExt as _, StreamExt as _, stream};
+use futures::{StreamExt as _, stream};
 use p2p_node_daemon::{
     node::LocalNode,
     report::{DiskUsageReport, ForgetReport, LabelledPeer, UsageLine, rfc3339, rfc3339_in},
@@ -8,13 +8,12 @@ use p2p_node_daemon::{
 use p2p_node_vfs::{ForgetMode, Forgotten, NameUsage, RemovalTarget};
 use serde::{Deserialize, Serialize};
 
-use super::{ApiCommand, CommandContext, ResponseFuture, ls::display_name, receipt, single_item};
+use super::{ApiCommand, CommandContext, CommandResult, ls::display_name, receipt, single_item};
 
 /// Request for `du [NAME]`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct UsageRequest {
     /// Reference to a stored file or folder. If absent, everything is listed.
-    #[serde(default)]
     pub reference: Option<String>,
 }
 
@@ -23,19 +22,16 @@ impl ApiCommand for UsageRequest {
     const READ_ONLY: bool = true;
     type Answer = UsageLine;
 
-    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<UsageLine> {
-        async move {
-            let lines = stream::iter(node.fs().past().space_takers(self.reference).await?).then(move |version| {
-                let fs = node.fs().clone();
-                async move {
-                    let NameUsage { version, current, trash, versions, is_incomplete } = fs.past().usage(version).await;
-                    let (name, replicas) = (display_name(&version), version.replicas);
-                    Ok(UsageLine { name, current, versions, trash, replicas, incomplete: is_incomplete })
-                }
-            });
-            Ok(lines.boxed())
-        }
-        .boxed()
+    async fn execute(self, node: LocalNode, _: CommandContext) -> CommandResult<UsageLine> {
+        let lines = stream::iter(node.fs().past().space_takers(self.reference).await?).then(move |version| {
+            let fs = node.fs().clone();
+            async move {
+                let NameUsage { version, current, trash, versions, is_incomplete } = fs.past().usage(version).await;
+                let (name, replicas) = (display_name(&version), version.replicas);
+                Ok(UsageLine { name, current, versions, trash, replicas, incomplete: is_incomplete })
+            }
+        });
+        Ok(lines.boxed())
     }
 }
 
@@ -48,8 +44,8 @@ impl ApiCommand for DiskUsageRequest {
     const READ_ONLY: bool = true;
     type Answer = DiskUsageReport;
 
-    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<DiskUsageReport> {
-        async move { Ok(single_item(node.status().disk_usage().await?)) }.boxed()
+    async fn execute(self, node: LocalNode, _: CommandContext) -> CommandResult<DiskUsageReport> {
+        Ok(single_item(node.status().disk_usage().await?))
     }
 }
 
@@ -66,32 +62,29 @@ impl ApiCommand for ForgetRequest {
     const PATH: &'static str = "forget";
     type Answer = ForgetReport;
 
-    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<ForgetReport> {
-        self.run(node, ForgetMode::Drop)
+    async fn execute(self, node: LocalNode, _: CommandContext) -> CommandResult<ForgetReport> {
+        self.run(node, ForgetMode::Drop).await
     }
 }
 
 impl ForgetRequest {
-    fn run(self, node: LocalNode, mode: ForgetMode) -> ResponseFuture<ForgetReport> {
-        async move {
-            let fs = node.fs();
-            let before = self.before.try_into().unwrap_or(0);
-            let Forgotten { name, versions, bytes, delay, others, receipt } =
-                fs.past().forget(&self.reference, before, mode).await?;
-            let waits_for = others.iter().map(|peer| LabelledPeer { peer_id: peer.to_base58(), label: fs.label(peer) });
-            Ok(single_item(ForgetReport {
-                name,
-                before: rfc3339(before),
-                dry_run: mode == ForgetMode::DryRun,
-                versions,
-                bytes,
-                freed: rfc3339_in(delay),
-                waits_for: waits_for.collect(),
-                archives: node.status().other_archives(),
-                short: receipt.and_then(|receipt| receipt::plain(fs, &receipt).short),
-            }))
-        }
-        .boxed()
+    async fn run(self, node: LocalNode, mode: ForgetMode) -> CommandResult<ForgetReport> {
+        let fs = node.fs();
+        let before = self.before.try_into().unwrap_or(0);
+        let Forgotten { name, versions, bytes, delay, others, receipt } =
+            fs.past().forget(&self.reference, before, mode).await?;
+        let waits_for = others.iter().map(|peer| LabelledPeer { peer_id: peer.to_base58(), label: fs.label(peer) });
+        Ok(single_item(ForgetReport {
+            name,
+            before: rfc3339(before),
+            dry_run: mode == ForgetMode::DryRun,
+            versions,
+            bytes,
+            freed: rfc3339_in(delay),
+            waits_for: waits_for.collect(),
+            archives: node.status().other_archives(),
+            short: receipt.and_then(|receipt| receipt::plain(fs, &receipt).short),
+        }))
     }
 }
 
@@ -109,8 +102,8 @@ impl ApiCommand for ForgetPreviewRequest {
     const READ_ONLY: bool = true;
     type Answer = ForgetReport;
 
-    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<ForgetReport> {
-        self.request.run(node, ForgetMode::DryRun)
+    async fn execute(self, node: LocalNode, _: CommandContext) -> CommandResult<ForgetReport> {
+        self.request.run(node, ForgetMode::DryRun).await
     }
 }
 
@@ -120,7 +113,6 @@ pub struct DropPreviewRequest {
     /// The argument of `rm`, or the name that `add` would add to.
     pub reference: String,
     /// The value of `add --keep`. Absent for `rm --now`.
-    #[serde(default)]
     pub keep: Option<u64>,
 }
 
@@ -139,20 +131,17 @@ impl ApiCommand for DropPreviewRequest {
     const READ_ONLY: bool = true;
     type Answer = DropPreview;
 
-    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<DropPreview> {
-        async move {
-            let fs = node.fs();
-            let versions = match self.keep {
-                Some(keep) => fs.past().count_dropped_by_keep(&self.reference, keep),
-                None => match fs.find_to_remove(&self.reference, true).await? {
-                    RemovalTarget::Whole(all) => {
-                        all.iter().map(|current| fs.past().count_dropped_by_removal(current)).sum()
-                    }
-                    RemovalTarget::Path(..) => 0,
-                },
-            };
-            Ok(single_item(DropPreview { versions, archives: node.status().other_archives() }))
-        }
-        .boxed()
+    async fn execute(self, node: LocalNode, _: CommandContext) -> CommandResult<DropPreview> {
+        let fs = node.fs();
+        let versions = match self.keep {
+            Some(keep) => fs.past().count_dropped_by_keep(&self.reference, keep),
+            None => match fs.find_to_remove(&self.reference, true).await? {
+                RemovalTarget::Whole(all) => {
+                    all.iter().map(|current| fs.past().count_dropped_by_removal(current)).sum()
+                }
+                RemovalTarget::Path(..) => 0,
+            },
+        };
+        Ok(single_item(DropPreview { versions, archives: node.status().other_archives() }))
     }
 }

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use futures::{FutureExt as _, future::ready};
 use p2p_node_content::inspect::{ChunkCopies, DagStat};
 use p2p_node_daemon::{
     node::LocalNode,
@@ -11,7 +10,7 @@ use p2p_node_daemon::{
 use p2p_protocol::PeerId;
 use serde::{Deserialize, Serialize};
 
-use super::{ApiCommand, CommandContext, ResponseFuture, item_stream, ls::entry_kind, names::others_of};
+use super::{ApiCommand, CommandContext, CommandResult, item_stream, ls::entry_kind, names::others_of};
 
 /// Request for `stat REF`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -74,17 +73,14 @@ impl ApiCommand for StatRequest {
     const READ_ONLY: bool = true;
     type Answer = StatPart;
 
-    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<StatPart> {
-        async move {
-            let survey = node.fs().stat(&self.reference, self.fresh, self.placement).await?;
-            let fs = node.fs().clone();
-            let others = others_of(node.fs(), &self.reference);
-            Ok(item_stream(StatPart::of(survey, move |peer| fs.label(peer)).map(move |part| match part {
-                StatPart::Stat(stat) => StatPart::Stat(StatReport { others: others.clone(), ..stat }),
-                placement => placement,
-            })))
-        }
-        .boxed()
+    async fn execute(self, node: LocalNode, _: CommandContext) -> CommandResult<StatPart> {
+        let survey = node.fs().stat(&self.reference, self.fresh, self.placement).await?;
+        let fs = node.fs().clone();
+        let others = others_of(node.fs(), &self.reference);
+        Ok(item_stream(StatPart::of(survey, move |peer| fs.label(peer)).map(move |part| match part {
+            StatPart::Stat(stat) => StatPart::Stat(StatReport { others: others.clone(), ..stat }),
+            placement => placement,
+        })))
     }
 }
 
@@ -97,7 +93,7 @@ impl ApiCommand for StatLocalRequest {
     const READ_ONLY: bool = true;
     type Answer = LocalChunk;
 
-    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<LocalChunk> {
-        ready(Ok(node.status().local_chunks())).boxed()
+    async fn execute(self, node: LocalNode, _: CommandContext) -> CommandResult<LocalChunk> {
+        Ok(node.status().local_chunks())
     }
 }

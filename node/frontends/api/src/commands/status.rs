@@ -1,13 +1,12 @@
 //! `status`: summarises the node's state.
 
-use futures::FutureExt as _;
 use p2p_node_daemon::{
     node::LocalNode,
     report::{AlertReceiverLine, NoticeLine, StatusReport, UnreadableLine},
 };
 use serde::{Deserialize, Serialize};
 
-use super::{ApiCommand, CommandContext, ResponseFuture, item_stream, single_item};
+use super::{ApiCommand, CommandContext, CommandResult, item_stream, single_item};
 
 /// Request for `status`.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
@@ -26,15 +25,12 @@ impl ApiCommand for StatusRequest {
     const READ_ONLY: bool = true;
     type Answer = StatusReport;
 
-    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<StatusReport> {
-        async move {
-            let status = node.status();
-            if self.probe_disk {
-                status.probe_disk().await;
-            }
-            Ok(single_item(if self.check { status.checked_report().await } else { status.report() }))
+    async fn execute(self, node: LocalNode, _: CommandContext) -> CommandResult<StatusReport> {
+        let status = node.status();
+        if self.probe_disk {
+            status.probe_disk().await;
         }
-        .boxed()
+        Ok(single_item(if self.check { status.checked_report().await } else { status.report() }))
     }
 }
 
@@ -46,8 +42,8 @@ impl ApiCommand for DismissRequest {
     const PATH: &'static str = "dismiss";
     type Answer = NoticeLine;
 
-    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<NoticeLine> {
-        async move { Ok(item_stream(node.dismiss().await?)) }.boxed()
+    async fn execute(self, node: LocalNode, _: CommandContext) -> CommandResult<NoticeLine> {
+        Ok(item_stream(node.dismiss().await?))
     }
 }
 
@@ -59,8 +55,8 @@ impl ApiCommand for SetAsideRequest {
     const PATH: &'static str = "set-aside";
     type Answer = UnreadableLine;
 
-    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<UnreadableLine> {
-        async move { Ok(item_stream(node.set_aside_unreadable().await?)) }.boxed()
+    async fn execute(self, node: LocalNode, _: CommandContext) -> CommandResult<UnreadableLine> {
+        Ok(item_stream(node.set_aside_unreadable().await?))
     }
 }
 
@@ -72,7 +68,7 @@ impl ApiCommand for TestAlertRequest {
     const PATH: &'static str = "test-alert";
     type Answer = AlertReceiverLine;
 
-    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<Self::Answer> {
-        async move { Ok(item_stream(node.test_alert().await)) }.boxed()
+    async fn execute(self, node: LocalNode, _: CommandContext) -> CommandResult<Self::Answer> {
+        Ok(item_stream(node.test_alert().await))
     }
 }

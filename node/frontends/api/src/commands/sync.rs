@@ -5,7 +5,6 @@ use std::{
     time::Duration,
 };
 
-use futures::FutureExt as _;
 use p2p_node_daemon::{
     error::{Error, Result},
     health::{difference_line, sync_line},
@@ -19,7 +18,7 @@ use p2p_node_vfs::{FsError, GapKind, SaveCheck, SaveState, VersionRemark};
 use p2p_protocol::catalogue::WriterKind;
 use serde::{Deserialize, Serialize};
 
-use super::{ApiCommand, CommandContext, ResponseFuture, item_stream, receipt, single_item};
+use super::{ApiCommand, CommandContext, CommandResult, item_stream, receipt, single_item};
 use crate::wire::WirePath;
 
 /// The hint for a user whose folder has the same name as a folder on another machine. It offers both likely intentions.
@@ -72,52 +71,34 @@ impl ApiCommand for SyncStartRequest {
     const USES_PATHS: bool = true;
     type Answer = SyncLine;
 
-    fn execute(self, node: LocalNode, call: CommandContext) -> ResponseFuture<SyncLine> {
-        let Self {
-            path: WirePath(path),
-            typed,
-            name,
-            options,
-            earlier_patterns,
-            confirm,
-            replace,
-            allow_empty,
-            two_way,
-            yes,
-            undo,
-            paused,
-        } = self;
-        async move {
-            let fs = node.fs();
-            let path = if tokio::fs::try_exists(&path).await.unwrap_or(true) && !confirm && !undo && paused.is_none() {
-                path
-            } else {
-                by_path_or_name(&node, path, typed).await
-            };
-            let known = node.folders().name_of(&path).await;
-            let takes_over = confirm && known.is_none();
-            if takes_over && !node.folders().is_of_other_network(&path).await {
-                return Err(FolderSyncError::Unknown(path).into());
-            }
-            let two_way = two_way || takes_over;
-            let mut name = name.or(known);
-            if name.is_none() && two_way {
-                name = node.folders().recorded_name(&path).await;
-            }
-            let name = match name {
-                Some(name) => name,
-                None => file_name(&path).await?,
-            };
-            let decision = match (replace, confirm) {
-                (true, _) => SyncDecision::Replace,
-                (_, true) => SyncDecision::Confirm,
-                _ if undo => SyncDecision::Undo,
-                _ => SyncDecision::Scan,
-            };
-            let command = SyncCommand { options, earlier_patterns, decision, allow_empty, two_way, yes, paused };
-            Ok(single_item(keep(&node, (&path, fs.valid_name(name.trim())?), command, call).await?))
+    async fn execute(self, node: LocalNode, call: CommandContext) -> CommandResult<SyncLine> {
+        let Self { path: WirePath(mut path), confirm, undo, paused, .. } = self;
+        if !tokio::fs::try_exists(&path).await.unwrap_or(true) || confirm || undo || paused.is_some() {
+            path = by_path_or_name(&node, path, self.typed).await;
         }
-        .boxed()
+        let known = node.folders().name_of(&path).await;
+        let takes_over = confirm && known.is_none();
+        if takes_over && !node.folders().is_of_other_network(&path).await {
+            return Err(FolderSyncError::Unknown(path).into());
+        }
+        let two_way = self.two_way || takes_over;
+        let mut name = self.name.or(known);
+        if name.is_none() && two_way {
+            name = node.folders().recorded_name(&path).await;
+        }
+        let name = match name {
+            Some(name) => name,
+            None => file_name(&path).await?,
+        };
+        let decision = match (self.replace, confirm) {
+            (true, _) => SyncDecision::Replace,
+            (_, true) => SyncDecision::Confirm,
+            _ if undo => SyncDecision::Undo,
+            _ => SyncDecision::Scan,
+        };
+        let Self { options, earlier_patterns, allow_empty, yes, .. } = self;
+        let command = SyncCommand { options, earlier_patterns, decision, allow_empty, two_way, yes, paused };
+        Ok(single_item(keep(&node, (&path, node.fs().valid_name(name.trim())?), command, call).await?))
     }
 }
 
@@ -232,21 +213,18 @@ impl ApiCommand for SyncVerifyRequest {
     const USES_PATHS: bool = true;
     type Answer = SyncVerifyReport;
 
-    fn execute(self, node: LocalNode, call: CommandContext) -> ResponseFuture<SyncVerifyReport> {
-        async move {
-            let path = by_path_or_name(&node, self.path.0, self.typed).await;
-            let (folder, found) = node.folders().verify(&path, call.progress).await?;
-            let in_store = |path: &Vec<String>| format!("{}/{}", folder.name, path.join("/"));
-            Ok(single_item(SyncVerifyReport {
-                equal: found.equal,
-                excluded: found.excluded,
-                waiting: found.waiting,
-                unexplained: found.unexplained.iter().map(|found| difference_line(&folder.path, found)).collect(),
-                stored_but_excluded: found.stored_but_excluded.iter().map(in_store).collect(),
-                folder: SyncLine { differing: Vec::new(), ..sync_line(node.fs(), folder, MAX_VERIFY_SKIPPED) },
-            }))
-        }
-        .boxed()
+    async fn execute(self, node: LocalNode, call: CommandContext) -> CommandResult<SyncVerifyReport> {
+        let path = by_path_or_name(&node, self.path.0, self.typed).await;
+        let (folder, found) = node.folders().verify(&path, call.progress).await?;
+        let in_store = |path: &Vec<String>| format!("{}/{}", folder.name, path.join("/"));
+        Ok(single_item(SyncVerifyReport {
+            equal: found.equal,
+            excluded: found.excluded,
+            waiting: found.waiting,
+            unexplained: found.unexplained.iter().map(|found| difference_line(&folder.path, found)).collect(),
+            stored_but_excluded: found.stored_but_excluded.iter().map(in_store).collect(),
+            folder: SyncLine { differing: Vec::new(), ..sync_line(node.fs(), folder, MAX_VERIFY_SKIPPED) },
+        }))
     }
 }
 
@@ -259,18 +237,15 @@ impl ApiCommand for SyncListRequest {
     const READ_ONLY: bool = true;
     type Answer = SyncLine;
 
-    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<SyncLine> {
-        async move {
-            let mut lines = Vec::new();
-            for folder in node.folders().list() {
-                let note = preserve_note(&node, &folder.path).await;
-                let mut line = sync_line(node.fs(), folder, usize::MAX);
-                line.notes.extend(note);
-                lines.push(line);
-            }
-            Ok(item_stream(lines))
+    async fn execute(self, node: LocalNode, _: CommandContext) -> CommandResult<SyncLine> {
+        let mut lines = Vec::new();
+        for folder in node.folders().list() {
+            let note = preserve_note(&node, &folder.path).await;
+            let mut line = sync_line(node.fs(), folder, usize::MAX);
+            line.notes.extend(note);
+            lines.push(line);
         }
-        .boxed()
+        Ok(item_stream(lines))
     }
 }
 
@@ -287,21 +262,18 @@ impl ApiCommand for SyncConfirmRequest {
     const PATH: &'static str = "sync-confirm";
     type Answer = SyncLine;
 
-    fn execute(self, node: LocalNode, call: CommandContext) -> ResponseFuture<SyncLine> {
-        async move {
-            let fs = node.fs();
-            let asks = |folder: &SyncedFolder| {
-                let line = sync_line(fs, folder.clone(), 0);
-                line.name == self.name && line.state == self.state && line.confirm.is_some()
-            };
-            let folder = node.folders().list().into_iter().find(asks);
-            let folder = folder
-                .ok_or_else(|| Error::not_found(format!("{} is no longer waiting for that approval", self.name)))?;
-            let command = SyncCommand { decision: SyncDecision::Confirm, yes: true, ..SyncCommand::default() };
-            let kept = keep(&node, (&folder.path, folder.name), command, call);
-            Ok(single_item(kept.await?))
-        }
-        .boxed()
+    async fn execute(self, node: LocalNode, call: CommandContext) -> CommandResult<SyncLine> {
+        let fs = node.fs();
+        let asks = |folder: &SyncedFolder| {
+            let line = sync_line(fs, folder.clone(), 0);
+            line.name == self.name && line.state == self.state && line.confirm.is_some()
+        };
+        let folder = node.folders().list().into_iter().find(asks);
+        let folder =
+            folder.ok_or_else(|| Error::not_found(format!("{} is no longer waiting for that approval", self.name)))?;
+        let command = SyncCommand { decision: SyncDecision::Confirm, yes: true, ..SyncCommand::default() };
+        let kept = keep(&node, (&folder.path, folder.name), command, call);
+        Ok(single_item(kept.await?))
     }
 }
 
@@ -320,20 +292,17 @@ impl ApiCommand for SyncStopRequest {
     const USES_PATHS: bool = true;
     type Answer = SyncLine;
 
-    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<SyncLine> {
-        async move {
-            let path = by_path_or_name(&node, self.path.0, self.typed).await;
-            let mut last = sync_line(node.fs(), node.folders().stop(&path).await?, 0);
-            // These notes and warnings only apply to a folder that is still being synced.
-            last.notes.clear();
-            last.warnings.clear();
-            if matches!(last.state, SyncState::Saving | SyncState::Paused) || last.unsaved {
-                last.warnings.push(format!("The last changes in {} may not have been saved", last.path));
-            }
-            let state = SyncState::Stopped;
-            let summary = "no longer synced; its versions are kept".to_owned();
-            Ok(single_item(SyncLine { state, summary, since: rfc3339_in(Duration::ZERO), confirm: None, ..last }))
+    async fn execute(self, node: LocalNode, _: CommandContext) -> CommandResult<SyncLine> {
+        let path = by_path_or_name(&node, self.path.0, self.typed).await;
+        let mut last = sync_line(node.fs(), node.folders().stop(&path).await?, 0);
+        // These notes and warnings only apply to a folder that is still being synced.
+        last.notes.clear();
+        last.warnings.clear();
+        if matches!(last.state, SyncState::Saving | SyncState::Paused) || last.unsaved {
+            last.warnings.push(format!("The last changes in {} may not have been saved", last.path));
         }
-        .boxed()
+        let state = SyncState::Stopped;
+        let summary = "no longer synced; its versions are kept".to_owned();
+        Ok(single_item(SyncLine { state, summary, since: rfc3339_in(Duration::ZERO), confirm: None, ..last }))
     }
 }

@@ -1,13 +1,12 @@
 //! `verify`: rehashes all local chunks or checks one reference, and waits for the repairs.
 
-use futures::FutureExt as _;
 use p2p_node_daemon::{
     node::LocalNode,
     report::{RestoreTestReport, VerifyReport},
 };
 use serde::{Deserialize, Serialize};
 
-use super::{ApiCommand, CommandContext, ResponseFuture, single_item};
+use super::{ApiCommand, CommandContext, CommandResult, single_item};
 
 /// Request for `verify`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -17,8 +16,8 @@ impl ApiCommand for VerifyRequest {
     const PATH: &'static str = "verify";
     type Answer = VerifyReport;
 
-    fn execute(self, node: LocalNode, call: CommandContext) -> ResponseFuture<VerifyReport> {
-        async move { Ok(single_item(node.status().verify(&call.progress).await?)) }.boxed()
+    async fn execute(self, node: LocalNode, call: CommandContext) -> CommandResult<VerifyReport> {
+        Ok(single_item(node.status().verify(&call.progress).await?))
     }
 }
 
@@ -33,8 +32,8 @@ impl ApiCommand for VerifyReferenceRequest {
     const PATH: &'static str = "verify-reference";
     type Answer = VerifyReport;
 
-    fn execute(self, node: LocalNode, call: CommandContext) -> ResponseFuture<VerifyReport> {
-        async move { Ok(single_item(node.status().verify_reference(&self.reference, &call.progress).await?)) }.boxed()
+    async fn execute(self, node: LocalNode, call: CommandContext) -> CommandResult<VerifyReport> {
+        Ok(single_item(node.status().verify_reference(&self.reference, &call.progress).await?))
     }
 }
 
@@ -46,7 +45,7 @@ impl ApiCommand for RestoreTestRequest {
     const PATH: &'static str = "drill";
     type Answer = RestoreTestReport;
 
-    fn execute(self, node: LocalNode, call: CommandContext) -> ResponseFuture<Self::Answer> {
-        async move { Ok(single_item(node.drill(&call.progress).await?)) }.boxed()
+    async fn execute(self, node: LocalNode, call: CommandContext) -> CommandResult<Self::Answer> {
+        Ok(single_item(node.drill(&call.progress).await?))
     }
 }

@@ -1,6 +1,6 @@
 //! `watch`: streams catalogue updates, from now or from an earlier position.
 
-use futures::{FutureExt as _, StreamExt as _, stream};
+use futures::{StreamExt as _, stream};
 use p2p_node_daemon::{
     error::Error,
     node::LocalNode,
@@ -9,13 +9,12 @@ use p2p_node_daemon::{
 use p2p_node_vfs::{CatalogueChange, ChangeKind, Fs};
 use serde::{Deserialize, Serialize};
 
-use super::{ApiCommand, CommandContext, ResponseFuture, ls::display_name};
+use super::{ApiCommand, CommandContext, CommandResult, ls::display_name};
 
 /// Request for `watch`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct WatchRequest {
     /// If set, the past updates after this position are replayed before the new updates.
-    #[serde(default)]
     pub since: Option<u64>,
 }
 
@@ -25,18 +24,15 @@ impl ApiCommand for WatchRequest {
     const UNTIL_STOPPED: bool = true;
     type Answer = Update;
 
-    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<Update> {
-        async move {
-            // The subscription precedes the response stream, so that the client misses no later update.
-            let changes = node.fs().watch(self.since).await?;
-            let fs = node.fs().clone();
-            let updates = stream::try_unfold((changes, fs), |(mut changes, fs)| async move {
-                let Some(change) = changes.next().await.transpose()? else { return Ok::<_, Error>(None) };
-                Ok(Some((update(&change, &fs), (changes, fs))))
-            });
-            Ok(updates.boxed())
-        }
-        .boxed()
+    async fn execute(self, node: LocalNode, _: CommandContext) -> CommandResult<Update> {
+        // The subscription precedes the response stream, so that the client misses no later update.
+        let changes = node.fs().watch(self.since).await?;
+        let fs = node.fs().clone();
+        let updates = stream::try_unfold((changes, fs), |(mut changes, fs)| async move {
+            let Some(change) = changes.next().await.transpose()? else { return Ok::<_, Error>(None) };
+            Ok(Some((update(&change, &fs), (changes, fs))))
+        });
+        Ok(updates.boxed())
     }
 }
 

@@ -1,6 +1,5 @@
 //! `web`: returns the dashboard's login links, passwords and certificate, and replaces them.
 
-use futures::FutureExt as _;
 use p2p_node_daemon::{
     error::Error,
     identity::web::{self, DashboardAccess},
@@ -9,7 +8,7 @@ use p2p_node_daemon::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{ApiCommand, CommandContext, ResponseFuture, single_item};
+use super::{ApiCommand, CommandContext, CommandResult, single_item};
 
 /// Request for `web`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -22,13 +21,12 @@ impl ApiCommand for LinkRequest {
     const LOCAL_ONLY: bool = true;
     type Answer = DashboardLink;
 
-    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<DashboardLink> {
+    async fn execute(self, node: LocalNode, _: CommandContext) -> CommandResult<DashboardLink> {
         let not_served = || {
             Error::failed("The daemon is not serving the dashboard")
                 .hint("start it without `--http off`, or see its log for the cause")
         };
-        async move { web::load(node.data_dir())?.and_then(|web| link(&node, &web)).map(single_item).ok_or_else(not_served) }
-            .boxed()
+        web::load(node.data_dir())?.and_then(|web| link(&node, &web)).map(single_item).ok_or_else(not_served)
     }
 }
 
@@ -50,12 +48,9 @@ impl ApiCommand for NewTokenRequest {
     const LOCAL_ONLY: bool = true;
     type Answer = ReplacedToken;
 
-    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<ReplacedToken> {
-        async move {
-            let web = node.replace_token().await?;
-            Ok(single_item(ReplacedToken { served: web.served }))
-        }
-        .boxed()
+    async fn execute(self, node: LocalNode, _: CommandContext) -> CommandResult<ReplacedToken> {
+        let web = node.replace_token().await?;
+        Ok(single_item(ReplacedToken { served: web.served }))
     }
 }
 
@@ -71,15 +66,11 @@ impl ApiCommand for CertificateRequest {
     const LOCAL_ONLY: bool = true;
     type Answer = CertificateReport;
 
-    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<CertificateReport> {
-        async move {
-            let is_off = || Error::refused("HTTPS is off").hint("start the daemon with --https");
-            let https = node.https().ok_or_else(is_off)?.clone();
-            let reading =
-                tokio::task::spawn_blocking(move || if self.replace { https.replace() } else { https.report() });
-            reading.await.map_err(|why| Error::failed(format!("The certificate was not read: {why}")))?.map(single_item)
-        }
-        .boxed()
+    async fn execute(self, node: LocalNode, _: CommandContext) -> CommandResult<CertificateReport> {
+        let is_off = || Error::refused("HTTPS is off").hint("start the daemon with --https");
+        let https = node.https().ok_or_else(is_off)?.clone();
+        let reading = tokio::task::spawn_blocking(move || if self.replace { https.replace() } else { https.report() });
+        reading.await.map_err(|why| Error::failed(format!("The certificate was not read: {why}")))?.map(single_item)
     }
 }
 

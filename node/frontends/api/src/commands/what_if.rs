@@ -1,10 +1,9 @@
 //! `what-if`: reports what would be lost if the given machines failed.
 
-use futures::FutureExt as _;
 use p2p_node_daemon::{node::LocalNode, report::WhatIfReport};
 use serde::{Deserialize, Serialize};
 
-use super::{ApiCommand, CommandContext, ResponseFuture, single_item};
+use super::{ApiCommand, CommandContext, CommandResult, single_item};
 
 /// Request for `what-if`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -17,7 +16,7 @@ impl ApiCommand for WhatIfRequest {
     const PATH: &'static str = "what-if";
     type Answer = WhatIfReport;
 
-    fn execute(self, node: LocalNode, call: CommandContext) -> ResponseFuture<WhatIfReport> {
-        async move { Ok(single_item(node.status().what_if(&self.machines, &call.progress).await?)) }.boxed()
+    async fn execute(self, node: LocalNode, call: CommandContext) -> CommandResult<WhatIfReport> {
+        Ok(single_item(node.status().what_if(&self.machines, &call.progress).await?))
     }
 }

@@ -252,17 +252,14 @@ impl NextcloudState {
     }
 
     async fn assemble(self: Arc<Self>, mut call: DavCall, key: UploadKey) -> HttpResult {
-        let invalid = |why| failure(StatusCode::BAD_REQUEST, why);
-        call.path =
-            call.address.path_of(call.header("destination").ok_or_else(|| invalid("the destination is missing"))?)?;
+        call.path = call.destination()?;
         let is_whole = self.uploads.with(&key, |upload| {
             upload.announced_bytes = call.number("oc-total-length").or(upload.announced_bytes);
             upload.is_whole()
         })?;
         if !is_whole {
-            return Err(invalid(
-                "nothing was stored: a part is missing, or the parts do not have the announced length",
-            ));
+            let why = "nothing was stored: a part is missing, or the parts do not have the announced length";
+            return Err(failure(StatusCode::BAD_REQUEST, why));
         }
         if call.header("overwrite").is_some_and(|allowed| allowed.eq_ignore_ascii_case("F")) {
             call.request.headers.insert(header::IF_NONE_MATCH, header::HeaderValue::from_static("*"));

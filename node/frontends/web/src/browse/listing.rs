@@ -21,7 +21,7 @@ use p2p_node_vfs::{
     tree::join_path,
 };
 use p2p_protocol::{Cid, catalogue::ContentKind, dag::ChildLink};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{
@@ -40,9 +40,10 @@ pub(crate) const MAX_GROUPED: usize = 5000;
 /// Number of root chunks that are read concurrently, to hide the latency of a slow link.
 const CONCURRENT_READS: usize = 64;
 
-#[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Default, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum RowOrder {
+    #[default]
     Name,
     Date,
     Size,
@@ -50,7 +51,7 @@ pub(crate) enum RowOrder {
     Taken,
 }
 
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct PageRequest {
     pub(crate) sort: RowOrder,
@@ -58,6 +59,7 @@ pub(crate) struct PageRequest {
     /// Words that the path must contain.
     pub(crate) search: String,
     pub(crate) offset: usize,
+    #[serde(default = "super::default_limit")]
     pub(crate) limit: usize,
     /// The name of an entry whose position in the sorted list is requested.
     pub(crate) find: Option<String>,
@@ -65,22 +67,9 @@ pub(crate) struct PageRequest {
     pub(crate) live: bool,
 }
 
-impl Default for PageRequest {
-    fn default() -> Self {
-        Self {
-            sort: RowOrder::Name,
-            descending: false,
-            search: String::new(),
-            offset: 0,
-            limit: 200,
-            find: None,
-            live: false,
-        }
-    }
-}
-
-#[derive(Default)]
+#[derive(Default, Serialize)]
 pub(crate) struct FolderPage {
+    #[serde(skip)]
     pub(crate) rows: Vec<FolderRow>,
     /// The number of entries that match the search. The next two fields count the pictures and videos among them.
     pub(crate) total: usize,
@@ -114,16 +103,7 @@ pub(crate) struct FolderRow {
 impl FolderRow {
     pub(crate) fn of(FsEntry { name, kind, link, content, modified, .. }: FsEntry) -> Self {
         let size = if kind == ContentKind::Directory { link.tsize } else { content.size };
-        Self {
-            name,
-            link,
-            content: content.cid,
-            kind,
-            size,
-            modified: Some(modified),
-            facts: RowFacts::default(),
-            motion: None,
-        }
+        Self { content: content.cid, kind, size, modified: Some(modified), ..Self::unread((name, link)) }
     }
 
     fn unread((name, link): (String, ChildLink)) -> Self {

@@ -1,13 +1,14 @@
 //! Decides which batches of deleted files are added to and removed from a trash tree.
 
-use std::{collections::HashSet, fmt};
+use std::collections::HashSet;
 
 use p2p_protocol::{dag::ChildLink, seal::WrappedKey};
 
 use crate::tree::{TreeEdit, TreePath, WhenTaken};
 
 /// The fields encoded in the directory name of a batch of deleted entries.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, derive_more::Display)]
+#[display("{version}-{removed_milliseconds}-{since}-{depth}")]
 pub struct BatchName {
     /// The last version that had the entries.
     pub version: u64,
@@ -28,12 +29,6 @@ impl BatchName {
     /// Returns the path in the trash tree for a path in the name.
     pub fn locate(&self, path: &[String]) -> TreePath {
         [&[self.to_string()], path].concat()
-    }
-}
-
-impl fmt::Display for BatchName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}-{}-{}-{}", self.version, self.removed_milliseconds, self.since, self.depth)
     }
 }
 

@@ -12,7 +12,7 @@ async fn frames_travel_as_they_are_and_an_older_peer_gets_plain_bytes() {
     let (_, _, a) = fabric.serve(1, AMPLE_CAPACITY).await;
     let (_, store, _b) = fabric.serve(2, 100_000).await;
     let large = text(1, 100_000);
-    a.store(peer(2), large.clone(), ready(None)).await.expect("its frame fits");
+    a.store_unless_held(peer(2), large.clone(), false, ready(None)).await.expect("its frame fits");
     assert_eq!(a.fetch(peer(2), *large.cid()).await, Ok(Some(large.clone())));
     assert!(a.transferred().0 + a.transferred().1 < 2000, "{:?}", a.transferred());
 

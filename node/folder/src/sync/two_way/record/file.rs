@@ -60,16 +60,11 @@ enum RecordDatabase {
     Writing(Database, FileId),
 }
 
-impl std::fmt::Debug for RecordDatabase {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("RecordDatabase").finish_non_exhaustive()
-    }
-}
-
 /// The `redb` file of a record. Every method blocks, and reports corruption as an error of kind `InvalidData`.
-#[derive(Debug)]
+#[derive(derive_more::Debug)]
 pub(in crate::sync::two_way) struct RecordFile {
     pub(super) private: Dir,
+    #[debug(skip)]
     database: Mutex<RecordDatabase>,
 }
 
