@@ -199,6 +199,7 @@ fn dispatch(
         typed::rewrite(&mut command, global).await?;
         let shows_network = matches!(command, CliCommand::Get(_) | CliCommand::Ls(_) | CliCommand::Peers(_));
         let reads_name = matches!(command, CliCommand::Cat(_) | CliCommand::Stat(_) | CliCommand::Export(_));
+        output.stops_when_closed = only_lists(&command);
         let outcome = match command {
             CliCommand::Add(arguments) => add::run(arguments, global, &mut output).await,
             CliCommand::Sync(arguments) => sync::run(arguments, &client()?, &mut output).await,
@@ -259,6 +260,12 @@ fn dispatch(
         }
         if may_be_outdated { status::with_isolation(outcome, &client()?).await } else { outcome }
     })
+}
+
+/// Returns whether a command only prints a listing, which may be long or endless.
+fn only_lists(command: &CliCommand) -> bool {
+    use CliCommand::{Diff, Du, Find, History, Ls, Stat, Watch};
+    matches!(command, Diff(_) | Du(_) | Find(_) | History(_) | Ls(_) | Stat(_) | Watch(_))
 }
 
 /// Returns whether a command should first wait for a daemon that is starting. `service` and `open` start and await the

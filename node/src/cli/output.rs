@@ -1,4 +1,7 @@
-//! Writes results to stdout and everything else to stderr. A closed stdout ends the command quietly.
+//! Writes results to stdout and everything else to stderr.
+//!
+//! A closed stdout quietly ends a command whose only purpose is its output. Any other command runs to its end, so that
+//! its exit code still says whether the work was done.
 
 use std::io::{self, BufWriter, IsTerminal as _, Write};
 
@@ -60,7 +63,9 @@ pub(super) struct Printer {
     json: bool,
     quiet: bool,
     terminal: bool,
-    /// `None` if standard output is closed, which the first write reports.
+    /// Whether a closed standard output ends the command. Otherwise the results are discarded.
+    pub(super) stops_when_closed: bool,
+    /// `None` if standard output was closed at the start.
     stdout: Option<BufWriter<Box<dyn Write + Send + Sync>>>,
 }
 
@@ -68,7 +73,7 @@ impl Printer {
     /// Creates a printer for JSON or human-readable results.
     pub(super) fn new(json: bool) -> Self {
         let stdout = raw_stdout().ok().map(BufWriter::new);
-        Self { json, quiet: false, terminal: io::stdout().is_terminal(), stdout }
+        Self { json, quiet: false, terminal: io::stdout().is_terminal(), stops_when_closed: false, stdout }
     }
 
     /// Creates a printer that follows `--json` and `--quiet`.
@@ -82,6 +87,7 @@ impl Printer {
             json: global.json,
             quiet: global.quiet > 0,
             terminal: false,
+            stops_when_closed: false,
             stdout: Some(BufWriter::new(Box::new(file))),
         }
     }
@@ -112,9 +118,15 @@ impl Printer {
 
     /// Writes raw bytes.
     pub(super) fn bytes(&mut self, bytes: &[u8]) -> Result<(), CliFailure> {
-        match &mut self.stdout {
-            Some(stdout) => stdout.write_all(bytes).map_err(CliFailure::stdout),
-            None => Err(CliFailure::StdoutClosed),
+        let written = self.stdout.as_mut().map(|stdout| stdout.write_all(bytes));
+        self.check_write(written.unwrap_or_else(|| Err(io::ErrorKind::BrokenPipe.into())))
+    }
+
+    /// Decides whether the result of a write ends the command.
+    fn check_write(&self, written: io::Result<()>) -> Result<(), CliFailure> {
+        match written.map_err(CliFailure::stdout) {
+            Err(CliFailure::StdoutClosed) if !self.stops_when_closed => Ok(()),
+            outcome => outcome,
         }
     }
 
@@ -165,7 +177,8 @@ impl Printer {
 
     /// Flushes standard output.
     pub(super) fn flush(&mut self) -> Result<(), CliFailure> {
-        self.stdout.as_mut().map_or(Ok(()), BufWriter::flush).map_err(CliFailure::stdout)
+        let flushed = self.stdout.as_mut().map_or(Ok(()), BufWriter::flush);
+        self.check_write(flushed)
     }
 }
 

@@ -242,6 +242,13 @@ fn closed_stdout_exits_quietly_and_full_stdout_fails() {
     drop(child.stdout.take());
     let output = child.wait_with_output().expect("wait for child");
     assert!(output.status.success() && output.stderr.is_empty(), "{output:?}");
+    // The remaining work is still done, so its failure is not mistaken for success. The output exceeds any buffer.
+    let mut command: Command = NODE.command(["add", "--only-hash"]);
+    command.args(paths.iter().cycle().take(1000)).arg(work.join("missing"));
+    let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("spawn");
+    drop(child.stdout.take());
+    let output = child.wait_with_output().expect("wait for child");
+    assert!(!output.status.success() && String::from_utf8_lossy(&output.stderr).contains("missing"), "{output:?}");
 
     let full = fs::OpenOptions::new().write(true).open("/dev/full");
     if let Ok(full) = full {
