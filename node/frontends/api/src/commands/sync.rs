@@ -135,9 +135,9 @@ async fn keep(
 ) -> Result<SyncLine> {
     let fs = node.fs();
     let is_one_way = !command.two_way;
-    // Publishing journalled writes can take a while. Skip it if the command carries a decision or an exclude pattern,
-    // which must reach a running sync round immediately.
-    if command.decision == SyncDecision::Scan && command.options.exclude.is_empty() {
+    // Publishing journalled writes can take a while. Skip it if the command carries a decision, a pause or an exclude
+    // pattern, which must reach a running sync round immediately.
+    if command.decision == SyncDecision::Scan && command.paused != Some(true) && command.options.exclude.is_empty() {
         fs.publish_writes(&folder.1).await;
     }
     let (folder, RoundReport { receipt, mut notes, unmatched, warnings, withheld }) =
