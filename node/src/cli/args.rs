@@ -493,7 +493,8 @@ all other machines are off. The pinned copy is in addition to the regular copies
 to free space.
 
 Pinning a NAME follows its versions: each new version is fetched and replaces the previous one. \
-The pin ends when the name is removed. Any other REF (a CID, a path inside, NAME@VERSION) stays \
+If the name is removed, the pin remains until you run unpin or rm --now on this machine; in an open \
+network, it ends. Any other REF (a CID, a path inside, NAME@VERSION) stays \
 pinned until p2p-node unpin, even if it is removed everywhere else.
 
 The pin survives Ctrl-C and daemon restarts: the download continues in the background, at \
