@@ -87,14 +87,30 @@ fn is_complaint(line: &str) -> bool {
 async fn keep_last_line(log: impl AsyncRead + Unpin, last: Arc<Mutex<String>>) {
     let mut log = BufReader::new(log);
     let mut line = Vec::new();
+    let mut is_line_start = true;
     while (&mut log).take(MAX_LINE_BYTES).read_until(b'\n', &mut line).await.is_ok_and(|read| read > 0) {
         let text = String::from_utf8_lossy(&line);
         // Strip the leading timestamp, which would make each repetition of a failure look like a new one.
         let text = text.trim_start_matches(|c: char| c.is_ascii_digit() || "/: ".contains(c)).trim();
-        // Skip a line that was cut off by the length limit, because the cut may fall in the middle of a secret key.
-        if line.ends_with(b"\n") && is_complaint(text) {
+        // Skip every part of a line that the length limit has split, because a cut may fall inside a secret key.
+        let is_line_end = line.ends_with(b"\n");
+        if is_line_start && is_line_end && is_complaint(text) {
             text.trim_start_matches("DEBUG : ").clone_into(&mut lock(&last));
         }
+        is_line_start = is_line_end;
         line.clear();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn no_part_of_an_overlong_line_is_kept() {
+        let log = format!("ERROR : short\n{}cret request error: refused\n", "x".repeat(MAX_LINE_BYTES as usize));
+        let last = Arc::default();
+        keep_last_line(log.as_bytes(), Arc::clone(&last)).await;
+        assert_eq!(*lock(&last), "ERROR : short");
     }
 }
