@@ -216,26 +216,21 @@ impl KeyRangeSet {
 
     /// Decodes the output of `to_bytes`. Returns `None` if a range is incomplete.
     pub fn from_bytes(mut bytes: &[u8]) -> Option<Self> {
-        let mut take = || -> Option<Option<Key>> {
-            let (length, rest) = bytes.split_first()?;
-            if *length == 0xff {
-                bytes = rest;
+        let take = |bytes: &mut &[u8]| -> Option<Option<Key>> {
+            let length = *bytes.split_off_first()?;
+            if length == 0xff {
                 return Some(None);
             }
-            let (head, rest) = rest.split_at_checked(usize::from(*length))?;
+            let head = bytes.split_off(..usize::from(length))?;
             let mut key = Key([0; 32]);
             key.0.get_mut(..head.len())?.copy_from_slice(head);
-            bytes = rest;
             Some(Some(key))
         };
         let mut ranges = Self::new();
-        loop {
-            match take() {
-                None => return Some(ranges),
-                Some(None) => return None,
-                Some(Some(from)) => ranges.insert(KeyRange { from, to: take()? }),
-            }
+        while !bytes.is_empty() {
+            ranges.insert(KeyRange { from: take(&mut bytes)??, to: take(&mut bytes)? });
         }
+        Some(ranges)
     }
 
     /// Removes and returns the first range.
@@ -268,6 +263,13 @@ mod tests {
 
     fn points(ranges: &KeyRangeSet) -> BTreeSet<u8> {
         (0..16).filter(|point| ranges.contains(&range_of((*point, 16)).from)).collect()
+    }
+
+    #[test]
+    fn incomplete_ranges_are_rejected() {
+        for bytes in [&[5][..], &[0xff, 0xff], &[1, 0x10], &[1, 0x10, 2, 0x20], &[1, 0x10, 1, 0x20, 2, 0x30]] {
+            assert_eq!(KeyRangeSet::from_bytes(bytes), None, "{bytes:?}");
+        }
     }
 
     proptest! {
