@@ -190,6 +190,7 @@ impl Fs {
         let job = self.begin_job(CopyWait::default().replication(replicas)).await?;
         match self.confirm_in(nodes, link, &job).await {
             Err(why) if self.is_lost(&why) => {
+                drop(job);
                 self.give_notice(FsNotice::Lost { name: nodes.name.clone(), path: join_path(&nodes.name, path) })
                     .await?;
                 return Ok(false);

@@ -68,6 +68,16 @@ fn malformed_leaves_are_skipped() {
 }
 
 #[test]
+fn a_leaf_that_repeats_the_previous_key_is_malformed() {
+    let written = entries(0..255);
+    let mut source = ManifestFixture::default();
+    let manifest = source.forge(&[bytes_of(&written[..128]), bytes_of(&written[127..])]);
+    let trace = source.read(&manifest, START, None);
+    assert_eq!(trace.entries, written[..128]);
+    assert_eq!(trace.malformed, [TreePosition { level: 0, index: 1 }]);
+}
+
+#[test]
 fn reordered_leaves_terminate_without_duplicates() {
     let written = entries(0..2000);
     let leaves: Vec<Vec<u8>> = written.chunks(LEAF_ENTRIES).take(15).map(bytes_of).collect();
