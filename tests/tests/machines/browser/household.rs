@@ -20,6 +20,7 @@ const ORIGIN: &str = "http://nas.invalid";
 pub(super) fn trials() -> Vec<(&'static str, fn())> {
     vec![
         ("folders_are_synced_and_machines_are_checked", folders_and_machines),
+        ("unconfirmed_change_is_not_shown_as_up_to_date", unconfirmed_change),
         ("dead_machine_is_forgotten_with_the_recovery_code", dead_machine),
         ("phone_logs_in_by_a_code_and_friend_opens_a_link", guests),
     ]
@@ -95,6 +96,16 @@ fn other_machine(home: &NasDashboard) {
     browser.wait_for_text("dialog", "Unsaved changes to Mail on laptop would be lost.");
     browser.wait_for_text("dialog", "1 machine with copies would be left");
     home.assert_usable("what if");
+}
+
+fn unconfirmed_change() {
+    let mut home = NasDashboard::start();
+    home.write("Mail/inbox", "mail");
+    home.cluster[NAS].json(["sync", utf8(&home.work.join("Mail"))]);
+    home.browser.wait_for_text(".row", "Up to date on nas");
+    home.cluster[LAPTOP].terminate();
+    home.write("Mail/inbox", "more mail");
+    home.browser.wait_for_text(".row", "Waiting for a second copy");
 }
 
 fn dead_machine() {

@@ -50,6 +50,8 @@
  * @property {number} conflicts
  * @property {number} pending
  * @property {{ path: string, reason: string }[]} skipped
+ * @property {{ path: string, reason: string }[]} [differing]
+ * @property {boolean} [local_only]
  * @property {string} [confirm]
  * @property {string} [unwatched]
  * @property {string[]} [warnings]

@@ -32,6 +32,16 @@ const needsAttention = ({ folder }) => !(folder.state in CALM_STATES);
 /** @param {Place} place */
 const isOff = ({ machine }) => !machine.this && !machine.connected;
 
+/**
+ * Returns why a folder of this machine is not up to date although it has nothing left to sync, or null.
+ * @param {Place} place
+ */
+function shortfall({ local }) {
+  if (local?.state !== 'in_step') return null;
+  if (local.differing?.length) return 'Differs from the store';
+  return local.local_only ? 'Waiting for a second copy' : null;
+}
+
 /** @param {string} name */
 const placesOf = (name) => places.filter(({ folder }) => folder.name.normalize() === name.normalize());
 
@@ -47,6 +57,8 @@ function headline(all) {
   const conflicts = (local ?? all.find((place) => !isOff(place))?.folder)?.conflicts;
   if (conflicts) return [plural(conflicts, 'conflict'), 'warning'];
   if (local?.skipped.length) return [`Skipped ${local.skipped[0].path}: ${local.skipped[0].reason}`, 'warning'];
+  const lacking = all.map(shortfall).find(Boolean);
+  if (lacking) return [lacking, 'muted'];
   for (const [state, words] of Object.entries(CALM_STATES)) {
     const some = all.filter((place) => !isOff(place) && place.folder.state === state);
     if (some.length) return [`${words} on ${names(some)}`, state === 'in_step' ? 'good' : 'muted'];
@@ -95,7 +107,7 @@ function placeRow(place, title) {
   const { machine, folder, local } = place;
   const attention = needsAttention(place);
   const saved = folder.last_save ? `; last change ${formatTime(folder.last_save)}` : '';
-  const state = attention ? capitalized(folder.summary) : CALM_STATES[folder.state] + saved;
+  const state = attention ? capitalized(folder.summary) : (shortfall(place) ?? CALM_STATES[folder.state]) + saved;
   return record({
     key: `${folder.state}/${folder.name}`,
     attention,
