@@ -65,10 +65,14 @@ impl KnownFolder {
         }
     }
 
+    fn top(&self) -> PathBuf {
+        p2p_node_platform::os_str(&self.path).into_owned().into()
+    }
+
     /// Returns the options, adapted for a folder that is now located at `top`.
     fn options_at(&self, top: &Path) -> SyncOptions {
         let mut options = self.options.clone();
-        let old_top = PathBuf::from(p2p_node_platform::os_str(&self.path).into_owned());
+        let old_top = self.top();
         if old_top != top {
             options.exclude = with_relative_forms(&options.exclude, &old_top);
         }
@@ -137,6 +141,7 @@ pub(super) async fn remember(deps: &SyncDeps, record: &SyncRecord) -> Result<()>
     unblock(move || source.copy_to(&target)).await?;
 
     let mut changes = vec![(key, Some(STOPPED.encode(&new)))];
+    changes.extend(legacy::copies(&deps.store, &new)?);
     let mut outdated_files = Vec::new();
     let newest_first = all.into_iter().rev().filter(|(_, old)| old.path == new.path);
     for (place, (key, old)) in newest_first.enumerate() {
@@ -162,6 +167,8 @@ async fn follow_renames(deps: &SyncDeps) -> Result<()> {
         if let Some(line) = renamed.min_by_key(|line| line.current().time_milliseconds)
             && let Some(current) = deps.fs.renamed_to(line).await
         {
+            // The legacy copy under the old name would otherwise apply to the next folder of that name.
+            deps.store.remove_record(legacy::key(folder.name.as_bytes())).await?;
             folder.name = composed(&current.name.unwrap_or_default()).into_owned();
             folder.saved_at = current.time_milliseconds;
             STOPPED.put(&deps.store, &key, &folder).await?;

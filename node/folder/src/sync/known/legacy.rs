@@ -1,19 +1,22 @@
-//! Reads the records of stopped folders that releases 0.3 and 0.4 wrote. This format is read-only.
+//! Reads the records of stopped folders that releases 0.3 and 0.4 wrote, and keeps them up to date, because release 0.4
+//! can open this data directory and would otherwise send a stopped folder's excluded files.
 
 use bytes::Bytes;
 use p2p_node_content::scanner::{HoldCause, PatternMemory};
 use p2p_node_store::{RecordKind, RecordTable, Store, StoreError};
 
 use super::KnownFolder;
-use crate::sync::{SyncDeps, SyncOptions, short_hex};
+use crate::sync::{SyncDeps, SyncOptions, options::with_relative_forms, short_hex};
 
 /// Exclude patterns, by the hash of a path, of a name or of an identity.
 pub(super) const STOPPED: RecordTable<Vec<String>> = RecordTable::json(RecordKind::StoppedFolder);
 /// The stop time assigned to legacy records. It is earlier than that of any current record, so current records take
 /// precedence.
 pub(super) const STOPPED_AT: Option<u64> = Some(0);
+/// Names the record that lists the patterns left by release 0.3. Without it, all records count as that release's.
+const UNPLACED: &[u8] = b"0/unplaced";
 
-fn key(text: &[u8]) -> Bytes {
+pub(super) fn key(text: &[u8]) -> Bytes {
     [STOPPED.prefix(), &blake3::hash(text).as_bytes()[..16]].concat().into()
 }
 
@@ -40,6 +43,35 @@ pub(super) fn find(store: &Store, folder: &KnownFolder) -> Result<Vec<KnownFolde
     Ok(found)
 }
 
+/// Returns the changes that store `folder` as release 0.4 would. They never override `folder` itself, which has the
+/// same path, name and identity, and a later stop time than [`STOPPED_AT`].
+pub(super) fn copies(store: &Store, folder: &KnownFolder) -> Result<Vec<(Bytes, Option<Bytes>)>, StoreError> {
+    let encode = |patterns: &Vec<String>| (!patterns.is_empty()).then(|| STOPPED.encode(patterns));
+    let movable = encode(&with_relative_forms(&folder.options.exclude, &folder.top()));
+    let mut changes = vec![(key(&folder.path), encode(&folder.options.exclude))];
+    if !folder.name.is_empty() {
+        changes.push((key(folder.name.as_bytes()), movable.clone()));
+    }
+    if let Some(identity) = folder.identity {
+        let mark = folder.options.encrypt.then(|| STOPPED.encode(&Vec::new()));
+        changes.push((key(format!("{identity}/").as_bytes()), movable));
+        changes.push((key(format!("{identity}/encrypted").as_bytes()), mark));
+    }
+    let adds_record = changes.iter().any(|(_, value)| value.is_some());
+    if adds_record && matches!(STOPPED.get(store, &key(UNPLACED)), Ok(None)) {
+        changes.insert(0, (key(UNPLACED), Some(STOPPED.encode(&unplaced_texts(store)?))));
+    }
+    Ok(changes)
+}
+
+/// Returns one text of patterns for each folder that was stopped under release 0.3.
+fn unplaced_texts(store: &Store) -> Result<Vec<String>, StoreError> {
+    match STOPPED.get_readable(store, &key(UNPLACED))? {
+        Some(texts) => Ok(texts),
+        None => STOPPED.each_readable(store, STOPPED.prefix()).map(|found| Ok(found?.1.join("\n"))).collect(),
+    }
+}
+
 /// Returns the patterns of every folder that was stopped under release 0.3 as held patterns, if this machine has
 /// written `name` before.
 ///
@@ -50,14 +82,7 @@ pub(super) fn unplaced_patterns(deps: &SyncDeps, name: &str) -> Result<PatternMe
     if deps.fs.named(name).timeline_by(&deps.fs.local()).is_none() {
         return Ok(memory);
     }
-    // Release 0.4 collected the patterns of 0.3 in this record before it added records of its own.
-    let texts = match STOPPED.get_readable(&deps.store, &key(b"0/unplaced"))? {
-        Some(texts) => texts,
-        None => {
-            STOPPED.list_readable(&deps.store, STOPPED.prefix())?.iter().map(|(_, lines)| lines.join("\n")).collect()
-        }
-    };
-    for text in texts {
+    for text in unplaced_texts(&deps.store)? {
         memory.hold(None, &[], text, HoldCause::Moved);
     }
     Ok(memory)
