@@ -141,9 +141,11 @@ impl Fs {
         }
         let pending = match name.map(|name| self.own_entry(name)) {
             Some(entry) => Vec::from_iter(self.shared.acknowledgements.is_pending(&entry).then_some(entry)),
-            None => self.shared.acknowledgements.pending().into_iter().take(MAX_KNOWN_GAPS).collect(),
+            None => self.shared.acknowledgements.pending(),
         };
-        for version in pending.iter().filter_map(|entry| self.deps.catalogue.current(&self.local(), entry)) {
+        let versions = pending.iter().filter_map(|entry| self.deps.catalogue.current(&self.local(), entry));
+        // The number of copies may have been lowered since the entry became pending.
+        for version in versions.filter(|version| !self.wants_no_second_copy(version)).take(MAX_KNOWN_GAPS) {
             let name = version.name.unwrap_or(version.label);
             gaps.push(SaveGap { name, kind: GapKind::Unacknowledged, reason: NOT_ACKNOWLEDGED.to_owned() });
         }

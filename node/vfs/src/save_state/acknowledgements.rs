@@ -166,6 +166,19 @@ impl Fs {
         }
     }
 
+    /// Ends the pending state of an entry whose number of copies was lowered to one. The worker no longer asks about
+    /// such an entry, so it would still be reported as unsaved after the number is raised again.
+    async fn end_needless_wait(&self, entry: EntryKey) {
+        let _writing = self.shared.acknowledgements.writing.lock().await;
+        if self.shared.acknowledgements.is_pending(&entry)
+            && let Some(version) = self.deps.catalogue.current(&self.local(), &entry)
+            && self.wants_no_second_copy(&version)
+        {
+            let record = Acknowledgement { is_pending: false, ..self.acknowledgement(&entry).unwrap_or_default() };
+            self.set_acknowledgement(entry, version.name.is_some().then_some(record)).await;
+        }
+    }
+
     /// Records what a commit's receipt proves, and returns the save state of that commit's changes. `peer_changes` is
     /// the value of the peer-change counter when the confirmation began.
     pub(crate) async fn note_receipt(&self, receipt: &Receipt, peer_changes: u64) -> Option<SaveState> {
@@ -234,6 +247,7 @@ impl Worker for BackgroundProver {
         let mut is_done = true;
         for entry in entries {
             is_done &= matches!(self.fs.prove(entry, SaveCheck::Background).await, SaveState::Replicated(_));
+            self.fs.end_needless_wait(entry).await;
             tokio::task::coop::consume_budget().await;
         }
         let rest = (REST_FACTOR * began.elapsed()).min(MAX_PAUSE);

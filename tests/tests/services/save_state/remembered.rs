@@ -45,6 +45,24 @@ async fn a_proof_outlasts_both_machines_being_off_and_covers_no_later_change() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_change_stops_waiting_for_a_second_copy_when_one_is_enough() {
+    let mut home = with_docs(MachineRole::Full).await;
+    let is_waiting = async |home: &Household| home.on(DESK).status().await.folders[0].local_only;
+    switch_off(&mut home, NAS).await;
+    save(&home, "late").await;
+    assert!(is_waiting(&home).await);
+    let _may_be_unconfirmed = try_run(&mut home, DESK, "copies docs 1").await;
+    until("one copy is enough", async || !is_waiting(&home).await).await;
+    assert!(!reports_success(&mut home, Command::WhatIfHere).await);
+
+    home.machines.start(NAS).await;
+    sleep(3 * MOMENT).await;
+    assert!(!is_waiting(&home).await);
+    run(&mut home, DESK, "copies docs 2").await;
+    until("the second copy is not awaited forever", async || !is_waiting(&home).await).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_receipt_of_a_small_save_does_not_vouch_for_an_earlier_large_one() {
     let mut home = with_docs(MachineRole::Full).await;
     arrange(&mut home, Doubt::NearlyFull).await;
