@@ -225,7 +225,7 @@ impl BackupClient<'_> {
             return Ok(());
         }
         if report.lacking.is_empty() {
-            let missed = format!("The backup is missing the unsaved changes in {}", report.unsaved.join(", "));
+            let missed = format!("The backup may be missing unsaved changes in {}", report.unsaved.join(", "));
             return self.fail(
                 &Error::new(Kind::UnderReplicated, missed).hint("`p2p-node sync` shows why they are not saved yet"),
             );

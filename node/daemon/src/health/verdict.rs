@@ -79,6 +79,8 @@ pub(crate) struct Facts {
     pub(crate) computers: BTreeMap<String, String>,
     /// This machine's changes that no other machine is known to have.
     pub(crate) gaps: Vec<SaveGap>,
+    /// For each of this machine's backups whose last run worked but missed unsaved changes, the folders with those.
+    pub(crate) missed_by_backup: BTreeMap<String, Vec<String>>,
     pub(crate) stalled: Vec<(WorkerSnapshot, Stall)>,
     pub(crate) overruled: Vec<OverruledVersion>,
     /// For each folder that fails because a drive has claimed its name, the machine that serves that drive.

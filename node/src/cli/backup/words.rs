@@ -80,12 +80,13 @@ pub(super) fn ran(report: &BackupRunReport) -> Vec<String> {
             human_size(*added_bytes)
         ),
     };
-    let mut lines = match lacking.is_empty() && unsaved.is_empty() {
-        true => vec![format!("The backup {} is up to date: {work}.", backup.name)],
-        false => vec![format!("The backup {} is incomplete ({work}). It is missing:", backup.name)],
+    let mut lines = match (lacking.is_empty(), unsaved.is_empty()) {
+        (true, true) => vec![format!("The backup {} is up to date: {work}.", backup.name)],
+        (true, false) => vec![format!("The backup {} may be incomplete ({work}). It does not include:", backup.name)],
+        (false, _) => vec![format!("The backup {} is incomplete ({work}). It is missing:", backup.name)],
     };
     lines.extend(lacking.iter().take(MAX_PATHS).map(|path| format!("  {path}")));
-    lines.extend(unsaved.iter().map(|name| format!("  the unsaved changes in {name}")));
+    lines.extend(unsaved.iter().map(|name| format!("  any unsaved changes in {name}")));
     lines.extend(left_out(backup));
     if *is_disk && backup.progress.is_none() {
         lines.push("The disk can be unplugged.".to_owned());

@@ -75,6 +75,28 @@ fn a_backup_whose_disk_or_writer_is_away() {
     });
 }
 
+#[test]
+fn a_backup_that_waits_for_a_folder() {
+    with_date(async |date| {
+        for (is_still_paused, advice) in [(true, "sync mail --resume"), (false, "Once the changes in mail are saved")] {
+            let mut home = with_docs(1).await;
+            home.write(NAS, "mail/a", "a");
+            run(&mut home, NAS, "sync ~/mail").await;
+            add_backup(&mut home, NAS).await;
+            run(&mut home, NAS, "sync ~/mail --pause").await;
+            skip_eight_days(date).await;
+            try_run(&mut home, NAS, "backup run usb").await.expect_err("the folder may have changes");
+            // As in `add_backup`, the scheduled job that follows must not see the folder being resumed.
+            sleep(Duration::from_secs(5)).await;
+            if !is_still_paused {
+                run(&mut home, NAS, "sync ~/mail --resume").await;
+            }
+            let finding = user(&mut home, NAS).choosing(advice).cure(FindingKind::BackupBehind).await;
+            assert!(finding.report.summary.ends_with("because mail may have unsaved changes"), "{finding:?}");
+        }
+    });
+}
+
 #[tokio::test(start_paused = true)]
 async fn large_old_snapshots() {
     let mut home = with_docs(1).await;

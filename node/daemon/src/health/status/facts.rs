@@ -26,6 +26,11 @@ impl NodeStatus<'_> {
         let mut facts =
             Facts { now: crate::report::timestamp_now(), status, check, overruled, dismissed, ..Facts::default() };
         facts.gaps = known_gaps(&self.services.fs, &facts.status.folders, None);
+        for backup in self.node.backups().service.standings() {
+            if backup.failure.is_none() && !backup.unsaved.is_empty() {
+                facts.missed_by_backup.insert(backup.name, backup.unsaved);
+            }
+        }
         facts.unreadable_names = self.services.repair.long_unreadable_names();
         facts.pair_policy = self.services.fs.pair_policy();
         let table = self.services.network.peers().borrow().clone();

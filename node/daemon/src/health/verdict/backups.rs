@@ -2,9 +2,11 @@
 
 use super::{Act, Facts, Finding, FindingKind, Patience, Remedy, RunOn};
 use crate::{
+    messages::listed,
     report::{
         BackupLine, BackupState, MachineReport, MachineState,
         SafetyLevel::{Safe, Warning},
+        SyncState,
     },
     settings::units::human_size,
 };
@@ -112,14 +114,22 @@ fn behind(facts: &Facts, backup: &BackupLine, writer: Option<&MachineReport>) ->
         Some(day) => format!("it was last complete on {day}"),
         None => "it has never been complete".to_owned(),
     };
-    let mut behind =
-        Finding::new(FindingKind::BackupBehind, Warning, format!("The backup {name} on {label} is behind: {since}"));
-    if backup.state == BackupState::Behind {
+    let summary = format!("The backup {name} on {label} is behind: {since}");
+    let mut behind = Finding::new(FindingKind::BackupBehind, Warning, summary);
+    let missed = facts.missed_by_backup.get(name).filter(|_| writer.is_some_and(|writer| writer.this));
+    if let Some(folders) = missed {
+        // The cause belongs in the summary, because the alerts of other machines have no notes.
+        behind.report.summary.push_str(&format!(", because {} may have unsaved changes", listed(folders.clone())));
+    } else if backup.state == BackupState::Behind {
         behind.report.notes.extend(problem.as_deref().map(super::sentence));
     }
     let remedy = match writer {
         Some(writer) if writer.this => {
-            Remedy::new([Act::PlugInBackup(writer.into(), name.clone()), Act::run(writer, "backup run {}", &[name])])
+            let run = Act::run(writer, "backup run {}", &[name]);
+            match missed {
+                Some(folders) => save_first(facts, folders, run),
+                None => Remedy::new([Act::PlugInBackup(writer.into(), name.clone()), run]),
+            }
         }
         Some(writer) if writer.state != MachineState::Excluded => Act::SwitchOn(vec![writer.into()]).into(),
         _ => Remedy::when(
@@ -130,4 +140,19 @@ fn behind(facts: &Facts, backup: &BackupLine, writer: Option<&MachineReport>) ->
     let patience =
         if writer.is_some_and(|writer| writer.this) { Patience::Brief } else { facts.patience_with_others() };
     Some(behind.remedy(remedy).alarm(writer, &format!("{name}/behind"), patience))
+}
+
+/// Advises getting this machine's `folders` saved before `run`. A folder that is blocked by anything but a pause has
+/// its own finding, with the remedy for that cause.
+fn save_first(facts: &Facts, folders: &[String], run: Act) -> Remedy {
+    let is_paused = |name: &String| {
+        facts.status.folders.iter().any(|folder| folder.name == *name && folder.state == SyncState::Paused)
+    };
+    let (paused, others): (Vec<String>, Vec<String>) = folders.iter().cloned().partition(is_paused);
+    let acts = paused.iter().map(|name| Act::scan(facts.this(), name)).chain([run]);
+    if others.is_empty() {
+        Remedy::new(acts)
+    } else {
+        Remedy::when(format!("Once the changes in {} are saved", listed(others)), acts)
+    }
 }
