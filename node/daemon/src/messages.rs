@@ -252,6 +252,8 @@ impl From<FolderSyncError> for Error {
             FolderSyncError::NewKey(_) => {
                 Self::failed(message).hint("`p2p-node sync --confirm` saves the folder without them")
             }
+            FolderSyncError::Unresolved(_) => Self::refused(message)
+                .hint("keep the file with `touch FILE`, or restore it with `p2p-node get NAME/PATH FILE --force`"),
             FolderSyncError::Disk(_) | FolderSyncError::Offline => Self::failed(message),
             FolderSyncError::Lost(_) => {
                 Self::not_found(message).hint("to store the folder's files again, add --confirm")

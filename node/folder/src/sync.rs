@@ -44,7 +44,7 @@ use p2p_node_cluster::{copies::locate::LocateService, names::catalogue::Catalogu
 use p2p_node_content::{
     ingest::{AddError, IngestService},
     migrate::synced::NameOnDisk,
-    scanner::PatternList,
+    scanner::{PatternList, TWO_WAY_DIRECTORY},
 };
 use p2p_node_platform::{Dir, FileId, canonicalize};
 use p2p_node_store::{Store, StoreError};
@@ -113,6 +113,8 @@ pub enum FolderSyncError {
          over"
     )]
     NewKey(String),
+    #[error("{} differs from its stored version and may be damaged, so its folder is not stored again", .0.display())]
+    Unresolved(PathBuf),
     #[error("{} and {} are nested, and one of them is synced in both directions", path.display(), other.display())]
     Nested { path: PathBuf, other: PathBuf },
     #[error("{} is not synced in both directions, so nothing is fetched into it", .0.display())]
@@ -678,6 +680,13 @@ impl SyncService {
         }
         if is_two_way && (command.decision == SyncDecision::Replace || command.options.no_preserve) {
             return Err(FolderSyncError::NotOneWay(name.to_owned()));
+        }
+        let was_two_way = match own.first() {
+            Some(own) => own.is_two_way,
+            None => tokio::fs::try_exists(path.join(TWO_WAY_DIRECTORY)).await.unwrap_or(false),
+        };
+        if command.two_way && !was_two_way {
+            verify::check_resolved(&self.deps.store, name, path).await?;
         }
         let target = canonical(path).await;
         let owned = path.to_owned();

@@ -119,8 +119,59 @@ async fn an_engine_that_misses_a_new_file_an_edit_or_a_deletion_is_reported() {
         for file in ["deep/added", "deleted", "deep/er/edited"] {
             overlook(&home, file, false);
         }
+        home.sh(DESK, "touch deep/added deep/er/edited");
         run(&mut home, DESK, "sync ~/docs").await;
         assert_eq!(unexplained(&verify(&home).await), [""; 0]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_reported_file_keeps_its_finding_and_its_stored_version_until_the_user_chooses() {
+    // A step is either a shell command in the folder, or the options of a `sync` command.
+    for (options, steps, top, file) in [
+        ("", &["mv old new"][..], "docs", "new/file"),
+        ("", &["--pause", "mv old new", "--verify", "--resume"], "docs", "new/file"),
+        ("", &["--preserve=false"], "docs", "old/file"),
+        ("", &["--encrypt"], "docs", "old/file"),
+        ("", &["--two-way"], "docs", "old/file"),
+        ("", &["--stop", "--two-way"], "docs", "old/file"),
+        ("", &["--stop", "mv ../docs ../moved"], "moved", "old/file"),
+        ("--two-way", &["mv old new"], "docs", "new/file"),
+        ("--two-way", &["--encrypt"], "docs", "old/file"),
+        ("--two-way", &["--stop"], "docs", "old/file"),
+    ] {
+        let mut home = Household::found(2).await;
+        home.sh(DESK, "put old/file stored; put old/other 1");
+        run(&mut home, DESK, &format!("sync ~/docs {options}")).await;
+        overlook(&home, "old/file", true);
+        home.sh(DESK, "put old/file rotten");
+        assert_eq!(unexplained(&verify(&home).await), ["file detected"]);
+        // A two-way folder does not read the file again after real bit rot, because its record follows the file.
+        if options == "--two-way" {
+            overlook(&home, file, true);
+        } else {
+            overlook(&home, "old/file", false);
+        }
+
+        for step in steps {
+            if step.starts_with("--") {
+                let _may_name_the_file = try_run(&mut home, DESK, &format!("sync ~/docs {step}")).await;
+            } else {
+                home.sh(DESK, step);
+            }
+        }
+        let sync = format!("sync ~/{top} --name docs {options}");
+        assert!(try_run(&mut home, DESK, &sync).await.is_err(), "{options} {steps:?}");
+        let differing = home.on(DESK).library.status().report().folders.remove(0).differing;
+        assert!(matches!(&differing[..], [one] if one.path.ends_with(file)), "{options} {steps:?}: {differing:?}");
+        home.wait_for_file(&format!("docs/{file}"), "stored\n").await;
+
+        if options == "--two-way" {
+            overlook(&home, file, false);
+        }
+        home.write(DESK, &format!("{top}/{file}"), "chosen");
+        run(&mut home, DESK, &sync).await;
+        home.wait_for_file(&format!("docs/{file}"), "chosen").await;
     }
 }
 

@@ -10,7 +10,7 @@ use p2p_node_store::{RecordKind, RecordTable, Store, StoreError, StoredFormats};
 use p2p_node_vfs::tree::TreePath;
 use serde::{Deserialize, Serialize};
 
-use super::{SyncOptions, verify::CHECKS};
+use super::SyncOptions;
 
 /// The records of one-way folders. This table and the next two are keyed by the hash of the path, and survive a move to
 /// another network.
@@ -114,9 +114,9 @@ impl SyncRecord {
         if self.is_two_way { self.is_saved() } else { self.base.is_some() }
     }
 
-    /// Deletes the record, and the folder's related records in other tables.
+    /// Deletes the record, and the folder's mark in [`TOLD`].
     pub(super) async fn remove(&self, store: &Store) -> Result<(), StoreError> {
-        store.change_records(vec![(self.key(), None), (self.key_in(&TOLD), None), (self.key_in(&CHECKS), None)]).await
+        store.change_records(vec![(self.key(), None), (self.key_in(&TOLD), None)]).await
     }
 
     pub(super) fn load_all(store: &Store) -> Result<Vec<Self>, StoreError> {

@@ -5,15 +5,18 @@
 //! not synced yet. The folder therefore gets a full scan, and a difference is *unexplained* if it is exactly the same
 //! afterwards and the folder's status gives no reason for it. The cause is then bit rot, an edit that did not change
 //! the file's times, or a bug. Such a difference is reported but never saved, because only the user knows which side is
-//! right.
+//! right. It belongs to the file on disk, not to a path or a stored entry, so it follows the file through a rename of
+//! its directory, a new key or a stop.
 
 mod compare;
 
-use std::{collections::BTreeSet, path::Path, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, io, path::Path, sync::Arc, time::Duration};
 
-use p2p_node_platform::{FileTime, machine::is_on_battery};
-use p2p_node_store::{RecordKind, RecordTable, StoredFormats};
-use p2p_node_util::{lock, progress::JobProgress};
+use bytes::Bytes;
+use p2p_node_content::scanner::{SearchStep, search};
+use p2p_node_platform::{FileStatus, FileTime, link_status, machine::is_on_battery};
+use p2p_node_store::{RecordKind, RecordTable, Store, StoredFormats};
+use p2p_node_util::{lock, plain_text::composed, progress::JobProgress};
 use p2p_node_vfs::tree::TreePath;
 use serde::{Deserialize, Serialize};
 use tokio::{
@@ -25,12 +28,13 @@ use self::compare::{FolderWalk, Reading};
 use super::{
     FolderCondition, FolderSyncError, Result, SyncCommand, SyncDeps, SyncedFolder, WaitCause,
     changes::{ChangedPaths, changed_path},
+    unblock,
     view::WorkerView,
     worker::RoundRequest,
 };
 
-/// The verification state of each folder, keyed by the hash of the folder's path.
-pub(super) const CHECKS: RecordTable<CheckRecord> = RecordTable::json(RecordKind::FolderCheck);
+/// The verification state of each folder, keyed by the hash of its stored name. It outlasts a stop or a move.
+const CHECKS: RecordTable<CheckRecord> = RecordTable::json(RecordKind::FolderCheck);
 pub(crate) const FORMATS: StoredFormats = &[&CHECKS];
 
 /// The verification period is split into slices of about a day. Each slice reads its share of the files, so a restart
@@ -38,8 +42,8 @@ pub(crate) const FORMATS: StoredFormats = &[&CHECKS];
 const SLICE_SECONDS: u64 = 86_400;
 /// Pause before a slice that could not run is tried again.
 const RETRY_PAUSE: Duration = Duration::from_secs(600);
-/// How often the reported files are checked to see whether the user has resolved their differences. The check reads no
-/// content.
+/// How often the reported files are checked to see whether the user has resolved their differences. The check reads a
+/// file only if its path or its stored entry has changed.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum total size of the remembered differences, in bytes. They must fit into one record.
 const MAX_REMEMBERED_BYTES: usize = 48 << 10;
@@ -76,6 +80,19 @@ impl Difference {
     fn has_same_sides(&self, other: &Self) -> bool {
         (&self.path, self.stamp, &self.stored) == (&other.path, other.stamp, &other.stored)
     }
+
+    /// Returns whether the file at `path` is the one that differs, and is unchanged. It may be in another directory,
+    /// because renaming a directory does not change the stamps of its files.
+    pub(super) fn is_about(&self, path: &[String], status: &FileStatus) -> bool {
+        self.path.last() == path.last() && self.stamp == Some((status.size, status.modified, status.changed))
+    }
+
+    /// Returns whether `found` shows that this difference remains. A file that is missing while the store still has it
+    /// proves nothing: its disk may be unmounted, or no round has seen the rename of its directory yet.
+    fn remains_in(&self, found: &Self) -> bool {
+        let is_missing = self.stamp.is_some() && found.stamp.is_none() && self.path.starts_with(&found.path);
+        is_missing || self.has_same_sides(found)
+    }
 }
 
 /// The result of comparing a folder with its stored version. A repository counts as one entry, and so does a directory
@@ -96,7 +113,7 @@ pub struct FolderComparison {
 
 #[derive(Clone, Default, Debug, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct CheckRecord {
+struct CheckRecord {
     /// When the last slice ended, in seconds of running time.
     checked_at: u64,
     /// The number of slices that have been verified so far.
@@ -132,7 +149,7 @@ impl FolderVerifier {
     }
 
     fn load(&self) -> Option<CheckRecord> {
-        let key = self.view.borrow().record.key_in(&CHECKS);
+        let key = key_of(&self.view.borrow().record.name);
         CHECKS.get_readable(&self.deps.store, &key).ok().flatten()
     }
 
@@ -140,7 +157,7 @@ impl FolderVerifier {
         let mut record = self.load().unwrap_or(CheckRecord { checked_at: self.now(), ..CheckRecord::default() });
         change(&mut record);
         record.unexplained = self.reported();
-        let key = self.view.borrow().record.key_in(&CHECKS);
+        let key = key_of(&self.view.borrow().record.name);
         if let Err(error) = CHECKS.put(&self.deps.store, &key, &record).await {
             tracing::debug!(%error, "cannot save the result of a verification");
         }
@@ -207,12 +224,8 @@ impl FolderVerifier {
             stored_but_excluded: first.stored_but_excluded,
             ..FolderComparison::default()
         };
-        let reported = self.reported();
-        let found = first.differences.len() as u64;
-        let mut suspects = first.differences;
-        suspects.extend(reported.iter().cloned());
-        suspects.sort_by(|one, other| one.path.cmp(&other.path));
-        if suspects.is_empty() {
+        let suspects = first.differences;
+        if suspects.is_empty() && self.reported().is_empty() {
             return Ok(comparison);
         }
         let is_half_written = self.folder().waiting.iter().any(|file| file.cause == WaitCause::Unfinished);
@@ -222,35 +235,59 @@ impl FolderVerifier {
         }
         self.scan().await?;
         let excused = excused_paths(&self.deps, self.folder());
-        let scope = ChangedPaths::exactly(suspects.iter().map(|suspect| suspect.path.clone()));
-        let second = self.compare(scope, Reading::All, &watch::Sender::default()).await?;
-        comparison.equal += found.saturating_sub(second.differences.len() as u64);
-        for difference in second.differences {
+        // A difference that was already unexplained stays so, even if the folder now gives a reason such as a pause.
+        let known = self.remaining(self.reported(), Reading::All).await?;
+        let paths = suspects.iter().map(|suspect| suspect.path.clone()).collect();
+        let second = self.compare_at(paths, Reading::All).await?;
+        comparison.equal += suspects.len().saturating_sub(second.len()) as u64;
+        for difference in second {
+            if known.iter().any(|known| known.has_same_sides(&difference)) {
+                continue;
+            }
             let at_path = &suspects[suspects.partition_point(|suspect| suspect.path < difference.path)..];
-            let is_unchanged = at_path.iter().take(2).any(|suspect| suspect.has_same_sides(&difference));
-            // A difference that was already unexplained stays so, even if the folder now gives a reason such as a
-            // pause.
-            let is_known = reported.iter().any(|known| known.has_same_sides(&difference));
+            let is_unchanged = at_path.first().is_some_and(|suspect| suspect.has_same_sides(&difference));
             let is_excused = (0..=difference.path.len()).any(|end| excused.contains(&difference.path[..end]));
-            if is_known || is_unchanged && !is_excused {
+            if is_unchanged && !is_excused {
                 comparison.unexplained.push(difference);
             } else {
                 comparison.waiting += 1;
             }
         }
+        comparison.unexplained.extend(known);
+        comparison.unexplained.sort_by(|one, other| one.path.cmp(&other.path));
         self.report(&comparison.unexplained).await;
         Ok(comparison)
     }
 
-    /// Stops reporting the differences in which either side has since changed, and returns the remaining ones.
-    pub(super) async fn drop_resolved(&self) -> Vec<Difference> {
-        let mut reported = self.reported();
-        let scope = ChangedPaths::exactly(reported.iter().map(|known| known.path.clone()));
-        if let Ok(now) = self.compare(scope, Reading::Nothing, &watch::Sender::default()).await {
-            reported.retain(|known| now.differences.iter().any(|difference| difference.has_same_sides(known)));
-            self.report(&reported).await;
+    async fn compare_at(&self, paths: Vec<TreePath>, reading: Reading) -> Result<Vec<Difference>> {
+        let scope = ChangedPaths::exactly(paths.into_iter());
+        Ok(self.compare(scope, reading, &watch::Sender::default()).await?.differences)
+    }
+
+    /// Returns those of the `reported` differences that are not resolved, at the current paths of their files.
+    async fn remaining(&self, reported: Vec<Difference>, reading: Reading) -> Result<Vec<Difference>> {
+        let now = self.compare_at(reported.iter().map(|known| known.path.clone()).collect(), reading).await?;
+        let (mut remaining, changed): (Vec<_>, Vec<_>) =
+            reported.into_iter().partition(|known| now.iter().any(|found| known.remains_in(found)));
+        let top = self.view.borrow().record.path();
+        let mut paths = find_files(&top, changed).await?;
+        paths.retain(|path| remaining.iter().all(|known| known.path != *path));
+        if !paths.is_empty() {
+            remaining.extend(self.compare_at(paths, Reading::All).await?);
         }
-        reported
+        Ok(remaining)
+    }
+
+    /// Stops reporting the differences that are resolved, and returns the remaining ones.
+    pub(super) async fn drop_resolved(&self) -> Vec<Difference> {
+        let reported = self.reported();
+        // A verification may report further differences in the meantime, and those must not be overwritten.
+        if let Ok(remaining) = self.remaining(reported.clone(), Reading::Nothing).await
+            && self.reported() == reported
+        {
+            self.report(&remaining).await;
+        }
+        self.reported()
     }
 
     /// Verifies each file once per verification period, for as long as the folder is synced.
@@ -300,6 +337,42 @@ impl FolderVerifier {
         }
         let verified = self.verify(reading, &watch::Sender::default()).await;
         verified.inspect_err(|error| tracing::debug!(%error, "cannot verify a folder")).is_ok()
+    }
+}
+
+fn key_of(name: &str) -> Bytes {
+    [CHECKS.prefix(), &blake3::hash(composed(name).as_bytes()).as_bytes()[..16]].concat().into()
+}
+
+/// Returns the current paths of the unchanged files that `differences` are about, in the folder at `top`.
+async fn find_files(top: &Path, differences: Vec<Difference>) -> io::Result<Vec<TreePath>> {
+    if differences.is_empty() {
+        return Ok(Vec::new());
+    }
+    let top = top.to_owned();
+    let finding = unblock(move || {
+        let mut paths = Vec::new();
+        search(&top, &[], |path, _| {
+            if differences.iter().any(|known| known.path.last() == path.last())
+                && let Ok(status) = link_status(&top.join(path.join("/")))
+                && differences.iter().any(|known| known.is_about(path, &status))
+            {
+                paths.push(path.to_vec());
+            }
+            SearchStep::Enter
+        });
+        Ok(paths)
+    });
+    finding.await
+}
+
+/// Fails if the folder at `top` still has a file that was reported to differ from `name`. Call this before work that
+/// reads every file again and cannot keep a stored entry, because it would save the damage.
+pub(super) async fn check_resolved(store: &Store, name: &str, top: &Path) -> Result<()> {
+    let record = CHECKS.get_readable(store, &key_of(name))?.unwrap_or_default();
+    match find_files(top, record.unexplained).await?.first() {
+        Some(path) => Err(FolderSyncError::Unresolved(top.join(path.join("/")))),
+        None => Ok(()),
     }
 }
 

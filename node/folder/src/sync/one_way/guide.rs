@@ -22,6 +22,7 @@ use crate::sync::{
     renames::FileInFolder,
     save_watch::{SaveWatch, WaitCause},
     space::NO_SPACE,
+    verify::Difference,
 };
 
 /// A file whose modification time is this close to the current time counts as being written.
@@ -48,6 +49,8 @@ pub(super) struct RoundGuide {
     pub(super) inbox: Arc<ChangeInbox>,
     /// [`PendingChanges::closed`](crate::sync::changes::PendingChanges::closed).
     pub(super) closed: HashSet<TreePath>,
+    /// The reported differences. Their files may be damaged, so they keep their stored entries.
+    pub(super) differences: Vec<Difference>,
     /// The files that the previous round postponed, with their deadlines. `None` if a user is waiting for this walk, in
     /// which case busy files are not postponed.
     pub(super) postponed_before: Option<BusyFiles>,
@@ -232,6 +235,10 @@ impl WalkGuide for RoundGuide {
             WalkScope::Overtaking(sizes) => sizes.get(&own_path).copied(),
             WalkScope::All | WalkScope::Small => found.saved_size,
         };
+        if let Some(known) = self.differences.iter().find(|known| known.is_about(&own_path, &found.status)) {
+            lock(&self.found).former_paths.insert(own_path, vec![known.path.clone()]);
+            return FileAdvice::Keep;
+        }
         self.follow_rename(&own_path, found.status.id.inode, saved_size, |saved_size| {
             if self.postpones(path, found, saved_size) {
                 return FileAdvice::Postpone;

@@ -38,6 +38,7 @@ use crate::sync::{
     check_folder, lock,
     loss_watch::LossSigns,
     plan::is_unusual,
+    verify::check_resolved,
     worker::FolderWorker,
 };
 
@@ -180,6 +181,9 @@ impl FolderWorker<OneWayRounds> {
         let is_whole = order.reread || !begun.is_continuation();
         if order.overtakes && is_whole {
             return Err(FsError::Changed(name).into());
+        }
+        if begun.previous.is_none() && begun.standing.previous.is_some() {
+            check_resolved(&self.deps.store, &name, &path).await?;
         }
         let changed = if is_whole { ChangedPaths::everything() } else { order.changed.clone() };
         let order = RoundOrder { changed, ..order };
@@ -386,6 +390,7 @@ impl FolderWorker<OneWayRounds> {
         if !order.overtakes {
             lock(&self.intake).space.begin_round();
         }
+        let differences = lock(&self.view.borrow().differences).clone();
         let guide = Arc::new(RoundGuide {
             changed: order.changed.clone(),
             watcher: self.watcher.clone(),
@@ -395,6 +400,7 @@ impl FolderWorker<OneWayRounds> {
             accepts_new_mounts: !self.record.has_all_mounts,
             inbox: self.inbox.clone(),
             closed: order.closed.clone(),
+            differences,
             mounts: if accepts_mounts { BTreeSet::new() } else { self.record.mounts.clone() }.into(),
             postponed_before: (order.decision.is_none() && previous.is_some()).then(|| self.busy.clone()),
             intake: self.intake.clone(),
