@@ -216,9 +216,9 @@ async fn confirm_new_folder(folder: &Path, client: &ApiClient) -> Result<(), Err
         return Ok(());
     }
     let siblings = folder.parent().and_then(|parent| parent.read_dir().ok()).into_iter().flatten().flatten();
-    known.extend(
-        siblings.filter(|entry| entry.path().is_dir()).filter_map(|entry| entry.file_name().into_string().ok()),
-    );
+    let names = siblings.filter(|entry| entry.path().is_dir()).filter_map(|entry| entry.file_name().into_string().ok());
+    // A hidden directory of a similar name usually holds a program's settings.
+    known.extend(names.filter(|name| !name.starts_with('.')));
     match most_similar(typed, known) {
         Some(similar)
             if !question::ask(&format!("{typed} does not exist, but {similar} does. Create {typed}?")).await =>

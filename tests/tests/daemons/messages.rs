@@ -116,4 +116,7 @@ fn terminal_gets_colour_suggestions_and_a_question_about_a_typo() {
     let question = screen("\"$PROGRAM\" sync Documnets --two-way");
     assert!(question.contains("Documnets does not exist, but Documents does"), "{question}");
     assert!(!work.join("Documnets").exists());
+    fs::create_dir(work.join(".club")).expect("create dir");
+    let output = screen("\"$PROGRAM\" sync Club --two-way");
+    assert!(work.join("Club").exists(), "{output}");
 }
