@@ -663,6 +663,7 @@ impl SyncService {
         let mut recalled = known::recall(&self.deps, &self.records(), &record).await?;
         recalled.matches.extend(carried);
         record.options = SyncOptions::combine(&recalled.matches, path);
+        record.has_new_copy_count = recalled.has_new_copy_count;
         known::hand_over(&self.deps, &record, recalled.held).await?;
         Ok(record)
     }

@@ -41,6 +41,9 @@ struct KnownFolder {
     /// See [`lasting_identity`](p2p_node_content::scanner::lasting_identity).
     identity: Option<u64>,
     options: SyncOptions,
+    /// See [`SyncRecord::has_new_copy_count`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    has_new_copy_count: bool,
     /// The name of the file that stores the folder's held patterns (patterns that it no longer has, but that still
     /// apply). They can be too large for a record.
     held: String,
@@ -60,6 +63,7 @@ impl KnownFolder {
             name: composed(&record.name).into_owned(),
             identity: record.identity,
             options: record.options.clone(),
+            has_new_copy_count: record.has_new_copy_count,
             saved_at: record.time_milliseconds,
             stopped_at: None,
         }
@@ -85,6 +89,8 @@ pub(super) struct RecalledOptions {
     /// The options of each matching folder, closest match first.
     pub(super) matches: Vec<SyncOptions>,
     pub(super) held: PatternMemory,
+    /// Whether the folder of this name was stopped before it could apply a new number of copies.
+    pub(super) has_new_copy_count: bool,
 }
 
 /// Finds the earlier options of a `new` folder among the stopped folders and the `running` ones.
@@ -117,7 +123,8 @@ pub(super) async fn recall(deps: &SyncDeps, running: &[SyncRecord], new: &SyncRe
         None if has_patterns => PatternMemory::default(),
         None => legacy::unplaced_patterns(deps, &new.name)?,
     };
-    Ok(RecalledOptions { matches, held })
+    let has_new_copy_count = by_name.is_some_and(|folder| folder.has_new_copy_count);
+    Ok(RecalledOptions { matches, held, has_new_copy_count })
 }
 
 /// Saves the `held` patterns for a folder that is about to be synced, so that they stay in force.

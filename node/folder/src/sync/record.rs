@@ -94,8 +94,8 @@ impl SyncRecord {
 
     /// Converts the record of a one-way folder into an unsaved record for two-way sync.
     pub(super) fn into_two_way(self) -> Self {
-        let Self { path, name, options, base, identity, .. } = self;
-        Self { path, name, options, base, identity, is_two_way: true, ..Self::default() }
+        let Self { path, name, options, has_new_copy_count, base, identity, .. } = self;
+        Self { path, name, options, has_new_copy_count, base, identity, is_two_way: true, ..Self::default() }
     }
 
     /// Returns the number of copies that the next version asks for. A name that exists keeps its own number, which
