@@ -22,6 +22,47 @@ async fn only_a_date_that_is_set_back_by_over_a_day_is_synced() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_later_date_survives_other_changes_of_metadata() {
+    const LATER: &str = "touch -d 2024-06-01 $f";
+    const LATER_WITH_MODE: &str = "touch -d 2024-06-01 $f; chmod 600 $f";
+    let mut home = Household::two_way("for f in a b c d; do put $f 0; done; touch -d 2015-01-01 *").await;
+    for (file, on_desk, on_pi, mode) in [
+        ("a", LATER_WITH_MODE, &["ln $f ../link; rm ../link"][..], "600"),
+        ("b", LATER_WITH_MODE, &["chmod 640 $f"][..], "640"),
+        ("c", LATER, &["chmod 600 $f"][..], "600"),
+        ("d", LATER, &["chmod 600 $f", "chmod 644 $f"][..], "644"),
+    ] {
+        home.change(DESK, &format!("f={file}; {on_desk}")).await;
+        home.meet().await;
+        // The desk receives all of the other machine's changes at once.
+        home.pause_docs(DESK).await;
+        for script in on_pi {
+            home.change(PI, &format!("f={file}; {script}")).await;
+        }
+        home.change(DESK, "true").await;
+        home.meet().await;
+        for (machine, year) in [(DESK, 2024), (PI, 2015)] {
+            let found = home.sh(machine, &format!("date -r {file} +%Y; stat -c %a {file}"));
+            assert_eq!(found, format!("{year}\n{mode}"), "{file}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_date_of_an_older_copy_is_not_a_correction() {
+    let mut home = Household::two_way("put k 0").await;
+    home.pause_docs(PI).await;
+    home.change(DESK, "put photo 1; touch -d 2024-06-01 photo").await;
+    home.wait_for_file("docs/photo", "1\n").await;
+    home.change(PI, "put photo 1; touch -d 2015-01-01 photo").await;
+    for script in ["ln photo ../link; rm ../link", "chmod 600 photo"] {
+        home.change(PI, script).await;
+        home.meet().await;
+        assert_eq!(home.sh(DESK, "date -r photo +%Y"), "2024", "{script}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_corrected_date_yields_to_an_edit_and_to_a_deletion() {
     let mut home = Household::two_way("put a 0; put b 0; put c 0").await;
     home.apart("put a 1; rm b", "touch -d 2020-07-01 a b c").await;

@@ -2,7 +2,11 @@
 //! the time alone does not trigger a sync.
 //!
 //! Times only ever move backwards, so machines cannot undo each other's changes, even if one of them ignores times. The
-//! folder's record contains no times: the stored time is read from the entry's root chunk.
+//! stored time is read from the entry's root chunk.
+//!
+//! Because a later time is not synced, the disks may disagree, and a file that is sent again carries the time of its
+//! sender's disk. A difference from the stored time therefore does not prove a correction. The record keeps the
+//! earliest time with which each file has been synced, and only a time before that one is sent or applied.
 
 use std::io;
 
@@ -11,10 +15,16 @@ use p2p_node_platform::{FileHandle as _, FileTime};
 use p2p_node_util::lock;
 use p2p_protocol::dag::ChildLink;
 
-use super::{OpenFolder, entry::EntryDigest, record::DirectoryKey, round::TwoWayRound, send::FoundChanges};
+use super::{
+    OpenFolder,
+    entry::EntryDigest,
+    record::{DirectoryKey, FileNote, RecordChange},
+    round::TwoWayRound,
+    send::FoundChanges,
+};
 
-/// A time counts as set back if it is more than this many seconds before the stored time. The margin is needed because
-/// times on FAT shift with the time zone.
+/// A time counts as set back if it is more than this many seconds before the earliest synced time. The margin is needed
+/// because times on FAT shift with the time zone.
 const MIN_CORRECTION_SECONDS: i64 = 86_400;
 /// The granularity of modification times on FAT.
 pub(super) const ROUNDING_SECONDS: i64 = 2;
@@ -36,6 +46,8 @@ pub(super) struct ResentFile {
     pub(super) directory: DirectoryKey,
     pub(super) disk_name: String,
     pub(super) root: ChildLink,
+    /// Whether the mode has changed. That explains why the file was sent, so its date is not taken for a correction.
+    pub(super) has_new_mode: bool,
 }
 
 impl TwoWayRound<'_> {
@@ -61,7 +73,8 @@ impl TwoWayRound<'_> {
             for (TouchedFile { index, name, digest, .. }, stored) in dated {
                 let scanned = &mut found.scan.directories[index];
                 let (Some(key), Some(file)) = (scanned.key, scanned.files.get_mut(&name)) else { continue };
-                if stored.is_some_and(|(stored, _)| stored.saturating_sub(file.modified) > MIN_CORRECTION_SECONDS) {
+                let earliest = stored.map(|(stored, _)| folder.note_date(key, &name, stored));
+                if earliest.is_some_and(|earliest| earliest.saturating_sub(file.modified) > MIN_CORRECTION_SECONDS) {
                     file.is_backdated = true;
                     found.changed.push((index, name));
                 } else {
@@ -74,7 +87,7 @@ impl TwoWayRound<'_> {
         sorted.await
     }
 
-    /// Gives the `files` their stored dates, where those are earlier than the ones on the disk.
+    /// Gives the `files` their stored dates, where another machine has set those back.
     pub(super) async fn apply_corrected_dates(&self, files: Vec<ResentFile>) -> io::Result<()> {
         if files.is_empty() {
             return Ok(());
@@ -95,11 +108,24 @@ impl TwoWayRound<'_> {
 }
 
 impl OpenFolder {
-    fn set_earlier_date(&self, resent: &ResentFile, date: FileTime) -> io::Result<()> {
-        let ResentFile { directory, disk_name, .. } = resent;
+    /// Records that a file has been synced with `date`, and returns the earliest such date.
+    fn note_date(&mut self, key: DirectoryKey, name: &str, date: i64) -> i64 {
+        let Some(old) = self.record.file(key, name) else { return date };
+        if let Some(earliest) = old.earliest_date.filter(|earliest| *earliest <= date) {
+            return earliest;
+        }
+        let note = FileNote { earliest_date: Some(date), ..old.clone() };
+        self.record.change(RecordChange::File(key, name.to_owned(), Some(note)));
+        date
+    }
+
+    fn set_earlier_date(&mut self, resent: &ResentFile, date: FileTime) -> io::Result<()> {
+        let ResentFile { directory, disk_name, has_new_mode, .. } = resent;
         let above = self.open(*directory)?;
-        let file = above.open_file(disk_name)?;
-        if file.status()?.modified.0.saturating_sub(date.0) <= ROUNDING_SECONDS {
+        let on_disk = above.open_file(disk_name)?.status()?.modified.0;
+        let earliest = self.record.file(*directory, disk_name).and_then(|note| note.earliest_date).unwrap_or(on_disk);
+        self.note_date(*directory, disk_name, earliest.min(date.0));
+        if *has_new_mode || earliest.min(on_disk).saturating_sub(date.0) <= ROUNDING_SECONDS {
             return Ok(());
         }
         self.check_unchanged(&above, disk_name, self.record.file(*directory, disk_name))?;

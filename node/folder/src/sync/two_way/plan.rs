@@ -176,6 +176,11 @@ impl<'a> CommitPlan<'a> {
             let equal = there.get(&*name).filter(|there| note.has_bytes_of(there)).map(dots_of);
             let equal = equal.filter(|dots| dots.iter().all(|dot| is_here(dot.0) && shown.insert(*dot)));
             let has_metadata = |old: &&FileNote| old.has_mode(note.disk_mode) && !scanned.files[disk_name].is_backdated;
+            let modified = scanned.files[disk_name].modified;
+            note.earliest_date = match old.filter(has_bytes) {
+                Some(old) => old.earliest_date.map(|earliest| earliest.min(modified)),
+                None => Some(modified),
+            };
 
             if let Some(old) = old.filter(has_bytes).filter(has_metadata) {
                 note = FileNote { dots: old.dots.clone(), mode: old.mode, ..note };
@@ -190,8 +195,8 @@ impl<'a> CommitPlan<'a> {
                 && let Some(stored) = origin.and_then(|(name, note)| note.stored_entry(name, self.layout))
             {
                 // Reuse the stored root, which has the mode and the exact time that this disk cannot store. Clear the
-                // stamp, so that the next scan checks whether the user has set the time back.
-                note = FileNote { id: stored.content.id, stamp: None, ..note };
+                // stamp and the date, so that the next scan checks whether the user has set the time back.
+                note = FileNote { id: stored.content.id, stamp: None, earliest_date: None, ..note };
                 note.dots = self.write_file(id, &name, &stored.content, &note);
             } else if read.is_stored {
                 self.remove(old);
@@ -276,5 +281,6 @@ fn note_of(read: &ReadEntry, old: Option<&FileNote>) -> FileNote {
         digest: Some(read.digest),
         stamp: read.stamp,
         is_hidden: false,
+        earliest_date: None,
     }
 }

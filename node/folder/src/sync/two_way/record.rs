@@ -69,6 +69,10 @@ pub(super) struct FileNote {
     pub(super) stamp: Option<u64>,
     /// As [`DirectoryNote::is_hidden`].
     pub(super) is_hidden: bool,
+    /// The earliest [modification time](super::dates) with which these bytes have been synced, in Unix seconds, if it
+    /// is known. It is saved after the note in the file's row, where release 0.4 ignores it.
+    #[serde(skip)]
+    pub(super) earliest_date: Option<i64>,
 }
 
 impl FileNote {
@@ -86,6 +90,7 @@ impl FileNote {
             digest: None,
             stamp: None,
             is_hidden: false,
+            earliest_date: None,
         }
     }
 

@@ -146,7 +146,7 @@ impl OpenFolder {
             placed.members.len() == 1 && swap.logs.is_empty() && placed.status().has_same_content(&before)
         });
         let stamp = placed.and_then(|placed| placed.settled_stamp(&self.disk));
-        Ok(Some(FileNote { stamp, disk_mode: self.disk.mode(&before), ..new }))
+        Ok(Some(FileNote { stamp, disk_mode: self.disk.mode(&before), earliest_date: Some(before.modified.0), ..new }))
     }
 
     /// Records that `placed` now has the name, and that the old file, if there was one, is displaced.

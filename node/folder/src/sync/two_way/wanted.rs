@@ -200,7 +200,9 @@ impl OpenFolder {
             note.disk_mode = self.disk.mode(&file.status()?);
         }
         if note.dots != old.dots && note.kind == StateKind::File && self.disk.abilities.keeps_times {
-            self.findings.resent.push(ResentFile { directory, disk_name: disk_name.to_owned(), root: new.node });
+            let has_new_mode = new.mode != old.mode;
+            let resent = ResentFile { directory, disk_name: disk_name.to_owned(), root: new.node, has_new_mode };
+            self.findings.resent.push(resent);
         }
         self.record.change(RecordChange::File(directory, disk_name.to_owned(), Some(note)));
         Ok(())

@@ -74,6 +74,13 @@ fn decode<T: DeserializeOwned>(value: &[u8]) -> io::Result<T> {
     postcard::from_bytes(value).map_err(|_| damaged())
 }
 
+fn decode_file(value: &[u8]) -> io::Result<FileNote> {
+    let (note, rest) = postcard::take_from_bytes::<FileNote>(value).map_err(|_| damaged())?;
+    // Rows that release 0.4 has written end after the note.
+    let earliest_date = if rest.is_empty() { None } else { decode(rest)? };
+    Ok(FileNote { earliest_date, ..note })
+}
+
 fn head_of(file: &RecordFile) -> io::Result<RecordHead> {
     decode(&file.rows(&[HEAD])?.first().ok_or_else(damaged)?.1)
 }
@@ -95,7 +102,8 @@ impl RecordStorage {
         if let Some(new) = new.and_then(index_key) {
             self.unsaved.insert(new, Some(Vec::new()));
         }
-        self.set_row([&[FILE], place.as_slice()].concat(), new);
+        let row = new.map(|note| (note, note.earliest_date));
+        self.set_row([&[FILE], place.as_slice()].concat(), row.as_ref());
         self.unsaved_directories.insert(key);
     }
 
@@ -115,7 +123,7 @@ impl RecordStorage {
     fn read_files(&self, key: DirectoryKey) -> io::Result<NotedFiles> {
         let mut files = NotedFiles::new();
         for (name, value) in self.file()?.rows(&numbered(FILE, key))? {
-            files.insert(String::from_utf8(name).map_err(|_| damaged())?, decode(&value)?);
+            files.insert(String::from_utf8(name).map_err(|_| damaged())?, Box::new(decode_file(&value)?));
         }
         Ok(files)
     }
