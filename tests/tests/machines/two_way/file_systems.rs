@@ -165,11 +165,14 @@ pub fn inheritance() -> Result<(), String> {
             )
         };
         folder.on_desk(&format!("for d in *; do echo two >>$d/edited; done; {}", create("new")));
+        folder.on_desk("for d in *; do mkdir -m 700 $d/widened.d; install -m 600 /dev/null $d/widened; done");
+        folder.sync("--two-way");
+        folder.on_desk("chmod 755 */widened.d; chmod 644 */widened");
         folder.sync("--two-way");
         let versions_before = versions(&folder.desk);
         folder.sync("--two-way");
         assert_eq!(versions(&folder.desk), versions_before, "nothing is sent back");
-        assert_eq!(folder.on_desk("stat -c %a */new */edited | uniq"), "644");
+        assert_eq!(folder.on_desk("stat -c %a */new */edited */widened */widened.d | uniq"), "644\n755");
 
         folder.lap.run_words(&["sync", "--stop", utf8(&folder.disk.path().join("docs"))]).ok();
         for directory in ["team", "staff", "closed", "plain"] {
@@ -178,11 +181,17 @@ pub fn inheritance() -> Result<(), String> {
             folder.on_disk(&format!("cd {directory}; python3 -c \"import os; os.setegid({top_group}); {native}\""));
             let rights =
                 |name: &str| folder.on_disk(&format!("cd {directory}; stat -c '%g %A' {name}; getfacl -cn {name}"));
-            for (arrived, created) in [("new", "native"), ("edited", "native"), ("new.d/.git/HEAD", "native")] {
+            for (arrived, created) in [
+                ("new", "native"),
+                ("edited", "native"),
+                ("widened", "native"),
+                ("new.d/.git/HEAD", "native"),
+                ("new.d", "native.d"),
+                ("widened.d", "native.d"),
+                ("new.d/.git/refs", "native.d"),
+            ] {
                 assert_eq!(rights(arrived), rights(created), "{directory}/{arrived}, unprivileged: {is_unprivileged}");
             }
-            assert_eq!(rights("new.d"), rights("native.d"), "{directory}");
-            assert_eq!(rights("new.d/.git/refs"), rights("native.d"), "{directory}");
         }
     }
     Ok(())

@@ -191,7 +191,8 @@ impl OpenFolder {
             // move that the deletion has not seen preserves the directory.
             let directory = self.open(key)?;
             if old.heads.iter().filter_map(|head| head.mode).max().map(|(_, mode)| mode) != shown.mode() {
-                self.disk.set_mode(&directory, shown.mode())?;
+                let inheritance = Inheritance::of(&self.open(above)?)?;
+                self.disk.set_mode(&directory, shown.mode(), &inheritance)?;
                 note.disk_mode = self.disk.mode(&directory.status()?);
             }
             self.record.change(RecordChange::Directory(key, Some(note)));

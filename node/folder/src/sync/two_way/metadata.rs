@@ -17,6 +17,11 @@ use super::{
 const ACCESS_ACL: &[u8] = b"system.posix_acl_access";
 const DEFAULT_ACL: &[u8] = b"system.posix_acl_default";
 const SET_GROUP_ID: u32 = 0o2000;
+/// The tags of the ACL entries that correspond to permission bits (`linux/posix_acl.h`).
+const ACL_OWNER: u8 = 0x01;
+const ACL_GROUP: u8 = 0x04;
+const ACL_MASK: u8 = 0x10;
+const ACL_OTHER: u8 = 0x20;
 
 /// The group and the default ACL that new entries inherit from a directory.
 #[derive(Clone, Default, Debug)]
@@ -31,6 +36,19 @@ impl Inheritance {
         let default_acl = directory.extended_attributes().unwrap_or_default().remove(DEFAULT_ACL);
         Ok(Self { group: inherited_group(&directory.status()?), default_acl })
     }
+
+    /// Returns the widest mode that the default ACL allows a new entry to have.
+    fn widest_mode(&self) -> u32 {
+        let Some(acl) = &self.default_acl else { return 0o777 };
+        // A version of 4 bytes precedes the entries. Each has a tag (2 bytes), permissions (2) and an id (4), all
+        // little-endian.
+        let (entries, _) = acl.get(4..).unwrap_or_default().as_chunks::<8>();
+        let bits = |tag: u8| entries.iter().find(|entry| entry[0] == tag).map(|entry| u32::from(entry[2]));
+        let owner = bits(ACL_OWNER).unwrap_or(0);
+        let group = bits(ACL_MASK).or(bits(ACL_GROUP)).unwrap_or(0);
+        let other = bits(ACL_OTHER).unwrap_or(0);
+        (owner << 6) | (group << 3) | other
+    }
 }
 
 /// Returns the group that new entries inherit from a directory with this `status`, if any. On macOS they always inherit
@@ -40,16 +58,21 @@ pub(super) fn inherited_group(status: &FileStatus) -> Option<u32> {
 }
 
 impl FolderDisk {
-    /// Applies the nine permission bits that a peer has sent, if the disk allows it. The owner always keeps the
-    /// permissions that syncing needs.
-    pub(super) fn set_mode(&self, entry: &impl FileHandle, mode: Option<u32>) -> io::Result<()> {
+    /// Applies the nine permission bits that a peer has sent, as far as the disk and the default ACL of the entry's
+    /// directory allow it. The owner always keeps the permissions that syncing needs.
+    pub(super) fn set_mode(
+        &self,
+        entry: &impl FileHandle,
+        mode: Option<u32>,
+        inheritance: &Inheritance,
+    ) -> io::Result<()> {
         if !self.abilities.keeps_modes {
             return Ok(());
         }
         let Some(mode) = mode else { return Ok(()) };
         let status = entry.status()?;
         let kept = if status.kind == FileKind::Directory { status.mode & 0o7000 | 0o700 } else { 0o400 };
-        let _reported_if_narrower = entry.set_mode(mode & 0o777 | kept);
+        let _reported_if_narrower = entry.set_mode(mode & inheritance.widest_mode() | kept);
         Ok(())
     }
 
@@ -86,11 +109,11 @@ impl FolderDisk {
                 }
             }
             if acl.is_some() {
-                // Setting the ACL has changed the mode to the widest that a new entry may have, so use that as a mask.
-                mode = Some(mode.unwrap_or(if is_directory { 0o777 } else { 0o666 }) & entry.status()?.mode);
+                // Setting the ACL has changed the mode to the widest that it allows, which may be executable.
+                mode = mode.or(Some(if is_directory { 0o777 } else { 0o666 }));
             }
         }
-        self.set_mode(entry, mode)
+        self.set_mode(entry, mode, inheritance)
     }
 }
 

@@ -16,6 +16,7 @@ use super::{
     dates::ResentFile,
     directories::DirectoryTargets,
     disk::RESERVED,
+    metadata::Inheritance,
     record::{DirectoryKey, FileNote, RecordChange, dots_of},
     scan::check_length,
 };
@@ -196,7 +197,7 @@ impl OpenFolder {
         self.check_unchanged(&above, disk_name, Some(old))?;
         if new.mode != old.mode && new.kind != StateKind::Link {
             let file = above.open_file(disk_name)?;
-            self.disk.set_mode(&file, new.mode)?;
+            self.disk.set_mode(&file, new.mode, &Inheritance::of(&above)?)?;
             note.disk_mode = self.disk.mode(&file.status()?);
         }
         if note.dots != old.dots && note.kind == StateKind::File && self.disk.abilities.keeps_times {
