@@ -47,3 +47,10 @@ pub use cid::{Cid, CidError, Codec, HashCode, Multihash};
 pub use key::{Distance, Key};
 pub use label::Label;
 pub use libp2p_identity::PeerId;
+
+/// Removes the first `N` bytes from `rest` and returns them, or returns `None` if there are fewer.
+fn take_array<const N: usize>(rest: &mut &[u8]) -> Option<[u8; N]> {
+    let (head, tail) = rest.split_first_chunk()?;
+    *rest = tail;
+    Some(*head)
+}

@@ -7,7 +7,7 @@
 //! directory tree with conflict copies, and [`blocks`] are the stored form of a state.
 
 mod blocks;
-mod copy_name;
+pub mod copy_name;
 mod directory;
 mod dot;
 mod layout;

@@ -14,8 +14,8 @@ use std::{
 
 use p2p_node_platform::network::lower_thread_priority;
 use p2p_node_util::worker::TaskGroup;
-use tokio::{runtime::Handle, sync::oneshot, task::JoinHandle, time::timeout};
-use tokio_util::sync::CancellationToken;
+use tokio::{runtime::Handle, sync::oneshot, time::timeout};
+use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 use crate::{BackupError, Result};
 
@@ -49,7 +49,7 @@ pub(crate) struct RuntimeBridge {
 
 /// A task that runs on the async runtime, concurrently with the job's thread.
 pub(crate) struct BridgedTask<T> {
-    task: JoinHandle<Option<Option<T>>>,
+    task: AbortOnDropHandle<Option<Option<T>>>,
     #[cfg(feature = "simulated")]
     waiting: paused_clock::TaskWait,
 }
@@ -63,19 +63,15 @@ impl<T> BridgedTask<T> {
     }
 }
 
-impl<T> Drop for BridgedTask<T> {
-    fn drop(&mut self) {
-        self.task.abort();
-    }
-}
-
 impl RuntimeBridge {
     pub(crate) fn spawn<T: Send + 'static>(&self, work: impl Future<Output = T> + Send + 'static) -> BridgedTask<T> {
         let _entered = self.runtime.enter();
         #[cfg(feature = "simulated")]
         let (work, waiting) = self.clock.around(work);
         BridgedTask {
-            task: self.tasks.graceful_task(self.cancelled.clone().run_until_cancelled_owned(work)),
+            task: AbortOnDropHandle::new(
+                self.tasks.graceful_task(self.cancelled.clone().run_until_cancelled_owned(work)),
+            ),
             #[cfg(feature = "simulated")]
             waiting,
         }

@@ -86,7 +86,7 @@ pub(crate) fn to_node(name: &str, walked: &WalkedEntry, stamp: Timestamp, undate
         Timestamp::new(seconds.clamp(*VALID_SECONDS.start(), *VALID_SECONDS.end()), nanoseconds.cast_signed()).ok()
     });
     let owner = attributes.and_then(|attributes| attributes.owner);
-    let link_group = walked.link_group();
+    let link_group = walked.link_group;
     let mut meta = Metadata {
         mode: Some(kind_bit | special | mode & PERMISSIONS),
         mtime: time.or(Some(undated)),
@@ -103,7 +103,7 @@ pub(crate) fn to_node(name: &str, walked: &WalkedEntry, stamp: Timestamp, undate
     };
     if node_type == NodeType::Dir {
         // If both this hash of the attributes and the ctime are unchanged, nothing below the directory has changed.
-        meta.inode = walked.attributes_key() >> 1;
+        meta.inode = walked.attributes_key >> 1;
     }
     crate::form::record(walked, &mut meta);
     for (name, value) in attributes.iter().flat_map(|attributes| &attributes.extended) {

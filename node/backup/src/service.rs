@@ -10,6 +10,7 @@ use std::{
     sync::{Arc, Mutex},
 };
 
+use p2p_node_platform::if_found;
 use p2p_node_util::{boxed, io_reason::reason, lock, plain_text::composed, progress::JobProgress};
 use tokio::sync::watch::Sender;
 use tokio_util::sync::CancellationToken;
@@ -69,10 +70,8 @@ impl BackupService {
     }
 
     fn resume_all(&self) -> io::Result<()> {
-        let entries = match fs::read_dir(self.deps.directory()) {
-            Err(why) if why.kind() == io::ErrorKind::NotFound => return Ok(()),
-            entries => entries?.collect::<io::Result<Vec<_>>>()?,
-        };
+        let Some(entries) = if_found(fs::read_dir(self.deps.directory()))? else { return Ok(()) };
+        let entries = entries.collect::<io::Result<Vec<_>>>()?;
         let unreadable = self.deps.store.unreadable();
         // Skip plain files, which a file manager may have left here.
         for entry in entries.iter().filter(|entry| !entry.path().is_file()) {
@@ -172,10 +171,8 @@ impl BackupService {
         let directory = self.deps.directory().join(&name);
         self.deps.set_aside_unreadable(&name)?;
         let settings = directory.join(SETTINGS_FILE.name);
-        match fs::remove_file(&settings) {
-            Err(why) if why.kind() != io::ErrorKind::NotFound => return Err(record_error(&settings, &why)),
-            _ => lock(&self.backups).remove(&name),
-        };
+        if_found(fs::remove_file(&settings)).map_err(|why| record_error(&settings, &why))?;
+        lock(&self.backups).remove(&name);
         if let Some(backup) = &backup {
             backup.end().await;
         }

@@ -12,12 +12,8 @@ mod version;
 
 use std::{sync::Arc, time::Duration};
 
-use p2p_node_cluster::{
-    copies::{archive::ArchiveRecords, fetch::FetchService, locate::LocateService, repair::RepairService},
-    names::catalogue::Catalogue,
-};
-use p2p_node_store::Store;
-use p2p_node_util::{blocking::BlockingPool, boxed, worker::TaskGroup};
+use p2p_node_cluster::copies::{archive::ArchiveRecords, repair::RepairService};
+use p2p_node_util::{boxed, worker::TaskGroup};
 use tokio::sync::{mpsc, oneshot, watch};
 
 pub use self::shortfall::ArchiveShortfall;
@@ -26,13 +22,9 @@ pub use self::shortfall::ArchiveShortfall;
 #[derive(Clone, Debug)]
 #[allow(missing_docs)]
 pub struct ArchiveDeps {
-    pub store: Store,
     pub records: ArchiveRecords,
-    pub catalogue: Catalogue,
-    pub locate: LocateService,
-    pub fetch: FetchService,
+    /// Also provides the store, the catalogue and the other services of the cluster.
     pub repair: RepairService,
-    pub blocking: BlockingPool,
     /// How long the chunks of a withdrawn version are kept before they are garbage-collected.
     pub grace_period: Duration,
 }

@@ -79,7 +79,8 @@ pub(crate) struct FolderRecord {
     purpose: RecordUse,
     blocks: HashMap<PathId, RecordBlock>,
     end: u64,
-    scanned_at: u64,
+    /// The Unix time of the last committed scan, or 0.
+    pub(crate) scanned_at: u64,
 }
 
 impl FolderRecord {
@@ -121,11 +122,6 @@ impl FolderRecord {
     /// Returns the id from which the ids of all entries derive.
     pub(crate) fn root(&self) -> PathId {
         self.root
-    }
-
-    /// Returns the Unix time of the last committed scan, or 0.
-    pub(crate) fn scanned_at(&self) -> u64 {
-        self.scanned_at
     }
 
     /// Returns a directory as it was last saved, unless it is missing or damaged.

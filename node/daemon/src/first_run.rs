@@ -7,7 +7,7 @@
 use std::{collections::BTreeMap, fs, io, path::Path};
 
 use futures::TryStreamExt as _;
-use p2p_node_platform::machine::has_battery;
+use p2p_node_platform::{if_found, machine::has_battery};
 use p2p_node_util::{boxed, io_reason::reason};
 use p2p_protocol::{
     admission::{Admission, JoinCode, RecoveryCode},
@@ -104,10 +104,7 @@ fn unwritable(file: &Path, why: &io::Error) -> Error {
 }
 
 fn remove(file: &Path) -> Result<()> {
-    match fs::remove_file(file) {
-        Err(why) if why.kind() != io::ErrorKind::NotFound => Err(unwritable(file, &why)),
-        _ => Ok(()),
-    }
+    if_found(fs::remove_file(file)).map(drop).map_err(|why| unwritable(file, &why))
 }
 
 /// A node whose first-run setup is unfinished.

@@ -11,8 +11,8 @@ mod verdict;
 pub use self::{
     monitor::{AlertSender, HeartbeatSender, Monitor},
     status::{
-        GcResponse, JudgedStatus, NodeCounters, NodeStatus, StoreSpace, check_saved, difference_line, peer_label,
-        sync_line, unsaved_lines,
+        GcResponse, JudgedStatus, NodeCounters, NodeStatus, StoreSpace, check_saved, difference_line, sync_line,
+        unsaved_lines,
     },
     verdict::{Act, AdvisedCommand, Finding, FindingKind, NamedMachine, Remedy, RunOn},
 };

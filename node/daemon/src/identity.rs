@@ -13,17 +13,18 @@ pub mod web;
 
 use std::{
     fs,
-    io::ErrorKind,
     path::{Path, PathBuf},
-    sync::{Mutex, PoisonError},
+    sync::Mutex,
 };
 
 use libp2p::identity::Keypair;
 use p2p_node_platform::{
+    if_found,
     privacy::{self, mode},
     sync_directory,
 };
 use p2p_node_store::replace_private_file;
+use p2p_node_util::lock;
 use zeroize::Zeroizing;
 
 /// Failure to load or save the identity or another secret file.
@@ -162,12 +163,9 @@ fn load(path: &Path) -> Result<Option<Keypair>> {
 /// Reads a secret file, or returns `None` if it is absent. A group-readable file causes only a warning, because its
 /// mode could not be fixed at startup: another user owns it, or its file system has no modes.
 pub(crate) fn read_secret(path: &Path) -> Result<Option<Zeroizing<Vec<u8>>>> {
-    let bytes = match fs::read(path) {
-        Ok(bytes) => Zeroizing::new(bytes),
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(io_error("read", path, error)),
-    };
-    let mode = mode(path).map_err(|error| io_error("read", path, error))?;
+    let unreadable = |error| io_error("read", path, error);
+    let Some(bytes) = if_found(fs::read(path)).map_err(unreadable)?.map(Zeroizing::new) else { return Ok(None) };
+    let mode = mode(path).map_err(unreadable)?;
     if mode & 0o007 != 0 {
         return Err(IdentityError::WorldReadable { path: path.to_owned(), mode });
     }
@@ -192,7 +190,7 @@ static WRITE_LOCK: Mutex<()> = Mutex::new(());
 
 /// Atomically writes `bytes` to the file `name`, readable only by its owner.
 pub(crate) fn write_secret(directory: &Path, name: &str, bytes: &[u8]) -> Result<()> {
-    let _held = WRITE_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+    let _held = lock(&WRITE_LOCK);
     let path = directory.join(name);
     replace_private_file(&path, bytes).map_err(|error| io_error("create", &path, error))
 }

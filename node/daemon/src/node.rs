@@ -15,6 +15,7 @@ mod role;
 mod rotation;
 mod services;
 mod upgrade;
+mod watcher;
 
 use std::{
     num::NonZeroU64,
@@ -585,10 +586,8 @@ impl LocalNode {
             let saving = tokio::task::spawn_blocking(move || logins.save_or_warn());
             let _disk_hangs = tokio::time::timeout(Duration::from_secs(1), saving).await;
         }
-        match tokio::time::timeout(STORE_CLOSE_TIMEOUT, self.inner.services.store.close()).await {
-            Ok(closed) => Ok(closed?),
-            Err(_) => Err(NodeError::NotClosed),
-        }
+        let closed = tokio::time::timeout(STORE_CLOSE_TIMEOUT, store.close()).await;
+        Ok(closed.map_err(|_| NodeError::NotClosed)??)
     }
 
     /// Returns the options with which the node was started.

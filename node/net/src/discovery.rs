@@ -21,7 +21,10 @@ use p2p_protocol::{
 use super::{NetConfig, NetTuning, address, behaviour::Behaviour, dht::Dht, pending_dials};
 
 /// The discovery state machine and its dials in flight.
+#[derive(derive_more::Deref, derive_more::DerefMut)]
 pub(super) struct DiscoveryDriver {
+    #[deref]
+    #[deref_mut]
     runner: Runner<Discovery<Multiaddr>>,
     /// The state machine's attempt id for each dial in flight. Bounded by its `MAX_ATTEMPTS`.
     attempts: HashMap<ConnectionId, AttemptId>,
@@ -42,21 +45,6 @@ impl DiscoveryDriver {
         };
         let machine = Discovery::new(local, bootstrap, known, settings, rng, now);
         Self { runner: Runner::new(machine), attempts: HashMap::new() }
-    }
-
-    /// Returns the state machine.
-    pub fn machine(&self) -> &Discovery<Multiaddr> {
-        self.runner.machine()
-    }
-
-    /// Passes an input to the state machine, without filtering its addresses.
-    pub fn handle(&mut self, input: DiscoveryInput<Multiaddr>) {
-        self.runner.handle(input);
-    }
-
-    /// Waits for the state machine's next timer and handles it. Cancel-safe.
-    pub async fn due(&mut self) {
-        self.runner.due().await;
     }
 
     /// Records a discovered peer and its usable addresses.

@@ -18,6 +18,7 @@ use libp2p::{
     dcutr, identify, kad, mdns, relay,
     swarm::{StreamUpgradeError, SwarmEvent},
 };
+use p2p_node_util::runner::wait_until;
 use p2p_protocol::{
     discovery::DiscoveryInput,
     reachability::{CLOCK_SLACK, ReachabilityInput},
@@ -25,9 +26,9 @@ use p2p_protocol::{
 };
 use tokio::{
     sync::{mpsc, oneshot, watch},
-    task::JoinHandle,
-    time::{sleep, sleep_until, timeout},
+    time::{sleep, timeout},
 };
+use tokio_util::task::AbortOnDropHandle;
 
 use super::{
     COMMAND_QUEUE_LEN, NetCommand, NetConfig, NetError, NetTuning, Network, PeerSource, PeerTable, address,
@@ -109,32 +110,25 @@ pub async fn start_tuned(config: NetConfig, tuning: NetTuning) -> Result<(Networ
     driver.publish();
     let (stop, stopping) = oneshot::channel();
     let task = tokio::spawn(driver.run(command_rx, stopping));
-    Ok((Network::new(local, commands, table_rx), NetDriver { stop: Some(stop), task }))
+    Ok((Network::new(local, commands, table_rx), NetDriver { stop, task: AbortOnDropHandle::new(task) }))
 }
 
 /// Owner of the task behind a [`Network`]. Dropping it aborts the task without closing connections gracefully.
 #[derive(Debug)]
 pub struct NetDriver {
-    pub(super) stop: Option<oneshot::Sender<()>>,
-    pub(super) task: JoinHandle<()>,
+    /// Declared first, so that dropping aborts the task before it can take the closed channel for a request to stop.
+    pub(super) task: AbortOnDropHandle<()>,
+    pub(super) stop: oneshot::Sender<()>,
 }
 
 impl NetDriver {
     /// Closes the connections and stops within 2.5 s. Later commands fail with [`NetError::Stopped`].
-    pub async fn stop(mut self) {
-        if let Some(stop) = self.stop.take() {
-            // The loop may have ended already.
-            let _ = stop.send(());
-        }
-        if timeout(CLOSE_TIMEOUT + TICK, &mut self.task).await.is_err() {
+    pub async fn stop(self) {
+        // The loop may have ended already.
+        let _ = self.stop.send(());
+        if timeout(CLOSE_TIMEOUT + TICK, self.task).await.is_err() {
             tracing::debug!("connections did not close in time");
         }
-    }
-}
-
-impl Drop for NetDriver {
-    fn drop(&mut self) {
-        self.task.abort();
     }
 }
 
@@ -508,13 +502,5 @@ impl SwarmLoop {
         };
         // Remaining connections are dropped with the swarm.
         let _ = timeout(CLOSE_TIMEOUT, closed).await;
-    }
-}
-
-/// Sleeps until `at`, or forever if it is `None`. Cancel-safe.
-async fn wait_until(at: Option<Instant>) {
-    match at {
-        Some(at) => sleep_until(at.into()).await,
-        None => std::future::pending().await,
     }
 }

@@ -10,13 +10,13 @@ mod pipe;
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, HashSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 
 use bytes::Bytes;
 use libp2p::{Multiaddr, PeerId, identity::Keypair, multiaddr::Protocol};
-use p2p_node_util::runner;
+use p2p_node_util::{lock, runner};
 use p2p_protocol::{Key, Multihash};
 pub use pipe::LinkProfile;
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
@@ -25,7 +25,7 @@ use tokio::{
     sync::{mpsc, oneshot, watch},
     time::{Instant, sleep, sleep_until},
 };
-use tokio_util::sync::CancellationToken;
+use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 use super::{
     BAN_DURATION, COMMAND_QUEUE_LEN, GossipMessage, GossipVerdict, InboundStream, Keyring, Liveness, NetCommand,
@@ -141,7 +141,7 @@ impl SimulatedNetwork {
     }
 
     fn lock(&self) -> MutexGuard<'_, SimulatedState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 
     /// Adds or restarts a node, connects it according to the topology, and returns its handle.
@@ -195,7 +195,7 @@ impl SimulatedNetwork {
                 network.kill(local);
             }
         });
-        (handle, NetDriver { stop: Some(stop), task })
+        (handle, NetDriver { stop, task: AbortOnDropHandle::new(task) })
     }
 
     /// Removes a node as `kill -9` would: its links break, and its handle returns `Stopped`.

@@ -49,3 +49,16 @@ pub use self::{
 /// Whether one watch covers a whole directory tree. Linux instead watches individual directories, so excluded
 /// directories need no watch there.
 pub const WATCHES_TREES: bool = !cfg!(target_os = "linux");
+
+/// Converts a "not found" error into `None`.
+pub fn if_found<T>(outcome: std::io::Result<T>) -> std::io::Result<Option<T>> {
+    match outcome {
+        Err(why) if why.kind() == std::io::ErrorKind::NotFound => Ok(None),
+        outcome => outcome.map(Some),
+    }
+}
+
+/// Opens or creates a file that only this user can read.
+pub fn open_private_file(path: &std::path::Path) -> std::io::Result<std::fs::File> {
+    private_file_options().read(true).write(true).create(true).truncate(false).open(path)
+}

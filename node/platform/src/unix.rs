@@ -62,11 +62,6 @@ pub fn open_file(path: &Path) -> io::Result<File> {
     lease::open_past_lease(|| rustix::fs::open(path, READ, Mode::empty()))
 }
 
-/// Opens or creates a file that only this user can read.
-pub fn open_private_file(path: &Path) -> io::Result<File> {
-    private_file_options().read(true).write(true).create(true).truncate(false).open(path)
-}
-
 /// Returns `OpenOptions` that create a file which only this user can read.
 pub fn private_file_options() -> OpenOptions {
     OpenOptions::new().mode(0o600).clone()

@@ -66,11 +66,6 @@ pub fn open_file(path: &Path) -> io::Result<File> {
     open_path(path, GENERIC_READ, 0)
 }
 
-/// Opens or creates a file in a private directory.
-pub fn open_private_file(path: &Path) -> io::Result<File> {
-    private_file_options().read(true).write(true).create(true).truncate(false).open(path)
-}
-
 /// Returns the options for a file in a private directory, whose access control list it inherits.
 pub fn private_file_options() -> OpenOptions {
     OpenOptions::new()

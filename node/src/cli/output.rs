@@ -22,20 +22,15 @@ use tracing::Level;
 use super::{colour::Tone, global::GlobalOptions, journald, text};
 
 /// The reason why a command ended early.
-#[derive(Debug)]
+#[derive(Debug, derive_more::From)]
 pub(super) enum CliFailure {
     /// An error that has yet to be printed.
+    #[from]
     Error(Error),
     /// An error that was already printed.
     Reported(Kind),
     /// The reader closed stdout (`… | head`). This counts as success.
     StdoutClosed,
-}
-
-impl From<Error> for CliFailure {
-    fn from(error: Error) -> Self {
-        Self::Error(error)
-    }
 }
 
 impl CliFailure {

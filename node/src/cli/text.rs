@@ -2,6 +2,7 @@
 
 use std::{fmt::Write as _, iter, path::Path};
 
+pub(super) use p2p_node_util::wording::counted;
 use p2p_protocol::label::classify_chars;
 use unicode_width::UnicodeWidthStr as _;
 
@@ -53,11 +54,6 @@ pub(super) fn shorten(text: &str, width: usize) -> String {
     let tails = cuts().rev().map(|(_, tail)| tail);
     let tail = tails.take_while(|tail| head.width() + tail.width() < width).last().unwrap_or_default();
     format!("{head}…{tail}")
-}
-
-/// Formats a count with a regular noun, such as "1 version" or "3 versions".
-pub(super) fn counted(count: u64, thing: &str) -> String {
-    format!("{count} {thing}{}", if count == 1 { "" } else { "s" })
 }
 
 /// Formats a count as "1 chunk" or "N chunks".

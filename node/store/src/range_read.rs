@@ -1,14 +1,10 @@
 //! Verified reads of a byte range of a chunk. The first read verifies the whole chunk and caches its [`Outboard`], so
 //! that later random reads cost only about the bytes requested. A compressed chunk is always unpacked whole.
 
-use std::{
-    ops::Range,
-    sync::{Arc, Mutex},
-};
+use std::{ops::Range, sync::Arc};
 
 use bytes::Bytes;
-use hashlink::LruCache;
-use p2p_node_util::lock;
+use p2p_node_util::recent::RecentValues;
 use p2p_protocol::{Multihash, outboard::Outboard};
 
 use super::{
@@ -21,13 +17,7 @@ use super::{
 const CACHED_OUTBOARDS: usize = 4096;
 
 /// Outboards of the chunks of recent range reads.
-pub(super) struct OutboardCache(Mutex<LruCache<Multihash, Arc<Outboard>>>);
-
-impl Default for OutboardCache {
-    fn default() -> Self {
-        Self(Mutex::new(LruCache::new(CACHED_OUTBOARDS)))
-    }
-}
+pub(super) type OutboardCache = RecentValues<Multihash, Arc<Outboard>, CACHED_OUTBOARDS>;
 
 impl Store {
     /// Reads and verifies `range` of a chunk of `length` bytes. Returns `None` if the chunk is missing, is damaged (see
@@ -70,7 +60,7 @@ impl StoreState {
         range: &Range<usize>,
         mode: BlockingMode,
     ) -> Result<StoredRead<Option<Bytes>>, StoreError> {
-        let cached = lock(&self.outboards.0).get(hash).cloned();
+        let cached = self.outboards.get(hash);
         self.read_with(hash, |indexed| {
             if u64::from(indexed.entry.length) != length {
                 return Ok(Some(None));
@@ -86,7 +76,7 @@ impl StoreState {
             }
             let bytes = self.source.payload(indexed.location, 0..indexed.entry.length as usize, mode)?;
             let Some(outboard) = Outboard::verify(hash, &bytes) else { return Ok(None) };
-            lock(&self.outboards.0).insert(*hash, Arc::new(outboard));
+            self.outboards.insert(*hash, Arc::new(outboard));
             Ok(Some(Some(bytes.slice(range.clone()))))
         })
     }

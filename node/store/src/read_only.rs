@@ -11,7 +11,7 @@ use std::{
     sync::Arc,
 };
 
-use p2p_node_platform::{create_new_private_directory, private_file_options};
+use p2p_node_platform::{create_new_private_directory, if_found, private_file_options};
 
 use super::{
     StoreError,
@@ -104,10 +104,7 @@ fn prefix(root: &Path) -> String {
 }
 
 fn remove(directory: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(directory) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
-    }
+    if_found(fs::remove_dir_all(directory)).map(drop)
 }
 
 fn size(directory: &Path) -> io::Result<u64> {

@@ -7,8 +7,9 @@
 //! The pass also overwrites removed chunks (`erase.rs`), and compresses the chunks that an earlier format stored
 //! uncompressed.
 
-use std::{io, ops::Range, path::Path, sync::Arc};
+use std::{ops::Range, path::Path, sync::Arc};
 
+use p2p_node_platform::if_found;
 use p2p_protocol::{Chunk, ChunkRef, Key, Multihash, compression::compress};
 use tokio::task;
 
@@ -183,12 +184,9 @@ impl ScrubReader<'_> {
     ) -> Result<Option<u64>, StoreError> {
         let number = from.segment;
         let path = segment::path(directory, number);
-        let file = match disk.open(&path, false) {
-            Ok(file) => file,
-            // The segment was just compacted, which verified its live chunks.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(io_error("opening", &path, error)),
-        };
+        let opened = if_found(disk.open(&path, false)).map_err(|error| io_error("opening", &path, error))?;
+        // A missing segment was just compacted, which verified its live chunks.
+        let Some(file) = opened else { return Ok(None) };
         let reading = |error| io_error("reading", &path, error);
         let own = SegmentHeader::read(&*file, number).map_err(reading)?;
         let sidecar = SegmentHeader::read_sidecar(disk, directory, number).map_err(reading)?;

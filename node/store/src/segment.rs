@@ -8,6 +8,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use p2p_node_platform::if_found;
+
 use super::{
     StoreError,
     disk::{Disk, DiskFile},
@@ -118,11 +120,8 @@ impl SegmentHeader {
 
     /// Reads the sidecar of segment `number`. Returns `None` if it is missing or damaged.
     pub(super) fn read_sidecar(disk: &dyn Disk, directory: &Path, number: u32) -> io::Result<Option<Self>> {
-        match disk.open(&sidecar_path(directory, number), false) {
-            Ok(file) => Self::read(&*file, number),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(error),
-        }
+        let Some(file) = if_found(disk.open(&sidecar_path(directory, number), false))? else { return Ok(None) };
+        Self::read(&*file, number)
     }
 
     /// Writes and syncs the sidecar of segment `number`. Does not sync the directory.

@@ -5,10 +5,12 @@ pub mod buffers;
 pub mod io_reason;
 pub mod plain_text;
 pub mod progress;
+pub mod recent;
 pub mod rest;
 pub mod runner;
 pub mod similar;
 pub mod timing;
+pub mod wording;
 pub mod worker;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};

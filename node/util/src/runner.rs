@@ -36,10 +36,7 @@ impl<M: StateMachine> Runner<M> {
 
     /// Waits for the next timeout and handles it. Waits forever if none is set. Cancel-safe.
     pub async fn due(&mut self) {
-        match self.machine.poll_timeout() {
-            Some((at, _)) => sleep_until(at.into()).await,
-            None => std::future::pending().await,
-        }
+        wait_until(self.machine.poll_timeout().map(|(at, _)| at)).await;
         self.machine.handle_timeout(now());
     }
 }
@@ -79,6 +76,14 @@ pub async fn run<M: StateMachine, W: StateMachineIo<M>>(machine: M, mut io: W) {
 /// Returns tokio's current time as a std `Instant`.
 pub fn now() -> Instant {
     tokio::time::Instant::now().into_std()
+}
+
+/// Sleeps until `at`, or forever if it is `None`. Cancel-safe.
+pub async fn wait_until(at: Option<Instant>) {
+    match at {
+        Some(at) => sleep_until(at.into()).await,
+        None => std::future::pending().await,
+    }
 }
 
 #[cfg(test)]

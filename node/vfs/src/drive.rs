@@ -11,6 +11,7 @@ mod write;
 use std::{sync::Arc, time::Duration};
 
 use p2p_node_platform::FileTime;
+use p2p_node_util::recent::RecentValues;
 use p2p_protocol::{Cid, reconcile::Fingerprint};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -19,7 +20,6 @@ pub use crate::file::{FilePatch, FileToken, LEAF_BYTES, MAX_FILE_BYTES};
 use crate::{
     Fs, Result, ViewedEntry,
     file::{RecentNodes, StoredFile},
-    recent::RecentValues,
     tree::TreePath,
 };
 

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures::future::try_join_all;
 use p2p_node_cluster::copies::fetch::{ChunkSource, FetchJob, FetchPurpose};
 use p2p_node_content::inspect::{dag_error, fetch_error};
-use p2p_node_util::boxed;
+use p2p_node_util::{boxed, recent::RecentValues};
 use p2p_protocol::{
     Cid, Codec, PeerId,
     catalogue::Publication,
@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::OnceCell;
 
 pub use self::patch::{FilePatch, LEAF_BYTES, MAX_FILE_BYTES};
-use crate::{Fs, FsError, Result, recent::RecentValues};
+use crate::{Fs, FsError, Result};
 
 /// Size hint for an inner node.
 const NODE_BYTES: u64 = 64 << 10;

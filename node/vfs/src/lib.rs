@@ -31,7 +31,6 @@ mod notices;
 mod past;
 mod read;
 mod rebase;
-mod recent;
 mod records;
 mod reference;
 mod remove;

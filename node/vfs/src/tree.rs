@@ -25,6 +25,7 @@ use p2p_protocol::{
     catalogue::{ContentKind, MAX_NAME_BYTES, Publication, Timeline},
     dag::{ChildLink, DagProfile, FileMetadata, check_new_name},
     seal::{ContentKey, RootKey, WrappedKey},
+    two_way::copy_name::split_extension,
 };
 
 pub use self::losses::{LossKind, LostEntry};
@@ -320,10 +321,7 @@ pub fn join_path(root: &str, path: &[String]) -> String {
 /// Inserts `number` before the extension, so that `image.jpg` and 2 give `image (2).jpg`. A long name is truncated to
 /// stay within file system limits.
 pub fn numbered_name(name: &str, number: u64) -> String {
-    /// A longer suffix is treated as part of the name rather than as an extension.
-    const MAX_EXTENSION_BYTES: usize = 16;
-    let dot = name.rfind('.').filter(|at| *at > 0 && name.len() - at <= MAX_EXTENSION_BYTES);
-    let stem = &name[..dot.unwrap_or(name.len())];
+    let (stem, _) = split_extension(name);
     let stem = stem.strip_suffix(".tar").filter(|rest| !rest.is_empty()).unwrap_or(stem);
     let ending = format!(" ({number}){}", &name[stem.len()..]);
     format!("{}{ending}", &stem[..stem.floor_char_boundary(MAX_NAME_BYTES - ending.len())])

@@ -129,9 +129,7 @@ fn wrapping_key(key: &AdmissionKey) -> ContentKey {
 }
 
 fn take<const N: usize>(rest: &mut &[u8]) -> Result<[u8; N], InvalidRotation> {
-    let (taken, left) = rest.split_first_chunk::<N>().ok_or(InvalidRotation::Damaged)?;
-    *rest = left;
-    Ok(*taken)
+    crate::take_array(rest).ok_or(InvalidRotation::Damaged)
 }
 
 /// The secrets and rotations of a private network, as known to one member.

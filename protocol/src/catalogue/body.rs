@@ -223,9 +223,7 @@ pub(super) fn decode(body: &[u8]) -> Result<(Publication, &[u8]), InvalidPublica
 }
 
 pub(super) fn take<const N: usize>(rest: &mut &[u8]) -> Result<[u8; N], InvalidPublication> {
-    let (head, tail) = rest.split_first_chunk().ok_or(InvalidPublication::Length)?;
-    *rest = tail;
-    Ok(*head)
+    crate::take_array(rest).ok_or(InvalidPublication::Length)
 }
 
 /// Reads a CID, accepting only the canonical encoding.

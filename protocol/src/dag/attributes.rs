@@ -9,6 +9,8 @@ use std::{borrow::Cow, collections::BTreeMap};
 
 use bytes::BufMut as _;
 
+use crate::take_array;
+
 /// Name of the entry that holds a directory's own attributes in an attribute tree.
 pub const OWN_ATTRIBUTES: &str = "%";
 /// Maximum size of one entry's encoded attributes, which are stored as a single chunk.
@@ -69,21 +71,18 @@ impl EntryAttributes {
     /// Decodes a leaf of the attribute tree. Returns `None` if it is malformed, or has a flag that only a later release
     /// knows.
     pub fn decode(mut bytes: &[u8]) -> Option<Self> {
-        fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
-            bytes.split_off(..N)?.try_into().ok()
-        }
         let rest = &mut bytes;
-        let [flags] = take(rest).filter(|[flags]| flags & !(HAS_OWNER | HAS_LINK) == 0)?;
+        let [flags] = take_array(rest).filter(|[flags]| flags & !(HAS_OWNER | HAS_LINK) == 0)?;
         let mut attributes = Self::default();
         if flags & HAS_OWNER != 0 {
-            attributes.owner = Some((u32::from_be_bytes(take(rest)?), u32::from_be_bytes(take(rest)?)));
+            attributes.owner = Some((u32::from_be_bytes(take_array(rest)?), u32::from_be_bytes(take_array(rest)?)));
         }
         if flags & HAS_LINK != 0 {
-            attributes.hard_link = Some(u64::from_be_bytes(take(rest)?));
+            attributes.hard_link = Some(u64::from_be_bytes(take_array(rest)?));
         }
-        while let Some([length]) = take(rest) {
+        while let Some([length]) = take_array(rest) {
             let name = rest.split_off(..usize::from(length))?;
-            let length = u32::from_be_bytes(take(rest)?);
+            let length = u32::from_be_bytes(take_array(rest)?);
             attributes.extended.insert(name.to_vec(), rest.split_off(..length as usize)?.to_vec());
         }
         Some(attributes)

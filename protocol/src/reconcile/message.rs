@@ -83,9 +83,7 @@ fn take_ids(rest: &mut &[u8], from: IdBound, to: IdBound) -> Result<Vec<ItemId>,
 }
 
 fn take<const N: usize>(rest: &mut &[u8]) -> Result<[u8; N], ReconcileError> {
-    let (head, tail) = rest.split_first_chunk().ok_or(ReconcileError::Malformed("a truncated range"))?;
-    *rest = tail;
-    Ok(*head)
+    crate::take_array(rest).ok_or(ReconcileError::Malformed("a truncated range"))
 }
 
 /// Writes a message of bounded length.

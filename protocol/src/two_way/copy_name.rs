@@ -6,20 +6,34 @@ use super::{DatabaseLog, StateFile, WriteTime};
 /// Maximum length of a file name on common file systems, in bytes.
 const MAX_BYTES: usize = 255;
 /// Maximum length of a file extension in bytes. A longer suffix is treated as part of the file's stem.
-const MAX_EXTENSION_BYTES: usize = 16;
+pub const MAX_EXTENSION_BYTES: usize = 16;
 const MAX_LABEL_BYTES: usize = 64;
 
 /// Returns the name of a conflict copy of `file`, such as `notes (conflict, desk, 2026-05-03 14.07).txt`. If `number`
 /// is 2 or more, it is appended after the time.
 pub(super) fn copy_name(file: &StateFile, label: &str, number: u64) -> String {
-    let name = &file.name;
+    let note = format!("conflict, {}, {}", label_in_name(label), local_minute(file.time));
+    name_with_note(split_extension(&file.name), &note, number, !file.content.logs.is_empty())
+}
+
+/// Splits a file name into its stem and its extension, which includes the dot and may be empty.
+pub fn split_extension(name: &str) -> (&str, &str) {
     let dot = name.rfind('.').filter(|at| *at > 0 && name.len() - at <= MAX_EXTENSION_BYTES);
-    let (stem, extension) = name.split_at(dot.unwrap_or(name.len()));
+    name.split_at(dot.unwrap_or(name.len()))
+}
+
+/// Shortens a machine's label, and replaces the characters that some file systems refuse in a name.
+pub fn label_in_name(label: &str) -> String {
     let label = &label[..label.floor_char_boundary(MAX_LABEL_BYTES)];
-    let label = label.replace(|letter: char| letter.is_control() || "/\\<>:\"|?*".contains(letter), "_");
+    label.replace(|letter: char| letter.is_control() || "/\\<>:\"|?*".contains(letter), "_")
+}
+
+/// Inserts `note` in parentheses before the extension, followed by `number` if that is 2 or more. The stem is shortened
+/// so that the name fits on common file systems, with `has_logs` even after the ending of a database log is appended.
+pub fn name_with_note((stem, extension): (&str, &str), note: &str, number: u64, has_logs: bool) -> String {
     let number = if number > 1 { format!(" {number}") } else { String::new() };
-    let ending = format!(" (conflict, {label}, {}{number}){extension}", local_minute(file.time));
-    let log_bytes = if file.content.logs.is_empty() { 0 } else { DatabaseLog::Journal.ending().len() };
+    let ending = format!(" ({note}{number}){extension}");
+    let log_bytes = if has_logs { DatabaseLog::Journal.ending().len() } else { 0 };
     format!("{}{ending}", &stem[..stem.floor_char_boundary(MAX_BYTES - log_bytes - ending.len())])
 }
 

@@ -132,16 +132,14 @@ impl SessionFrame for AuditFrame {
         Ok(match kind {
             HANDSHAKE => Self::PeerHandshake(read_handshake(&payload)?),
             COMPARE => {
-                let Some((fingerprints, _)) = payload.split_first_chunk::<32>() else {
-                    return Err(SessionFrameError::Malformed("no fingerprints"));
-                };
+                let (fingerprints, _) =
+                    payload.split_first_chunk::<32>().ok_or(SessionFrameError::Malformed("no fingerprints"))?;
                 let half = |from: usize| Fingerprint(std::array::from_fn(|at| fingerprints[from + at]));
                 Self::Compare { catalogue: half(0), range: half(16), message: payload.slice(32..) }
             }
             COMPARED => {
-                let Some(([state, missing @ ..], rest)) = payload.split_first_chunk::<5>() else {
-                    return Err(SessionFrameError::Malformed("no state"));
-                };
+                let ([state, missing @ ..], rest) =
+                    payload.split_first_chunk::<5>().ok_or(SessionFrameError::Malformed("no state"))?;
                 let message = match (state, rest.len()) {
                     (0, _) => Some(payload.slice(5..)),
                     (&DIVERGED, 0) => None,
@@ -150,18 +148,14 @@ impl SessionFrame for AuditFrame {
                 Self::Compared { missing: u32::from_be_bytes(*missing), message }
             }
             PROVE => {
-                let Some((nonce, rest)) = payload.split_first_chunk() else {
-                    return Err(SessionFrameError::Malformed("no nonce"));
-                };
+                let (nonce, rest) = payload.split_first_chunk().ok_or(SessionFrameError::Malformed("no nonce"))?;
                 let (rows, remainder) = rest.as_chunks::<MULTIHASH_BYTES>();
                 if rows.is_empty() || !remainder.is_empty() {
                     return Err(SessionFrameError::Malformed("missing or truncated hashes"));
                 }
                 let hashes = rows.iter().map(|row| Multihash::from_bytes(row)).collect::<Result<_, _>>();
-                match hashes {
-                    Ok(hashes) => Self::Prove { nonce: *nonce, hashes },
-                    Err(_) => return Err(SessionFrameError::Malformed("unsupported hash")),
-                }
+                let hashes = hashes.map_err(|_| SessionFrameError::Malformed("unsupported hash"))?;
+                Self::Prove { nonce: *nonce, hashes }
             }
             PROOFS => {
                 let (rows, remainder) = payload.as_chunks::<ROW_BYTES>();

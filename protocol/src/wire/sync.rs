@@ -165,9 +165,8 @@ impl SessionFrame for CatalogueSyncFrame {
                 Self::Want(ids.to_vec())
             }
             ENTRIES => {
-                let Some((&answered, _)) = payload.split_first_chunk() else {
-                    return Err(SessionFrameError::Malformed("missing count of answered ids"));
-                };
+                let (&answered, _) =
+                    payload.split_first_chunk().ok_or(SessionFrameError::Malformed("missing count of answered ids"))?;
                 Self::Entries { answered: u16::from_be_bytes(answered), entries: take_entries(payload.slice(2..))? }
             }
             PUSH => Self::Push(take_entries(payload)?),
@@ -212,9 +211,7 @@ pub(super) fn put_entries(out: &mut Vec<u8>, entries: &[Bytes]) {
 pub(super) fn take_entries(mut payload: Bytes) -> Result<Vec<Bytes>, SessionFrameError> {
     let mut entries = Vec::new();
     while !payload.is_empty() {
-        let Some((&length, _)) = payload.split_first_chunk() else {
-            return Err(SessionFrameError::Malformed("truncated entry length"));
-        };
+        let (&length, _) = payload.split_first_chunk().ok_or(SessionFrameError::Malformed("truncated entry length"))?;
         let length = usize::from(u16::from_be_bytes(length));
         // Empty entries are rejected, because one frame could otherwise hold tens of thousands of them.
         if length == 0 || length > MAX_ENTRY_BYTES || payload.len() < 2 + length {

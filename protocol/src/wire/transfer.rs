@@ -447,9 +447,7 @@ fn decode_reason(body: &[u8]) -> String {
 }
 
 fn take<const N: usize>(rest: &mut &[u8]) -> Result<[u8; N], WireError> {
-    let (head, tail) = rest.split_first_chunk::<N>().ok_or(WireError::Truncated)?;
-    *rest = tail;
-    Ok(*head)
+    crate::take_array(rest).ok_or(WireError::Truncated)
 }
 
 /// Reads a CID in the 36-byte form of [`Cid::to_bytes`], the only form allowed on the wire.

@@ -81,7 +81,7 @@ impl MixedNetwork {
     }
 
     async fn form(&self, number: u64) -> ManifestForm {
-        self.nodes[&number].manifest_form().await
+        self.nodes[&number].rollout.form().await
     }
 
     /// Adds the first `chunks` KiB of one random file on this node alone, as the only version of `name`.

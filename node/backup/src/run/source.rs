@@ -279,7 +279,7 @@ impl VersionWalk {
         let node = to_node(name, &walked, stamp, undated);
         let numbered = level.numbered.join(self.position.to_string());
         lock(&self.context.findings).has_metadata |= !entry.annotation.metadata.is_empty();
-        if let Some(why) = walked.lost_attributes() {
+        if let Some(why) = &walked.lost_attributes {
             self.context.note_lacking(&path, why);
         }
         if is_directory {

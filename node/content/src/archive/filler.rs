@@ -43,8 +43,8 @@ pub(super) async fn run(
     is_filling: watch::Sender<bool>,
     work: WorkerHandle,
 ) {
-    let mut changes = deps.catalogue.subscribe_live();
-    let mut peers = deps.locate.changes();
+    let mut changes = deps.repair.deps().catalogue.subscribe_live();
+    let mut peers = deps.repair.deps().locate.changes();
     let mut filler = ArchiveFiller {
         deps,
         backlog: ArchiveBacklog::default(),
@@ -101,7 +101,7 @@ pub(super) async fn run(
 impl ArchiveFiller {
     /// Starts listing the catalogue in two passes: first for the current versions, then for the past versions.
     fn list(&mut self) {
-        let pages = |is_current| self.deps.catalogue.live_pages().map(move |page| (page, is_current));
+        let pages = |is_current| self.deps.repair.deps().catalogue.live_pages().map(move |page| (page, is_current));
         self.listing = Some(pages(true).chain(pages(false)).boxed());
         self.retry_at = None;
     }
@@ -128,7 +128,7 @@ impl ArchiveFiller {
     fn is_current(&self, version: &Publication) -> bool {
         let is_highest = |highest: Publication| highest.version == version.version;
         version.lineage.snapshot_of.is_none()
-            && self.deps.catalogue.current(&version.publisher, &version.key()).is_some_and(is_highest)
+            && self.deps.repair.deps().catalogue.current(&version.publisher, &version.key()).is_some_and(is_highest)
     }
 
     fn on_added(&mut self, version: Publication) {

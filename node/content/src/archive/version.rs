@@ -72,14 +72,14 @@ pub(super) async fn fill(deps: &ArchiveDeps, version: &Publication) -> bool {
 
 impl VersionFill<'_> {
     async fn run(mut self) -> Result<(), FillError> {
-        let Self { deps: ArchiveDeps { records, fetch, .. }, version, .. } = self;
+        let Self { deps: ArchiveDeps { records, repair, .. }, version, .. } = self;
         if records.is_whole(version)? {
             return Ok(());
         }
         if !records.is_live(version) {
             return Err(FillError::Withdrawn);
         }
-        let job = fetch.begin(version.root, vec![version.publisher], version.replicas);
+        let job = repair.deps().fetch.begin(version.root, vec![version.publisher], version.replicas);
         match version.listing.prefix_tree(version.chunks) {
             Some(tree) => {
                 let base = records.whole_neighbour(version)?.and_then(|base| base.listing.prefix_tree(base.chunks));
@@ -171,7 +171,7 @@ impl VersionFill<'_> {
     }
 
     async fn missing(&self, chunks: Vec<ChunkRef>) -> Result<Vec<ChunkRef>, StoreError> {
-        let store = self.deps.store.clone();
+        let store = self.deps.repair.deps().store.clone();
         let look = move || {
             let mut missing = Vec::new();
             for chunk in chunks {
@@ -181,6 +181,6 @@ impl VersionFill<'_> {
             }
             Ok(missing)
         };
-        self.deps.blocking.run(look).await?
+        self.deps.repair.deps().blocking.run(look).await?
     }
 }

@@ -11,14 +11,15 @@ use std::{
 
 use p2p_node_platform::{self as platform, Dir};
 use p2p_node_util::plain_text::composed;
-use p2p_protocol::dag::DirectoryEntry;
+use p2p_protocol::{
+    dag::DirectoryEntry,
+    two_way::copy_name::{MAX_EXTENSION_BYTES, split_extension},
+};
 
 /// The longest file name that common file systems accept.
 const MAX_NAME_BYTES: usize = 255;
 /// The longest file name on any system: 255 characters of up to 4 bytes.
 const MAX_NAME_BYTES_ANYWHERE: usize = 4 * 255;
-/// The longest extension that a shortened name keeps.
-const MAX_EXTENSION_BYTES: usize = 16;
 /// Suffix of the text file that substitutes for a symbolic link.
 const LINK_SUFFIX: &str = ".symlink";
 
@@ -185,14 +186,6 @@ impl NameRules {
 /// Returns whether a name is too long for common file systems but could be valid on another system.
 fn is_long(name: &str) -> bool {
     (MAX_NAME_BYTES + 1..=MAX_NAME_BYTES_ANYWHERE).contains(&name.len())
-}
-
-/// Splits a name into stem and extension.
-fn split_extension(name: &str) -> (&str, &str) {
-    match name.rfind('.') {
-        Some(at) if at > 0 && name.len() - at <= MAX_EXTENSION_BYTES => name.split_at(at),
-        _ => (name, ""),
-    }
 }
 
 /// Truncates a long name and adds a hash to keep it unique. The extension is preserved.

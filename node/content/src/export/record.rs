@@ -53,7 +53,7 @@ impl ExportRecord {
             Ok(file) => Ok(Self {
                 root: file.root(),
                 state: file.load_note(file.root().child(STATE)),
-                verified_at: Duration::from_secs(file.scanned_at()),
+                verified_at: Duration::from_secs(file.scanned_at),
                 file: Mutex::new(Some(file)),
             }),
             Err(why) if why.kind() == io::ErrorKind::WouldBlock => Err(ExportError::Busy(path.display().to_string())),

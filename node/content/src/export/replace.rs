@@ -8,7 +8,7 @@ use std::{
     path::PathBuf,
 };
 
-use p2p_node_platform::{Dir, FileHandle as _, FileKind};
+use p2p_node_platform::{Dir, FileHandle as _, FileKind, if_found};
 
 use super::{
     modes::unlock,
@@ -57,9 +57,8 @@ impl DirectoryMerge<'_> {
     }
 
     fn entry(&self, from: &Dir, into: &Dir, name: &OsStr, aside: OpenAside<'_>) -> io::Result<()> {
-        let there = match into.status_of(name) {
-            Err(why) if why.kind() == io::ErrorKind::NotFound => return relocate(from, name, into, name),
-            there => there?.kind,
+        let Some(there) = if_found(into.status_of(name))?.map(|status| status.kind) else {
+            return relocate(from, name, into, name);
         };
         let is_directory = from.status_of(name)?.kind == FileKind::Directory;
         if there == FileKind::Directory && is_directory {

@@ -8,7 +8,7 @@
 
 use std::{ffi::OsStr, io, path::Path, time::Duration};
 
-use p2p_node_platform::{Dir, FileKind};
+use p2p_node_platform::{Dir, FileKind, if_found};
 
 use super::{
     modes::unlock,
@@ -111,10 +111,7 @@ impl DestinationUpdate<'_> {
         recorded: Option<RecordedEntry>,
         path: &Path,
     ) -> io::Result<Option<RecordedEntry>> {
-        let status = match at.0.status_of(at.1) {
-            Err(why) if why.kind() == io::ErrorKind::NotFound => return Ok(None),
-            status => status?,
-        };
+        let Some(status) = if_found(at.0.status_of(at.1))? else { return Ok(None) };
         if recorded.as_ref().is_some_and(|entry| is_unchanged(self.record, at, &status, entry, self.verified_at)) {
             return Ok(recorded);
         }

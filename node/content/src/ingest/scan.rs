@@ -250,7 +250,7 @@ impl TreeScan {
         let mut scanned_at = self.began.1.as_secs();
         if self.is_partial {
             self.record.keep_all();
-            scanned_at = self.record.scanned_at();
+            scanned_at = self.record.scanned_at;
         }
         self.record.commit(scanned_at);
     }
@@ -270,7 +270,7 @@ impl TreeScan {
         let round = |time: u64| time.saturating_add(id.number() % period) / period;
         !self.is_partial
             && !self.reread_period.is_zero()
-            && round(self.record.scanned_at()) != round(self.began.1.as_secs())
+            && round(self.record.scanned_at) != round(self.began.1.as_secs())
     }
 }
 

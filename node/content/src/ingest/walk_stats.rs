@@ -1,6 +1,7 @@
 //! Counts the entries that a tree walk visited or excluded, and summarises them for the user.
 
 use p2p_node_platform::FileKind;
+use p2p_node_util::wording::counted;
 
 /// Counts of one walk.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -47,10 +48,10 @@ impl WalkStats {
         ]
         .into_iter()
         .filter(|(count, _)| *count > 0)
-        .map(|(count, what)| pluralise(count, what))
+        .map(|(count, what)| counted(count, what))
         .collect();
         if self.large_attributes > 0 {
-            parts.push(format!("over 1 MiB of extended attributes on {}", pluralise(self.large_attributes, "file")));
+            parts.push(format!("over 1 MiB of extended attributes on {}", counted(self.large_attributes, "file")));
         }
         if self.own_data {
             parts.push("this machine's own data directory".to_owned());
@@ -64,17 +65,13 @@ impl WalkStats {
         let left_out = (!parts.is_empty()).then(|| format!("not included: {}", parts.join(", ")));
         let links_out = (self.external_links > 0).then(|| {
             let (links, lead) = (
-                pluralise(self.external_links, "symbolic link"),
+                counted(self.external_links, "symbolic link"),
                 if self.external_links == 1 { "leads" } else { "lead" },
             );
             format!("{links} {lead} out of the tree: the links are added, but not their targets")
         });
         left_out.into_iter().chain(links_out).collect()
     }
-}
-
-fn pluralise(count: u64, what: &str) -> String {
-    if count == 1 { format!("1 {what}") } else { format!("{count} {what}s") }
 }
 
 #[cfg(test)]

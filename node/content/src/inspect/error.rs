@@ -3,7 +3,11 @@
 use std::{io, path::Path};
 
 use p2p_node_cluster::copies::fetch::FetchError;
-use p2p_node_util::{blocking::BlockingError, io_reason::reason};
+use p2p_node_util::{
+    blocking::BlockingError,
+    io_reason::reason,
+    wording::{and_more, first_few},
+};
 use p2p_protocol::{Cid, dag::DagError};
 
 /// An error from reading a reference. `reference` fields hold the text as the user wrote it.
@@ -115,19 +119,16 @@ fn describe_missing_quorum(answered: usize, needed: usize, silent: &[String]) ->
     } else {
         format!("{needed} required machines answered")
     };
-    let named = silent.iter().take(MAX_NAMED_PEERS).map(String::as_str).collect::<Vec<_>>().join(", ");
-    let more = silent.len().saturating_sub(MAX_NAMED_PEERS);
-    match (silent.len(), more) {
-        (0, _) => format!("{answered} of {peers}"),
-        (_, 0) => format!("{answered} of {peers}; no usable answer from {named}"),
-        _ => format!("{answered} of {peers}; no usable answer from {named} and {more} more"),
+    if silent.is_empty() {
+        format!("{answered} of {peers}")
+    } else {
+        format!("{answered} of {peers}; no usable answer from {}", first_few(silent, MAX_NAMED_PEERS))
     }
 }
 
 /// Formats a list of roots, followed by the number omitted.
 fn format_roots(roots: &[Cid], more: usize) -> String {
-    let named = roots.iter().map(Cid::to_string).collect::<Vec<_>>().join(", ");
-    if more == 0 { named } else { format!("{named} and {more} more") }
+    and_more(&roots.iter().map(Cid::to_string).collect::<Vec<_>>().join(", "), more)
 }
 
 /// Formats the kept versions as the start of a sentence, such as "2 to 5 are".

@@ -27,7 +27,6 @@ pub use self::{
     chunks::GcResponse,
     counters::NodeCounters,
     folders::{difference_line, sync_line},
-    peers::peer_label,
     retire::check_saved,
     saving::unsaved_lines,
 };
@@ -86,7 +85,7 @@ impl NodeStatus<'_> {
         let missing = health.missing as u64;
         StatusReport {
             peer_id: services.network.local().to_string(),
-            label: peer_label(&services.locate, &services.network.local()),
+            label: services.fs.label(&services.network.local()),
             listen: node.ready().listen,
             network: node.network_name().to_owned(),
             private: node.join_code().is_some(),

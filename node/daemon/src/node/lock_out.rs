@@ -8,18 +8,18 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::Path,
-    sync::{Arc, Mutex},
+    sync::Mutex,
     time::Duration,
 };
 
 use p2p_node_util::{
     boxed, lock,
-    worker::{NextRound, RoundOutcome, Setback, SetbackKind, Worker, WorkerPlan, changed},
+    worker::{NextRound, RoundOutcome, Setback, SetbackKind, WorkerPlan},
 };
 use p2p_protocol::admission::Membership;
-use tokio::{sync::watch, task::spawn_blocking};
+use tokio::task::spawn_blocking;
 
-use super::{LocalNode, WeakNode};
+use super::LocalNode;
 use crate::{
     error::{Error, Result},
     identity::{web, web::LockOutRecord},
@@ -228,28 +228,15 @@ impl LocalNode {
 
 /// Starts the worker that applies lock-outs received from other machines.
 pub(super) fn follow_keys(node: &LocalNode) {
-    let worker = LockOutWorker { node: node.downgrade(), keys: node.inner.keyring.changes() };
-    node.tasks().drive(WorkerPlan::periodic("lock-outs", RETRY_INTERVAL), worker);
+    node.on_change(WorkerPlan::periodic("lock-outs", RETRY_INTERVAL), node.inner.keyring.changes(), follow_lock_outs);
 }
 
-struct LockOutWorker {
-    node: WeakNode,
-    keys: watch::Receiver<Arc<Membership>>,
-}
-
-impl Worker for LockOutWorker {
-    async fn round(&mut self) -> RoundOutcome {
-        let Some(node) = self.node.upgrade() else { return Ok(NextRound::Never) };
-        node.apply_lock_outs().await;
-        let next = search_set_aside(&node).await;
-        match &*lock(&node.inner.lock_outs.failure) {
-            Some(why) => Err(Setback::new(SetbackKind::Reported, why)),
-            None => Ok(next),
-        }
-    }
-
-    async fn woken(&mut self) {
-        changed(&mut self.keys).await;
+async fn follow_lock_outs(node: LocalNode) -> RoundOutcome {
+    node.apply_lock_outs().await;
+    let next = search_set_aside(&node).await;
+    match &*lock(&node.inner.lock_outs.failure) {
+        Some(why) => Err(Setback::new(SetbackKind::Reported, why)),
+        None => Ok(next),
     }
 }
 

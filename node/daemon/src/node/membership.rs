@@ -11,7 +11,7 @@ use std::{
 use p2p_node_cluster::{maintenance::peer_cache, names::catalogue_sync};
 use p2p_node_content::ingest;
 use p2p_node_store::{Store, format_1};
-use p2p_node_util::boxed;
+use p2p_node_util::{boxed, wording::first_few};
 use p2p_protocol::admission::{Admission, Membership};
 
 use super::{
@@ -142,11 +142,9 @@ fn other_network_error(directory: &Path, store: &Store, wanted: &SavedNetwork) -
         Some(SavedNetwork { admission, founded }) => {
             let known = peer_cache::load(store, admission.membership().id())?;
             let name = |known: &peer_cache::CachedPeer| known.label.clone().unwrap_or_else(|| known.peer.to_string());
-            let names = known.iter().take(MAX_NAMED_MACHINES).map(name).collect::<Vec<_>>().join(", ");
             let machines = match known.len() {
                 0 => "no other machine is known".to_owned(),
-                1..=MAX_NAMED_MACHINES => format!("with {names}"),
-                all => format!("with {names} and {} more", all - MAX_NAMED_MACHINES),
+                _ => format!("with {}", first_few(known.iter().map(name), MAX_NAMED_MACHINES)),
             };
             let how = if founded { "made" } else { "joined" };
             format!("the network \"{}\" that this machine {how} ({machines})", admission.name())

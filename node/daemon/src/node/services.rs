@@ -44,11 +44,10 @@ use p2p_node_net::{Keyring, Network};
 use p2p_node_store::{Store, StoreError};
 use p2p_node_util::{
     blocking::BlockingPool,
-    boxed,
     worker::{TaskGroup, WorkerHandle, Workers},
 };
 use p2p_node_vfs::{Fs, FsDeps, protect_unpublished};
-use p2p_protocol::{Label, catalogue::CatalogueLimits, manifest::ManifestForm, placement::PairPolicy, replication};
+use p2p_protocol::{Label, catalogue::CatalogueLimits, placement::PairPolicy, replication};
 
 use super::Result;
 use crate::settings::DEFAULT_REPLICAS;
@@ -120,10 +119,6 @@ pub struct Services {
     pub replicate: ReplicateService,
     /// Reads files and directories into DAGs.
     pub ingest: IngestService,
-    /// Tracks the earlier versions whose chunks an add can assume to be stored already.
-    pub baselines: Baselines,
-    /// Imports DAGs built by other programs.
-    pub import: ImportService,
     /// Fetches chunks.
     pub fetch: FetchService,
     /// Stores and gossips publications.
@@ -151,8 +146,6 @@ pub struct Services {
     pub scrub: ScrubService,
     /// Resolves references and inspects DAGs.
     pub inspect: Inspect,
-    /// Writes DAGs out as files.
-    pub export: ExportService,
     /// Reads and changes names.
     pub fs: Fs,
     /// Syncs local folders with the store.
@@ -275,16 +268,7 @@ impl Services {
         let leaving = LeavingService::new(repair_deps.clone(), keypair);
         let repair = RepairService::start(repair_deps, replication, storing, seed ^ REPAIR_SEED_SALT, &workers.group());
         let archive = archive_records.clone().map(|records| {
-            let deps = ArchiveDeps {
-                store: store.clone(),
-                records,
-                catalogue: catalogue.clone(),
-                locate: locate.clone(),
-                fetch: fetch.for_purpose(FetchPurpose::Background),
-                repair: repair.clone(),
-                blocking: blocking.clone(),
-                grace_period: replication.grace,
-            };
+            let deps = ArchiveDeps { records, repair: repair.clone(), grace_period: replication.grace };
             ArchiveService::start(deps, &workers.group())
         });
         let scrub = ScrubService::start(repair.clone(), scrub_period, &workers.group());
@@ -309,7 +293,6 @@ impl Services {
             data_dir.map(|data| data.join(SCANS)),
             blocking.clone(),
         );
-        let baselines = Baselines::new(repair.clone());
         let fs = Fs::start(FsDeps {
             network: network.clone(),
             store: store.clone(),
@@ -317,15 +300,15 @@ impl Services {
             transfer: transfer.clone(),
             fetch: fetch.clone(),
             replicate: replicate.clone(),
-            baselines: baselines.clone(),
+            baselines: Baselines::new(repair.clone()),
             repair: repair.clone(),
             catalogue: publisher.clone(),
             catalogue_sync: catalogue_sync.clone(),
             rollout: rollout.clone(),
             inspect: inspect.clone(),
             ingest: ingest.clone(),
-            import: import.clone(),
-            export: export.clone(),
+            import,
+            export,
             pin: pin.clone(),
             references,
             archive: archive_records,
@@ -363,8 +346,6 @@ impl Services {
             locate,
             replicate,
             ingest,
-            baselines,
-            import,
             fetch,
             catalogue,
             #[cfg(feature = "simulated")]
@@ -379,7 +360,6 @@ impl Services {
             pin,
             scrub,
             inspect,
-            export,
             fs,
             sync,
             replicas,
@@ -387,12 +367,6 @@ impl Services {
             workers,
             top_tasks,
         })
-    }
-
-    /// Returns the format in which new manifests are written.
-    #[boxed]
-    pub async fn manifest_form(&self) -> ManifestForm {
-        self.rollout.form().await
     }
 
     /// Stops all background work top-down, within `grace`. The network and the store stay open.

@@ -6,16 +6,19 @@
 use p2p_node_cluster::peers::clock_check::unix_seconds;
 use p2p_node_util::{
     boxed,
-    worker::{NextRound, RoundOutcome, Worker, WorkerPlan, changed},
+    worker::{NextRound, RoundOutcome, WorkerPlan},
 };
-use tokio::{sync::watch, task::spawn_blocking};
+use tokio::task::spawn_blocking;
 
 use super::table::{ShareTable, id_of};
 use crate::{
     error::{Error, Result},
     health,
-    identity::{logins::LOGIN_SECONDS, web, web::DashboardAccess},
-    node::{LocalNode, WeakNode},
+    identity::{
+        logins::LOGIN_SECONDS,
+        web::{self, DashboardAccess},
+    },
+    node::LocalNode,
 };
 
 impl LocalNode {
@@ -69,7 +72,7 @@ impl LocalNode {
         health::tell_all(self).await;
     }
 
-    async fn apply_revocations(&self) -> Result<()> {
+    async fn apply_revocations(self) -> RoundOutcome {
         let table = self.shares().table.borrow().clone();
         if self.token_key().await.is_some_and(|key| table.has(&key)) {
             self.replace_token().await?;
@@ -79,28 +82,10 @@ impl LocalNode {
                 self.end_login(login.id).await?;
             }
         }
-        Ok(())
+        Ok(NextRound::WhenWoken)
     }
 }
 
 pub(crate) fn start(node: &LocalNode) {
-    let worker = RevocationWorker { node: node.downgrade(), table: node.shares().table.subscribe() };
-    node.tasks().drive(WorkerPlan::new("ended logins"), worker);
-}
-
-struct RevocationWorker {
-    node: WeakNode,
-    table: watch::Receiver<ShareTable>,
-}
-
-impl Worker for RevocationWorker {
-    async fn round(&mut self) -> RoundOutcome {
-        let Some(node) = self.node.upgrade() else { return Ok(NextRound::Never) };
-        node.apply_revocations().await?;
-        Ok(NextRound::WhenWoken)
-    }
-
-    async fn woken(&mut self) {
-        changed(&mut self.table).await;
-    }
+    node.on_change(WorkerPlan::new("ended logins"), node.shares().table.subscribe(), LocalNode::apply_revocations);
 }

@@ -33,7 +33,8 @@ pub(super) fn head_start(search_time: Duration) -> Duration {
 pub(super) struct SmallAllowance {
     files: usize,
     bytes: u64,
-    is_used_up: bool,
+    /// Whether a small file was refused only because the budget was exhausted, so that another round is needed.
+    pub(super) is_used_up: bool,
 }
 
 impl SmallAllowance {
@@ -46,11 +47,6 @@ impl SmallAllowance {
         }
         self.is_used_up |= !fits && size < SMALL_BYTES;
         fits
-    }
-
-    /// Returns whether a small file was refused only because the budget was exhausted, so that another round is needed.
-    pub(super) fn is_used_up(&self) -> bool {
-        self.is_used_up
     }
 }
 

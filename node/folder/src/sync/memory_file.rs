@@ -10,6 +10,7 @@ use std::{
 };
 
 use p2p_node_content::scanner::{FolderFilter, PatternMemory};
+use p2p_node_platform::if_found;
 use p2p_node_store::{LocalStateFile, RecordPurpose, Store, StoredFormats};
 
 use super::{SyncDeps, record::SyncRecord, short_hex};
@@ -63,16 +64,11 @@ impl PatternMemoryFile {
     /// folder that later inherits it.
     pub(super) fn copy_to(&self, target: &Self) -> io::Result<()> {
         let (Some(from), Some(to)) = (&self.path, &target.path) else { return Ok(()) };
-        match fs::read(from) {
-            Err(why) if why.kind() == io::ErrorKind::NotFound => Ok(()),
-            bytes => p2p_node_store::replace_private_file(to, &bytes?),
-        }
+        let Some(bytes) = if_found(fs::read(from))? else { return Ok(()) };
+        p2p_node_store::replace_private_file(to, &bytes)
     }
 
     pub(super) fn remove(&self) -> io::Result<()> {
-        match self.path.as_ref().map_or(Ok(()), fs::remove_file) {
-            Err(why) if why.kind() == io::ErrorKind::NotFound => Ok(()),
-            removed => removed,
-        }
+        if_found(self.path.as_ref().map_or(Ok(()), fs::remove_file)).map(drop)
     }
 }

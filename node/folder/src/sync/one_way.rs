@@ -197,7 +197,7 @@ impl FolderWorker<OneWayRounds> {
             self.revisit = ChangedPaths::everything();
         } else if self.direction.has_more {
             left = WorkLeft::More;
-        } else if lock(&self.intake).space.is_short() {
+        } else if lock(&self.intake).space.is_short {
             left = WorkLeft::Retry;
         }
         self.view.send_modify(|view| {

@@ -2,6 +2,7 @@
 
 use std::{cmp::Reverse, path::Path};
 
+use p2p_node_util::wording::first_few;
 use p2p_node_vfs::tree::TreePath;
 use serde::{Deserialize, Serialize};
 
@@ -107,12 +108,8 @@ impl SyncOptions {
             parts.push("without times and modes".to_owned());
         }
         let patterns: Vec<_> = self.exclude.iter().filter(|pattern| !pattern.is_empty()).cloned().collect();
-        match patterns.split_at_checked(MAX_LISTED) {
-            Some((listed, rest @ [_, ..])) => {
-                parts.push(format!("excludes {} and {} more", listed.join(", "), rest.len()))
-            }
-            _ if patterns.is_empty() => {}
-            _ => parts.push(format!("excludes {}", patterns.join(", "))),
+        if !patterns.is_empty() {
+            parts.push(format!("excludes {}", first_few(patterns, MAX_LISTED)));
         }
         if !self.only.is_empty() {
             let only = Vec::from_iter(self.only.iter().map(|path| path.join("/"))).join(", ");

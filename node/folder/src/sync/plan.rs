@@ -8,6 +8,7 @@ use std::{
     time::Duration,
 };
 
+use p2p_node_util::wording::first_few;
 use p2p_node_vfs::{is_side_effect, tree::TreePath};
 use tokio::time::Instant;
 
@@ -143,10 +144,7 @@ impl<E> LocalLosses<E> {
         const MAX_NAMED: usize = 3;
         let mut all: Vec<_> = self.places.values().collect();
         all.sort_by_key(|(count, _)| Reverse(*count));
-        let mut places = Vec::from_iter(all.iter().take(MAX_NAMED).map(|(_, path)| path.join("/"))).join(", ");
-        if all.len() > MAX_NAMED {
-            places += &format!(" and {} more", all.len() - MAX_NAMED);
-        }
+        let places = first_few(all.iter().map(|(_, path)| path.join("/")), MAX_NAMED);
         VanishedFiles { count: self.vanished, places }
     }
 

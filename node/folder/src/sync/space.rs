@@ -67,7 +67,7 @@ pub(super) struct SpaceSearch {
     failures: u32,
     refused: HashMap<u64, SpaceRefusal>,
     /// Whether the last round that examined files found one that is refused for lack of space.
-    is_short: bool,
+    pub(super) is_short: bool,
     /// The total free bytes of all machines at the last query. `asked_at` is the time of that query.
     free_bytes: u64,
     asked_at: Option<Instant>,
@@ -77,10 +77,6 @@ impl SpaceSearch {
     pub(super) fn begin_round(&mut self) {
         self.tried = Vec::new();
         self.is_short = false;
-    }
-
-    pub(super) fn is_short(&self) -> bool {
-        self.is_short
     }
 
     pub(super) fn verdict(&mut self, file: &ChangedFile) -> IntakeVerdict {

@@ -430,7 +430,7 @@ impl<D: SyncDirection> FolderWorker<D> {
         }
         self.schedule.end_round(end.left, now);
         self.report_busy();
-        let lacks_room = lock(&self.intake).space.is_short();
+        let lacks_room = lock(&self.intake).space.is_short;
         let seems_well = matches!(end.condition, FolderCondition::Saving | FolderCondition::InStep);
         let is_working_through = end.left == WorkLeft::More && end.has_version;
         let is_excused = !seems_well || is_working_through || self.deps.is_offline();

@@ -198,7 +198,7 @@ impl ApiResponse {
                 break;
             }
         }
-        let reported = match wire::decode::<()>(&text) {
+        let reported = match serde_json::from_slice::<ApiEvent<()>>(&text) {
             Ok(ApiEvent::Error(error)) => error,
             _ => Error::failed(format!("The daemon does not support this request ({})", self.body.status().as_u16()))
                 .hint("it may be an older version: restart it"),
@@ -257,7 +257,7 @@ impl<T: DeserializeOwned> EventStream<T> {
             if line.iter().all(u8::is_ascii_whitespace) {
                 continue;
             }
-            match wire::decode(&line) {
+            match serde_json::from_slice::<ApiEvent<T>>(&line) {
                 Ok(ApiEvent::Progress(now)) => progress(&now),
                 Ok(ApiEvent::Result(result)) => return Ok(Some(result)),
                 Ok(ApiEvent::Error(error)) => {

@@ -102,6 +102,7 @@ pub trait ApiCommand: Serialize + DeserializeOwned + Send + 'static {
 }
 
 /// The progress channel and content that accompany a request.
+#[derive(Default)]
 pub struct CommandContext {
     /// Channel for progress updates.
     pub progress: Sender<JobProgress>,

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use p2p_node_daemon::{error::Error, report::ProgressReport};
-use serde::{Deserialize, Deserializer, Serialize, Serializer, de::DeserializeOwned};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// This program's version, which both sides send in [`VERSION_HEADER`].
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -27,11 +27,6 @@ pub enum ApiEvent<T> {
     Error(Error),
     /// The command succeeded.
     End {},
-}
-
-/// Parses one response line.
-pub(super) fn decode<T: DeserializeOwned>(line: &[u8]) -> serde_json::Result<ApiEvent<T>> {
-    serde_json::from_slice(line)
 }
 
 /// Appends one response line, including its newline.

@@ -4,8 +4,11 @@
 //! Listings must use the client's URLs. rclone skips entries with any other URL, and would treat the folder as empty.
 
 use axum::http::{StatusCode, request::Parts};
-use p2p_node_api::http::files::{ReceivedUri, decode_path};
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use p2p_node_api::http::{
+    content::encode_segment,
+    files::{ReceivedUri, decode_path},
+};
+use percent_encoding::percent_decode_str;
 
 use super::{HttpResult, failure, header_text, nextcloud::RemoteArea};
 
@@ -16,8 +19,6 @@ const WHOLE_PATH_HEADERS: [&str; 5] =
 const PREFIX_HEADERS: [&str; 2] = ["x-forwarded-prefix", "x-script-name"];
 /// Maximum length of the URL path of the drive's root. It is bounded because every entry of a listing repeats it.
 const MAX_TOP_BYTES: usize = 1024;
-/// Characters that are percent-encoded in a path: all but the unreserved (RFC 3986, 2.3).
-const ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
 /// Translates between a client's addresses and paths on the drive.
 #[derive(Clone)]
@@ -86,7 +87,7 @@ impl DriveAddress {
 
     /// Returns the `href` XML element with the client's URL for `path`.
     pub(super) fn href(&self, path: &[String], is_folder: bool) -> String {
-        let encode = |name| format!("/{}", utf8_percent_encode(name, ENCODE_SET));
+        let encode = |name| format!("/{}", encode_segment(name));
         let mut names = Vec::from_iter(path.iter().map(String::as_str));
         if let (Some(known), Some(first)) = (&self.alias, names.first_mut())
             && known.is_requested

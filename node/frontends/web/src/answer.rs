@@ -57,6 +57,5 @@ pub(crate) async fn collect_results<V: ApiCommand>(
     api: &ApiState<LocalNode>,
     command: V,
 ) -> Result<Vec<V::Answer>, Error> {
-    let call = CommandContext { progress: Default::default(), content: None };
-    start_command(api, command, call).try_collect().await
+    start_command(api, command, CommandContext::default()).try_collect().await
 }

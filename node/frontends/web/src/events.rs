@@ -27,7 +27,7 @@ use p2p_node_daemon::{
 use p2p_protocol::{Key, PeerId, placement::KeyedPeer, ranking::Ranking};
 use serde::Serialize;
 use tokio::{
-    sync::{mpsc, watch},
+    sync::mpsc,
     time::{MissedTickBehavior, interval},
 };
 
@@ -75,8 +75,7 @@ async fn live(
     Extension(visitor): Extension<Visitor>,
 ) -> Response {
     let scope = visitor.scope();
-    let call = CommandContext { progress: watch::channel(Default::default()).0, content: None };
-    let mut updates = start_command(&api, WatchRequest::default(), call).fuse();
+    let mut updates = start_command(&api, WatchRequest::default(), CommandContext::default()).fuse();
     let (events, mut receiver) = mpsc::channel::<io::Result<Bytes>>(QUEUE_CAPACITY);
     drop(api.tasks().clone().task(async move {
         let mut ticks = interval(SNAPSHOT_INTERVAL);

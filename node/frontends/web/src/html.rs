@@ -4,15 +4,8 @@ use axum::{
     http::StatusCode,
     response::{Html, IntoResponse as _, Response},
 };
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, PercentEncode, utf8_percent_encode};
 
 const STYLE: &str = include_str!("html.css");
-/// Characters to percent-encode in a path segment or query value.
-const ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
-
-pub(crate) fn encode_segment(name: &str) -> PercentEncode<'_> {
-    utf8_percent_encode(name, ENCODE_SET)
-}
 
 /// Escapes `text` for HTML.
 pub(crate) fn escape_html(text: &str) -> String {

@@ -211,7 +211,7 @@ impl LimitedLogin {
     /// Starts a command that lists all names. Error messages are replaced with a generic one, because they may mention
     /// names outside the login's scope.
     fn list<V: ApiCommand>(&self, command: V) -> ResponseStream<V::Answer> {
-        let all = start_command(&self.api, command, CommandContext { progress: Default::default(), content: None });
+        let all = start_command(&self.api, command, CommandContext::default());
         all.map_err(|why| Error::new(why.kind, "Part of this list cannot be read right now")).boxed()
     }
 

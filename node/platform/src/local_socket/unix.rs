@@ -245,11 +245,7 @@ fn is_trusted(uid: u32) -> bool {
 
 /// Reads the socket path from `marker`, if that file exists.
 fn read_pointer(marker: &Path) -> io::Result<Option<PathBuf>> {
-    let file = match fs::File::open(marker) {
-        Ok(file) => file,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(error),
-    };
+    let Some(file) = crate::if_found(fs::File::open(marker))? else { return Ok(None) };
     let mut path = Vec::new();
     io::Read::read_to_end(&mut io::Read::take(file, MAX_POINTER_BYTES), &mut path)?;
     Ok((!path.is_empty()).then(|| PathBuf::from(OsString::from_vec(path))))

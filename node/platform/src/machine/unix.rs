@@ -15,10 +15,7 @@ pub fn host_name() -> String {
 
 /// Returns the identifier of this operating system installation, or an empty vector if there is none.
 pub fn id() -> io::Result<Vec<u8>> {
-    match fs::read("/etc/machine-id") {
-        Err(why) if why.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-        id => id,
-    }
+    Ok(crate::if_found(fs::read("/etc/machine-id"))?.unwrap_or_default())
 }
 
 /// Whether the machine has a battery.

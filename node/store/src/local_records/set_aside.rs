@@ -6,7 +6,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use p2p_node_platform::sync_directory;
+use p2p_node_platform::{if_found, sync_directory};
 use p2p_node_util::{boxed, lock};
 use tokio::{sync::MutexGuard, task};
 
@@ -82,12 +82,8 @@ impl Store {
             return Ok(None);
         }
         let target = unused_path(directory, &path.file_name().unwrap_or_default().to_string_lossy())?;
-        let moved = match fs::rename(path, &target) {
-            Ok(()) => Some(target),
-            // The user has already deleted the file.
-            Err(why) if why.kind() == io::ErrorKind::NotFound => None,
-            Err(why) => return Err(why),
-        };
+        // The user may already have deleted the file.
+        let moved = if_found(fs::rename(path, &target))?.map(|()| target);
         sync_directory(directory)?;
         self.unreadable().remove_file(path);
         Ok(moved)
@@ -132,11 +128,10 @@ fn unused_path(directory: &Path, name: &str) -> io::Result<PathBuf> {
     let mut number = 1;
     loop {
         let path = directory.join(format!("unreadable-{number}-{name}"));
-        match fs::symlink_metadata(&path) {
-            Ok(_) => number += 1,
-            Err(why) if why.kind() == io::ErrorKind::NotFound => return Ok(path),
-            Err(why) => return Err(why),
+        if if_found(fs::symlink_metadata(&path))?.is_none() {
+            return Ok(path);
         }
+        number += 1;
     }
 }
 

@@ -6,7 +6,7 @@ use std::{
     path::Path,
 };
 
-use p2p_node_platform::{Dir, privacy, sync_directory, sync_file};
+use p2p_node_platform::{Dir, if_found, privacy, sync_directory, sync_file};
 use p2p_node_util::io_reason::reason;
 use serde::{Serialize, de::DeserializeOwned};
 use zeroize::Zeroizing;
@@ -112,11 +112,9 @@ impl<T> LocalStateFile<T> {
     }
 
     fn read(&self, opened: io::Result<fs::File>) -> io::Result<Option<T>> {
+        let Some(mut file) = if_found(opened)? else { return Ok(None) };
         let mut bytes = Zeroizing::new(Vec::new());
-        match opened {
-            Err(why) if why.kind() == ErrorKind::NotFound => return Ok(None),
-            file => file?.read_to_end(&mut bytes)?,
-        };
+        file.read_to_end(&mut bytes)?;
         self.decode(&bytes).map(Some)
     }
 }
@@ -134,10 +132,7 @@ impl<T> StoredFormat for LocalStateFile<T> {
 /// Durably replaces a file by one that only its owner can read. A crash leaves the old or the new one. Blocks.
 pub fn replace_private_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let temporary = path.with_added_extension("new");
-    match fs::remove_file(&temporary) {
-        Err(why) if why.kind() != ErrorKind::NotFound => return Err(why),
-        _ => {}
-    }
+    if_found(fs::remove_file(&temporary))?;
     let mut file = privacy::create_secret(&temporary)?;
     file.write_all(bytes)?;
     file.sync_all()?;

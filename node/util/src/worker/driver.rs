@@ -5,14 +5,14 @@
 //! panic.
 
 use std::{
-    future::{pending, poll_fn},
+    future::pending,
     ops::RangeInclusive,
-    panic::{AssertUnwindSafe, catch_unwind},
+    panic::AssertUnwindSafe,
     pin::{Pin, pin},
-    task::Poll,
     time::Duration,
 };
 
+use futures::FutureExt as _;
 use tokio::{
     sync::watch,
     time::{Instant, sleep, timeout},
@@ -217,13 +217,15 @@ impl WorkerDriver {
         let mut progress = plan.read_gauge(began);
         handle.working(0, None);
         handle.update(|status| status.deadline = Some(began + plan.hang_limit));
-        let mut round = pin!(catch_panic(async {
+        let round = async {
             handle.inner.faults.apply(plan.name).await?;
             worker.round().await
-        }));
+        };
+        let mut round = pin!(AssertUnwindSafe(round).catch_unwind());
         loop {
             if let Ok(outcome) = timeout(GAUGE_INTERVAL, round.as_mut()).await {
-                return outcome;
+                // The panic hook has already logged the location of a panic.
+                return outcome.unwrap_or_else(|_| Err(Setback::new(SetbackKind::Panic, super::PANIC_CAUSE)));
             }
             let before = std::mem::replace(&mut progress, plan.read_gauge(began));
             if progress != before {
@@ -231,14 +233,4 @@ impl WorkerDriver {
             }
         }
     }
-}
-
-/// Runs a round, and converts a panic into a failure. The panic hook has already logged the location by then.
-async fn catch_panic(round: impl Future<Output = RoundOutcome>) -> RoundOutcome {
-    let mut round = pin!(round);
-    poll_fn(|context| match catch_unwind(AssertUnwindSafe(|| round.as_mut().poll(context))) {
-        Ok(polled) => polled,
-        Err(_) => Poll::Ready(Err(Setback::new(SetbackKind::Panic, super::PANIC_CAUSE))),
-    })
-    .await
 }

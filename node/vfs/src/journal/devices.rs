@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use p2p_node_util::recent::RecentValues;
 use p2p_protocol::Cid;
 
 use super::JournalEntry;
 use crate::{
     Fs, Result, View,
-    recent::RecentValues,
     tree::{EditableTree, TreeEdit, TreePath, composed_path},
 };
 

@@ -11,12 +11,11 @@ use std::{
 use futures::future::join_all;
 use p2p_node_cluster::copies::fetch::FetchJob;
 use p2p_node_content::scanner::{PATTERN_FILE, REPOSITORY_ENTRIES, TWO_WAY_DIRECTORY};
-use p2p_node_util::{lock, plain_text::composed};
+use p2p_node_util::{lock, plain_text::composed, recent::RecentValues};
 use p2p_protocol::Cid;
 
 use crate::{
     Fs, FsEntry, FsError, Result, View,
-    recent::RecentValues,
     tree::{DraftNodes, EditableTree, TreePath},
 };
 

@@ -10,8 +10,10 @@ use p2p_node_content::scanner::companions;
 use p2p_node_util::{boxed, plain_text::composed};
 use p2p_protocol::{
     Cid, PeerId,
-    catalogue::MAX_NAME_BYTES,
-    two_way::{DatabaseLog, ShownFile, StateKind, StateLayout},
+    two_way::{
+        ShownFile, StateKind, StateLayout,
+        copy_name::{label_in_name, name_with_note, split_extension},
+    },
 };
 
 use super::TwoWayWishes;
@@ -20,10 +22,6 @@ use crate::{
     conflicted_copy::{ConflictedCopy, original_name},
     tree::{EditableTree, TreePath, composed_path, join_path},
 };
-
-/// A longer suffix is treated as part of the name rather than as an extension.
-const MAX_EXTENSION_BYTES: usize = 16;
-const MAX_LABEL_BYTES: usize = 64;
 
 /// How to resolve a conflict.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -270,13 +268,7 @@ impl OpenConflict {
 /// Returns the name for a kept side, such as `notes (desk).txt` for `notes.txt`. A `number` of 2 or more is included.
 /// The name, and the names of its database logs, are valid on every operating system.
 fn name_beside(name: &str, side: &ConflictSide, number: u64) -> String {
-    let dot = name.rfind('.').filter(|at| side.is_file && *at > 0 && name.len() - at <= MAX_EXTENSION_BYTES);
-    let (stem, extension) = name.split_at(dot.unwrap_or(name.len()));
+    let parts = if side.is_file { split_extension(name) } else { (name, "") };
     let label = side.labels.first().map_or("", String::as_str);
-    let label = &label[..label.floor_char_boundary(MAX_LABEL_BYTES)];
-    let label = label.replace(|letter: char| letter.is_control() || "/\\<>:\"|?*".contains(letter), "_");
-    let number = if number > 1 { format!(" {number}") } else { String::new() };
-    let ending = format!(" ({label}{number}){extension}");
-    let space = MAX_NAME_BYTES - DatabaseLog::Journal.ending().len() - ending.len();
-    format!("{}{ending}", &stem[..stem.floor_char_boundary(space)])
+    name_with_note(parts, &label_in_name(label), number, true)
 }

@@ -20,9 +20,12 @@ const CONCURRENT_READS: usize = 64;
 pub struct WalkedEntry {
     viewed: ViewedEntry,
     attributes: Option<Arc<AttributeNode>>,
-    attributes_key: u64,
-    link_group: Option<u64>,
-    lost_attributes: Option<FsError>,
+    /// A number that is unchanged as long as the attributes of this entry and of everything below it are unchanged.
+    pub attributes_key: u64,
+    /// An id shared by all hard links to the same file, if the file has several.
+    pub link_group: Option<u64>,
+    /// Why the attributes of this entry and of everything below it could not be read, if they could not.
+    pub lost_attributes: Option<FsError>,
 }
 
 impl Fs {
@@ -71,12 +74,6 @@ impl WalkedEntry {
         self.attributes.as_ref().map(|node| &node.own)
     }
 
-    /// Returns a number that is unchanged as long as the attributes of this entry and of everything below it are
-    /// unchanged.
-    pub fn attributes_key(&self) -> u64 {
-        self.attributes_key
-    }
-
     /// Returns the two-way state of its version as a directory of blocks, if there is one.
     #[boxed]
     pub async fn two_way_state(&self) -> Option<Result<Self>> {
@@ -86,16 +83,6 @@ impl WalkedEntry {
         }
         let link = ChildLink { cid: lineage.attributes?, tsize: 0 };
         Some(self.describe(vec![("its state".to_owned(), link)]).await.pop()?.1)
-    }
-
-    /// Returns an id shared by all hard links to the same file, if the file has several.
-    pub fn link_group(&self) -> Option<u64> {
-        self.link_group
-    }
-
-    /// Returns why the attributes of this entry and of everything below it could not be read, if they could not.
-    pub fn lost_attributes(&self) -> Option<&FsError> {
-        self.lost_attributes.as_ref()
     }
 
     /// Returns the names and links in this directory, sorted by name. Fails if it cannot be read.

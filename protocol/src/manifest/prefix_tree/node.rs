@@ -7,6 +7,7 @@ use super::{PrefixRegion, capacity};
 use crate::{
     Chunk, ChunkRef, Cid, Codec, HashCode, Key, MAX_CHUNK_BYTES, Multihash,
     manifest::{ManifestLeaf, ManifestRef},
+    take_array,
 };
 
 /// The level of a root with the maximum number of entries.
@@ -83,21 +84,15 @@ fn decode_links(rest: &mut &[u8], level: u8, region: PrefixRegion, links: &mut V
         // A region is split only if it is too full for one node.
         return (entries > capacity(level)).then_some(entries);
     }
-    let [_bits, count @ ..] = take::<5>(rest)?;
+    let [_bits, count @ ..] = take_array::<5>(rest)?;
     let entries = u64::from(u32::from_be_bytes(count));
     if entries > 0 {
-        let length = u32::from_be_bytes(take(rest)?);
+        let length = u32::from_be_bytes(take_array(rest)?);
         if !(1..=MAX_CHUNK_BYTES).contains(&(length as usize)) {
             return None;
         }
-        let cid = Cid { codec: Codec::Raw, hash: Multihash { code: HashCode::Blake3, digest: take(rest)? } };
+        let cid = Cid { codec: Codec::Raw, hash: Multihash { code: HashCode::Blake3, digest: take_array(rest)? } };
         links.push(PrefixLink { level, region, entries, chunk: ChunkRef { cid, length } });
     }
     (entries <= capacity(level)).then_some(entries)
-}
-
-fn take<const N: usize>(rest: &mut &[u8]) -> Option<[u8; N]> {
-    let (head, tail) = rest.split_first_chunk()?;
-    *rest = tail;
-    Some(*head)
 }

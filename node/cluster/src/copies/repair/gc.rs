@@ -48,11 +48,6 @@ pub struct GcOutcome {
 }
 
 impl RepairService {
-    /// Returns how long this node keeps an unreferenced chunk.
-    pub fn grace_period(&self) -> Duration {
-        self.settings.grace
-    }
-
     /// Deletes unreferenced chunks whose grace period has expired, and the remains of failed writes. Cancel-safe:
     /// deleted chunks stay deleted.
     ///

@@ -7,7 +7,7 @@
 use std::{ffi::OsStr, io};
 
 use p2p_node_cluster::copies::fetch::ChunkSource;
-use p2p_node_platform::{Dir, FileKind};
+use p2p_node_platform::{Dir, FileKind, if_found};
 use p2p_node_util::lock;
 
 use super::{OutputDir, entry::EntryWriter};
@@ -92,10 +92,7 @@ fn keep_earlier(dir: &OutputDir, id: PathId) -> bool {
 
 /// Removes an entry of the partial, if it exists. Blocks.
 fn discard(directory: &Dir, name: &OsStr, depth: usize) -> io::Result<()> {
-    let status = match directory.status_of(name) {
-        Err(why) if why.kind() == io::ErrorKind::NotFound => return Ok(()),
-        status => status?,
-    };
+    let Some(status) = if_found(directory.status_of(name))? else { return Ok(()) };
     if status.kind != FileKind::Directory {
         return directory.remove_file(name);
     }

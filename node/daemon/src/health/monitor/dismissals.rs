@@ -10,14 +10,13 @@ use std::collections::BTreeSet;
 
 use p2p_node_util::{
     boxed,
-    worker::{NextRound, RoundOutcome, Setback, SetbackKind, Worker, WorkerPlan, changed},
+    worker::{NextRound, RoundOutcome, Setback, SetbackKind, WorkerPlan},
 };
 use p2p_protocol::{PeerId, catalogue::Publication};
-use tokio::sync::watch;
 
 use crate::{
     health::verdict::{Facts, Finding, SharedNotice, Voice, judge},
-    node::{LocalNode, WeakNode},
+    node::LocalNode,
 };
 
 /// The maximum number of marks in a status report (1.2 KB); the newest are kept. Once its mark has been evicted, a
@@ -87,28 +86,15 @@ fn seen_elsewhere(node: &LocalNode) -> Vec<SharedNotice> {
 /// Starts the worker that clears notices dismissed on other machines. It is separate from the review worker, because a
 /// review must not wait for the disk.
 pub(super) fn start(node: &LocalNode) {
-    let worker = DismissalWorker { node: node.downgrade(), due: node.monitor().dismissals_due.subscribe() };
-    node.tasks().drive(WorkerPlan::new("dismissals"), worker);
+    node.on_change(WorkerPlan::new("dismissals"), node.monitor().dismissals_due.subscribe(), end_seen);
 }
 
-struct DismissalWorker {
-    node: WeakNode,
-    due: watch::Receiver<()>,
-}
-
-impl Worker for DismissalWorker {
-    async fn round(&mut self) -> RoundOutcome {
-        let Some(node) = self.node.upgrade() else { return Ok(NextRound::Never) };
-        for notice in seen_elsewhere(&node) {
-            // The failure counts as reported, because the notice remains visible and says what to do.
-            end(&node, notice).await.map_err(|why| Setback::new(SetbackKind::Reported, why))?;
-        }
-        Ok(NextRound::WhenWoken)
+async fn end_seen(node: LocalNode) -> RoundOutcome {
+    for notice in seen_elsewhere(&node) {
+        // The failure counts as reported, because the notice remains visible and says what to do.
+        end(&node, notice).await.map_err(|why| Setback::new(SetbackKind::Reported, why))?;
     }
-
-    async fn woken(&mut self) {
-        changed(&mut self.due).await;
-    }
+    Ok(NextRound::WhenWoken)
 }
 
 #[boxed]

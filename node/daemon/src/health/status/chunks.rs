@@ -11,7 +11,7 @@ use p2p_protocol::{ChunkRef, PeerId};
 use serde::{Deserialize, Serialize};
 use tokio::{sync::watch::Sender, time::Instant};
 
-use super::{NodeStatus, peer_label};
+use super::NodeStatus;
 use crate::{
     error::{Error, Result},
     report::{GcReport, LocalChunk, ManifestCheck, VerifyDagReport, VerifyReport, rfc3339_in},
@@ -93,7 +93,7 @@ impl NodeStatus<'_> {
         let named = std::mem::take(&mut found.damaged_hashes);
         let unnamed = found.damaged - named.len() as u64;
         let left = if named.is_empty() { 0 } else { services.scrub.wait_for_repair(named).await? };
-        Ok(dag_report(found, left + unnamed, began, |peer| peer_label(&services.locate, peer)))
+        Ok(dag_report(found, left + unnamed, began, |peer| services.fs.label(peer)))
     }
 
     /// Deletes the unreferenced chunks whose grace period has expired, and empties the cache.

@@ -1,10 +1,11 @@
 //! Diagnostics for a machine that has reached no other machine or has a wrong clock.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use libp2p::{Multiaddr, multiaddr::Protocol};
 use p2p_node_cluster::peers::clock_check::WrongClock;
 use p2p_node_platform::consent::NO_NETWORK_BLOCK;
+use p2p_node_util::wording::first_few;
 
 use super::NodeStatus;
 use crate::node::LocalNode;
@@ -136,10 +137,5 @@ fn host_and_port(address: &Multiaddr) -> String {
 
 /// Joins the first few distinct items and counts the rest.
 fn format_list(items: impl Iterator<Item = String>) -> String {
-    let mut items: Vec<_> = items.collect();
-    items.sort_unstable();
-    items.dedup();
-    let more = items.len().saturating_sub(MAX_NAMED);
-    items.truncate(MAX_NAMED);
-    if more == 0 { items.join(", ") } else { format!("{} and {more} more", items.join(", ")) }
+    first_few(BTreeSet::from_iter(items), MAX_NAMED)
 }

@@ -6,7 +6,6 @@ use p2p_node_cluster::copies::copy_check::CopyFindings;
 use p2p_protocol::{PeerId, replication::PeerFlags};
 use tokio::time::Instant;
 
-use super::peer_label;
 use crate::{
     health::monitor::PeerReportDates,
     node::LocalNode,
@@ -94,7 +93,7 @@ pub(super) fn list(node: &LocalNode, status: &StatusReport, findings: Option<&Co
         let space = space.or_else(|| peer_report?.space());
         let mut machine = MachineReport {
             peer_id: peer.to_string(),
-            label: peer_label(&services.locate, &peer),
+            label: services.fs.label(&peer),
             this: peer == local,
             state,
             connected,

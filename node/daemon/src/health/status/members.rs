@@ -8,7 +8,7 @@ use p2p_protocol::{
     admission::{MAX_ROTATIONS, RecoveryCode},
 };
 
-use super::{NodeStatus, peer_label};
+use super::NodeStatus;
 use crate::{
     error::{Error, Result},
     health::verdict::{
@@ -27,7 +27,7 @@ impl NodeStatus<'_> {
         let (local, membership) = (services.network.local(), node.membership());
         let member = |(peer, ago): (PeerId, Duration)| NetworkMember {
             peer_id: peer.to_string(),
-            label: peer_label(&services.locate, &peer),
+            label: services.fs.label(&peer),
             last_seen: rfc3339_ago(ago),
             this: peer == local,
         };
@@ -105,7 +105,7 @@ impl NodeStatus<'_> {
 
 /// Resolves machine ids and labels to peer ids. Naming this node is an error unless `may_be_local` is set.
 pub(super) fn resolve_peers(node: &LocalNode, names: &[String], may_be_local: bool) -> Result<BTreeSet<PeerId>> {
-    let (locate, local) = (&node.services().locate, node.services().network.local());
+    let local = node.services().network.local();
     let members = Vec::from_iter(node.members().into_iter().map(|(peer, _)| peer));
     let departed = Vec::from_iter(node.departed().iter().map(|note| note.machine));
     let mut peers = BTreeSet::new();
@@ -114,8 +114,7 @@ pub(super) fn resolve_peers(node: &LocalNode, names: &[String], may_be_local: bo
             Ok(peer) => vec![peer],
             Err(_) => {
                 let labelled = |spell: fn(&str) -> String| {
-                    let has =
-                        |peer: &PeerId| peer_label(locate, peer).is_some_and(|label| spell(&label) == spell(name));
+                    let has = |peer: &PeerId| node.fs().label(peer).is_some_and(|label| spell(&label) == spell(name));
                     let mut found = Vec::from_iter(members.iter().copied().filter(has));
                     // Include departed machines as candidates. Otherwise, locking out a stolen machine that has left
                     // would hit its replacement, which has the same label.
@@ -154,6 +153,5 @@ pub(super) fn resolve_peers(node: &LocalNode, names: &[String], may_be_local: bo
 }
 
 pub(crate) fn with_labels(node: &LocalNode, peers: &BTreeSet<PeerId>) -> Vec<LabelledPeer> {
-    let locate = &node.services().locate;
-    peers.iter().map(|peer| LabelledPeer { peer_id: peer.to_string(), label: peer_label(locate, peer) }).collect()
+    peers.iter().map(|peer| LabelledPeer { peer_id: peer.to_string(), label: node.fs().label(peer) }).collect()
 }

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use libp2p::{Multiaddr, PeerId};
-use p2p_node_cluster::copies::locate::LocateService;
 use p2p_node_net::PeerSource;
 
 use super::NodeStatus;
@@ -25,7 +24,7 @@ impl NodeStatus<'_> {
         connected
             .map(|(id, peer)| PeerLine {
                 peer_id: id.to_string(),
-                label: peer_label(&self.services.locate, id),
+                label: self.services.fs.label(id),
                 addresses: peer.addresses.iter().map(ToString::to_string).collect(),
                 latency: peer.liveness.latency().map(|latency| latency.as_secs_f64()),
                 agent: peer.agent.clone(),
@@ -62,9 +61,4 @@ impl NodeStatus<'_> {
     pub async fn other_network_seen(self) -> bool {
         self.services.network.peers().wait_for(|table| table.foreign_peers > 0).await.is_ok()
     }
-}
-
-/// Returns a peer's label, if known.
-pub fn peer_label(locate: &LocateService, peer: &PeerId) -> Option<String> {
-    locate.label(peer).map(|label| label.to_string())
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use p2p_node_util::wording::and_more;
 use p2p_node_vfs::{AilingName, NameHealth};
 
 use super::{Act, Facts, Finding, FindingKind, Patience, Remedy, RunOn, copies::UNTIL_COPIED};
@@ -27,10 +28,7 @@ pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
         let (named, rest) = alike.split_at(alike.len().min(MAX_NAMES));
         found.extend(named.iter().map(|name| describe(facts, name, &name.name)));
         if let Some(most_urgent) = rest.iter().max_by_key(|name| name.wanted) {
-            let subject = match rest.len() - 1 {
-                0 => most_urgent.name.clone(),
-                more => format!("{} and {more} more", most_urgent.name),
-            };
+            let subject = and_more(&most_urgent.name, rest.len() - 1);
             found.push(describe(facts, most_urgent, &subject));
         }
     }

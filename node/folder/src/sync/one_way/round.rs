@@ -300,7 +300,7 @@ impl FolderWorker<OneWayRounds> {
         let watch = &mut *lock(&self.save_watch);
         if order.overtakes {
             watch.note_saved(&found.read_in_passing);
-            if found.allowance.is_used_up() && found.has_read {
+            if found.allowance.is_used_up && found.has_read {
                 self.inbox.report(found.later.paths().cloned());
             }
         } else {

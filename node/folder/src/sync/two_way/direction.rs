@@ -13,6 +13,7 @@ use p2p_node_util::{
     io_reason::{SkipCause, SkippedList},
     lock,
     progress::JobProgress,
+    wording::first_few,
 };
 use p2p_node_vfs::{FsError, PublishError, tree::TreePath, two_way::TwoWayName};
 use p2p_protocol::two_way::Dot;
@@ -233,13 +234,11 @@ impl TwoWayWorker {
         const MAX_NAMED: usize = 3;
         let fs = &self.deps.fs;
         let absent = fs.absent_members();
-        let mut away = absent.iter().take(MAX_NAMED).map(|peer| fs.machine_name(peer)).collect::<Vec<_>>().join(", ");
-        match absent.len() {
+        let away = match absent.len() {
             0 if fs.is_all_connected() => return None,
-            0 => away += "Some machines",
-            1..=MAX_NAMED => {}
-            count => away += &format!(" and {} more", count - MAX_NAMED),
-        }
+            0 => "Some machines".to_owned(),
+            _ => first_few(absent.iter().map(|peer| fs.machine_name(peer)), MAX_NAMED),
+        };
         Some(format!(
             "{away} could not be reached. If a different folder is synced as {} there, the two will be merged when \
              the machines connect. To keep them separate, stop syncing this one now and sync it under another name.",

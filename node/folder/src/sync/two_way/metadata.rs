@@ -8,6 +8,7 @@
 use std::{io, path::Path};
 
 use p2p_node_platform::{self as platform, Dir, FileHandle, FileKind, FileStatus};
+use p2p_node_util::wording::and_more;
 
 use super::{
     FolderDisk, OpenFolder,
@@ -149,12 +150,6 @@ pub(super) fn refused_modes_warning(record: &TwoWayRecord, top: &Path) -> Option
     let mut all = record.directories.iter().flat_map(|(key, of)| of.refused_modes.iter().map(move |name| (*key, name)));
     let (key, name) = all.next()?;
     let first = top.join(record.path(key).join("/")).join(name);
-    let more = match all.count() {
-        0 => String::new(),
-        count => format!(" and {count} more"),
-    };
-    Some(format!(
-        "cannot restrict the mode of {}{more} to match the other machines: only the owner can run chmod",
-        first.components().as_path().display()
-    ))
+    let files = and_more(&first.components().as_path().to_string_lossy(), all.count());
+    Some(format!("cannot restrict the mode of {files} to match the other machines: only the owner can run chmod"))
 }

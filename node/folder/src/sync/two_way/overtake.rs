@@ -105,7 +105,7 @@ impl LongTransfer {
         let allowance = keep_smallest(&found.scan, &mut found.changed, is_free);
         // Defer deletions: a file that seems deleted may have been moved to one of the paths that were not read.
         found.has_more |= found.changed.len() < count || !self.sending.is_empty();
-        allowance.is_used_up()
+        allowance.is_used_up
     }
 
     pub(super) fn lets_pass(&self, step: &WantedFile, allowance: &mut SmallAllowance) -> bool {

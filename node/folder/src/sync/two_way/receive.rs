@@ -136,7 +136,7 @@ impl TwoWayRound<'_> {
             }
             if !has_advanced && deferred.is_empty() {
                 self.show_arriving(&[]);
-                return Ok(has_placed && allowance.is_used_up());
+                return Ok(has_placed && allowance.is_used_up);
             }
             has_placed |= has_advanced;
             // If nothing could be written, stop deferring directories, so that unwritable files do not keep the others

@@ -19,9 +19,8 @@ use p2p_node_daemon::{
     error::{Error, FollowUp, Kind},
     node::LocalNode,
 };
-use p2p_node_util::progress::JobProgress;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 
 use crate::{
     commands,
@@ -129,8 +128,7 @@ pub fn owner_only() -> Error {
 
 /// Runs a command and streams its results as the response.
 pub async fn run_command<V: ApiCommand>(api: ApiState<LocalNode>, command: V) -> Response {
-    let progress = watch::channel(JobProgress::default()).0;
-    let items = start_command(&api, command, CommandContext { progress, content: None });
+    let items = start_command(&api, command, CommandContext::default());
     stream_response(&api, items, V::UNTIL_STOPPED).await
 }
 

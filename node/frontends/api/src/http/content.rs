@@ -1,15 +1,20 @@
 //! Response headers for serving untrusted content to browsers.
 
 use axum::http::HeaderValue;
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, PercentEncode, utf8_percent_encode};
 
 /// Content security policy for untrusted content on the dashboard's origin: display and playback only.
 pub const SANDBOX: &str = "sandbox; default-src 'none'; img-src 'self'; media-src 'self'; style-src 'unsafe-inline'";
 /// Content security policy for PDFs. It omits `sandbox`, because browsers do not start their PDF viewer in a sandbox.
 /// They give the viewer its own origin anyway.
 const PDF_POLICY: &str = "default-src 'none'; object-src 'self'; style-src 'unsafe-inline'; frame-ancestors 'self'";
-/// Characters to percent-encode in a header value (RFC 8187, section 3.2.1).
+/// Characters to percent-encode in a header value (RFC 8187, section 3.2.1) or a path segment.
 const ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+
+/// Percent-encodes `name` as one segment of a URL's path.
+pub fn encode_segment(name: &str) -> PercentEncode<'_> {
+    utf8_percent_encode(name, ENCODE_SET)
+}
 
 /// Guesses a content type that is safe on the dashboard's origin. Scripts and markup are served as plain text.
 pub fn safe_content_type(name: &str) -> &'static str {
@@ -42,7 +47,7 @@ pub fn inline(name: &str) -> Option<HeaderValue> {
 /// Encodes the name twice (RFC 6266, section 4): in ASCII for old clients, and percent-encoded.
 fn disposition(kind: &str, name: &str) -> Option<HeaderValue> {
     let plain = |c: char| if matches!(c, ' '..='~') && !matches!(c, '"' | '\\' | '%') { c } else { '_' };
-    let (ascii, encoded) = (name.chars().map(plain).collect::<String>(), utf8_percent_encode(name, ENCODE_SET));
+    let (ascii, encoded) = (name.chars().map(plain).collect::<String>(), encode_segment(name));
     HeaderValue::try_from(format!("{kind}; filename=\"{ascii}\"; filename*=UTF-8''{encoded}")).ok()
 }
 

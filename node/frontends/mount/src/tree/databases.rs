@@ -18,7 +18,7 @@ const REOPEN: &str = "close the programs that use it, then open it again";
 
 impl MountState {
     fn is_unsaved_journal(&self, id: InodeId) -> bool {
-        let has_writes = self.files.get(&id).is_some_and(|file| file.is_unsaved() && file.was_written());
+        let has_writes = self.files.get(&id).is_some_and(|file| file.is_unsaved() && file.was_written);
         has_writes && self.inodes.get(id).is_ok_and(|inode| inode.name.ends_with("-journal"))
     }
 
@@ -38,7 +38,7 @@ impl MountState {
     fn database_of(&self, id: InodeId) -> Result<Vec<InodeId>> {
         let inode = self.inodes.get(id)?;
         // Emptying a rollback journal is always allowed: it only ends the transaction, and cannot damage a database.
-        let is_emptied = self.files.get(&id).is_some_and(|file| file.was_written() && file.status().size == 0);
+        let is_emptied = self.files.get(&id).is_some_and(|file| file.was_written && file.status().size == 0);
         let of_log = match inode.name.strip_suffix("-journal") {
             Some(name) if !is_emptied => Some(name),
             _ => inode.name.strip_suffix("-wal"),

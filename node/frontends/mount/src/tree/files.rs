@@ -65,7 +65,7 @@ pub(super) struct RefusedOpen {
 pub(super) struct MountedFile {
     handles: usize,
     writers: usize,
-    was_written: bool,
+    pub(super) was_written: bool,
     pub(super) opened: FileTime,
     unsaved_since: Option<Instant>,
     status: DriveStatus,
@@ -112,10 +112,6 @@ impl MountedFile {
 
     pub(super) fn has_writers(&self) -> bool {
         self.writers > 0
-    }
-
-    pub(super) fn was_written(&self) -> bool {
-        self.was_written
     }
 
     fn edit(&mut self) -> &mut FilePatch {

@@ -8,11 +8,11 @@ use axum::{
     response::{Html, IntoResponse as _, Response},
 };
 use futures::stream;
-use p2p_node_api::wire::VERSION;
+use p2p_node_api::{http::content::encode_segment, wire::VERSION};
 use p2p_node_daemon::settings::units::human_size;
 use p2p_protocol::{Cid, dag::DirectoryEntry};
 
-use crate::html::{encode_segment, escape_html};
+use crate::html::escape_html;
 
 /// Number of entries rendered per body piece.
 const BATCH_ENTRIES: usize = 1024;

@@ -6,15 +6,19 @@ use axum::{
     response::{IntoResponse as _, Response},
 };
 use jiff::{Timestamp, tz::TimeZone};
-use p2p_node_api::http::{content::safe_content_type, file_parts::read_into, files::HttpResult};
+use p2p_node_api::http::{
+    content::{encode_segment, safe_content_type},
+    file_parts::read_into,
+    files::HttpResult,
+};
 use p2p_node_daemon::{node::LocalNode, settings::units::human_size};
-use p2p_node_util::plain_text;
+use p2p_node_util::{plain_text, wording::counted};
 use p2p_node_vfs::ViewedEntry;
 use p2p_protocol::catalogue::ContentKind;
 
 use crate::{
     browse::{FolderPage, FolderRow, OpenFolders, PageRequest, RowOrder, calendar::month_of},
-    html::{document, encode_segment, escape_html, notice},
+    html::{document, escape_html, notice},
 };
 
 /// Number of entries on one page. It is limited because some browsers load all pictures of a page at once.
@@ -49,7 +53,7 @@ impl SharePage<'_> {
         let previous = (from > 0).then(|| format!("{here}?from={}", from.saturating_sub(PAGE_ROWS)));
         let next = (from.saturating_add(PAGE_ROWS) < page.total).then(|| format!("{here}?from={}", from + PAGE_ROWS));
         let content = format!("<ul class=rows>{rows}</ul>{tiles}{}", pager(previous, next));
-        let count = format!("{} item{}", page.total, if page.total == 1 { "" } else { "s" });
+        let count = counted(page.total as u64, "item");
         Ok(self.frame(&folder.entry.name, &count, "Download all", &content))
     }
 

@@ -3,11 +3,12 @@
 use std::{hash::Hash, sync::Mutex};
 
 use hashlink::LruCache;
-use p2p_node_util::lock;
+
+use crate::lock;
 
 /// Holds the `N` most recently used values.
 #[derive(Debug)]
-pub(crate) struct RecentValues<K, V, const N: usize>(Mutex<LruCache<K, V>>);
+pub struct RecentValues<K, V, const N: usize>(Mutex<LruCache<K, V>>);
 
 impl<K: Eq + Hash, V, const N: usize> Default for RecentValues<K, V, N> {
     fn default() -> Self {
@@ -16,12 +17,13 @@ impl<K: Eq + Hash, V, const N: usize> Default for RecentValues<K, V, N> {
 }
 
 impl<K: Eq + Hash, V: Clone, const N: usize> RecentValues<K, V, N> {
-    pub(crate) fn get(&self, key: &K) -> Option<V> {
+    /// Returns the value of `key`, and marks it as recently used.
+    pub fn get(&self, key: &K) -> Option<V> {
         lock(&self.0).get(key).cloned()
     }
 
     /// Stores `value`, and returns it.
-    pub(crate) fn insert(&self, key: K, value: V) -> V {
+    pub fn insert(&self, key: K, value: V) -> V {
         lock(&self.0).insert(key, value.clone());
         value
     }
