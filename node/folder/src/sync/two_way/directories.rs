@@ -13,7 +13,7 @@ use p2p_protocol::two_way::{ShownDirectory, StateLayout, is_repository_name};
 use super::{
     OpenFolder, child_path,
     disk::{RESERVED, status_in},
-    metadata::Inheritance,
+    metadata::{Inheritance, chmod_clears_set_group_id},
     record::{DirectoryKey, DirectoryNote, RecordChange, RecordIntent, TOP},
     scan::check_length,
 };
@@ -238,7 +238,7 @@ impl OpenFolder {
         shown: &ShownDirectory,
     ) -> io::Result<DirectoryKey> {
         let above = self.open(parent)?;
-        let made = match above.create_directory(&disk_name, shown.mode().map_or(0o777, |_| 0o700)) {
+        let made = match above.create_directory(&disk_name, shown.mode().map_or(0o777, |mode| mode & 0o777 | 0o700)) {
             Err(why) if why.kind() != io::ErrorKind::AlreadyExists => return Err(why),
             made => made,
         };
@@ -247,6 +247,7 @@ impl OpenFolder {
         // The directory may already exist without being in the record, because scans do not record one that contains
         // only ignored files.
         match made {
+            Ok(()) if chmod_clears_set_group_id(&directory.status()?) => {}
             Ok(()) => self.disk.adopt(&directory, shown.mode(), &Inheritance::of(&above)?)?,
             Err(why)
                 if self.record.has_identity(identity) || !above.names()?.iter().any(|name| *name == *disk_name) =>

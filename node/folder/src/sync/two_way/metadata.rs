@@ -58,6 +58,12 @@ pub(super) fn inherited_group(status: &FileStatus) -> Option<u32> {
     (status.mode & SET_GROUP_ID != 0 || cfg!(target_os = "macos")).then_some(status.owner.1)
 }
 
+/// Returns whether changing the mode or ACL of a directory would stop it from passing on its group, as it does for a
+/// user outside that group (chmod(2)). Such a new directory is best left as the system has created it.
+pub(super) fn chmod_clears_set_group_id(status: &FileStatus) -> bool {
+    status.mode & SET_GROUP_ID != 0 && !platform::is_superuser() && !platform::users::is_in_group(status.owner.1)
+}
+
 impl FolderDisk {
     /// Applies the nine permission bits that a peer has sent, as far as the disk and the default ACL of the entry's
     /// directory allow it. The owner always keeps the permissions that syncing needs.
