@@ -49,7 +49,7 @@ pub enum FsNotice {
     #[display("Some changes to {name} are only in the backup snapshot from {time}")]
     OnlyInBackup { name: String, time: String },
     /// A user of another machine, `machine`, has dropped versions of `name`.
-    #[display("{machine} dropped versions of {name}")]
+    #[display("{machine} deleted versions of {name}")]
     Dropped { name: String, machine: String },
     /// A user of another machine has asked to forget versions of `name`. This machine, called `machine`, complies after
     /// its trash period.

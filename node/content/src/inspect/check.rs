@@ -18,7 +18,7 @@ use tokio::sync::watch::Sender;
 
 use super::{
     BATCH, Inspect, ReadError, Result, fetch_error,
-    level_walk::{WalkScope, walk},
+    level_walk::{LevelScope, walk},
     listing::{ListingCursor, PublicationChunks},
     lost::{self, LostFiles, MissingChunks},
 };
@@ -131,7 +131,7 @@ impl Inspect {
             distinct.push_visited(cid, bytes)
         };
         let roots = Vec::from_iter(found.listed_roots());
-        let complete = walk(&found.source, &roots, reference, WalkScope::AvailableChunks, visit).await?.is_complete;
+        let complete = walk(&found.source, &roots, reference, LevelScope::AvailableChunks, visit).await?.is_complete;
         let sorted = self.sort(distinct).await?;
         let mut listings: Vec<(ChunkListing, u64)> = Vec::new();
         // Versions with the same content can differ in their attributes.

@@ -24,7 +24,7 @@ const MAX_LEVELS: usize = 8192;
 
 /// The part of a DAG that a walk covers.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum WalkScope {
+pub(super) enum LevelScope {
     /// The directories and the roots of files, which determine the content size.
     Entries,
     /// Every chunk.
@@ -50,7 +50,7 @@ pub async fn measure_dag<S: ChunkSource>(
 ) -> Result<(ContentKind, u64)> {
     let (chunk, _) = source.chunk(root, NODE_BYTES).await.map_err(|why| fetch_error(reference, &why))?;
     let kind = kind(&decode(&chunk).map_err(|why| dag_error(reference, why))?);
-    Ok((kind, walk(source, &[root], reference, WalkScope::AllChunks, visit).await?.size))
+    Ok((kind, walk(source, &[root], reference, LevelScope::AllChunks, visit).await?.size))
 }
 
 /// Walks the DAGs under `roots`. Calls `visit` at least once for each chunk in `scope`, with its length if known. Raw
@@ -59,7 +59,7 @@ pub(super) async fn walk<S: ChunkSource>(
     source: &S,
     roots: &[Cid],
     reference: &str,
-    scope: WalkScope,
+    scope: LevelScope,
     mut visit: impl FnMut(Cid, u64) -> Result<()>,
 ) -> Result<WalkSummary> {
     let mut visit = |cid, bytes| visit(source.stored_cid(cid), bytes);
@@ -78,7 +78,7 @@ pub(super) async fn walk<S: ChunkSource>(
         while let Some((got, cid, times)) = nodes.next().await {
             let chunk = match got {
                 Ok((chunk, _)) => chunk,
-                Err(FetchError::NotFound { .. }) if scope == WalkScope::AvailableChunks => {
+                Err(FetchError::NotFound { .. }) if scope == LevelScope::AvailableChunks => {
                     summary.is_complete = false;
                     visit(cid, 0)?;
                     continue;
@@ -90,7 +90,7 @@ pub(super) async fn walk<S: ChunkSource>(
             let mut child_times: u64 = times;
             if let Some(bytes) = node.file_size() {
                 summary.size = summary.size.saturating_add(bytes.saturating_mul(times));
-                if scope == WalkScope::Entries {
+                if scope == LevelScope::Entries {
                     continue;
                 }
                 child_times = 0;
@@ -115,7 +115,7 @@ pub(super) async fn walk<S: ChunkSource>(
 
 /// Returns the content size under `root`, including repeats.
 pub(super) async fn content_bytes<S: ChunkSource>(source: &S, root: Cid, reference: &str) -> Result<u64> {
-    Ok(walk(source, &[root], reference, WalkScope::Entries, |_, _| Ok(())).await?.size)
+    Ok(walk(source, &[root], reference, LevelScope::Entries, |_, _| Ok(())).await?.size)
 }
 
 /// Returns a node's links with their stated sizes, which for raw leaves are the chunk lengths.

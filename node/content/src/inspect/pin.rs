@@ -13,7 +13,7 @@ use p2p_protocol::{
 
 use super::{
     Inspect, ReadError, ResolvedNode, Result, kind,
-    level_walk::{WalkScope, walk},
+    level_walk::{LevelScope, walk},
     resolve::{ContentPathBase, find_by_name},
 };
 use crate::distinct_chunks::{DistinctChunks, SortedChunks};
@@ -115,7 +115,7 @@ impl Inspect {
         // A stored encrypted chunk is longer than its plaintext.
         let overhead = if found.source.decrypts() { OVERHEAD_BYTES as u64 } else { 0 };
         let visit = |cid, bytes: u64| distinct.push_visited(cid, bytes.saturating_add(overhead));
-        let size = walk(&found.source, &[root], reference, WalkScope::AllChunks, visit).await?.size;
+        let size = walk(&found.source, &[root], reference, LevelScope::AllChunks, visit).await?.size;
         let sorted = self.sort(distinct).await?;
         Ok(WalkedDag { content: self.describe(&found, size), sorted })
     }

@@ -9,7 +9,7 @@ use p2p_protocol::{ChunkRef, Cid, Key, Multihash, PeerId, catalogue::ContentKind
 
 use super::{
     Inspect, ReadError, Result, fetch_error, kind,
-    level_walk::{WalkScope, walk},
+    level_walk::{LevelScope, walk},
 };
 use crate::distinct_chunks::DistinctChunks;
 
@@ -64,7 +64,7 @@ impl Inspect {
         let mut sizes = Vec::new();
         for root in found.listed_roots() {
             let visit = |cid, bytes| distinct.push_visited(cid, bytes);
-            sizes.push(walk(&found.source, &[root], reference, WalkScope::AllChunks, visit).await?.size);
+            sizes.push(walk(&found.source, &[root], reference, LevelScope::AllChunks, visit).await?.size);
         }
         let mut sorted = self.sort(distinct).await?;
         let mut peers = self.locate.sources(&root.hash, usize::MAX).await;

@@ -4,7 +4,7 @@ use std::fs;
 
 use p2p_protocol::dag::{self, DagLink, DirectoryBuilder, FileMetadata};
 
-use super::{level_walk::WalkScope, *};
+use super::{level_walk::LevelScope, *};
 use crate::{ingest::ReadOptions, memory_source::MemorySource};
 
 fn options() -> ReadOptions {
@@ -76,7 +76,7 @@ async fn exponentially_expanding_dag_is_measured_quickly() {
             .expect("two names");
     }
     let mut seen = 0;
-    let size = level_walk::walk(&memory, &[link.cid], "it", WalkScope::AllChunks, |_, _| {
+    let size = level_walk::walk(&memory, &[link.cid], "it", LevelScope::AllChunks, |_, _| {
         seen += 1;
         Ok(())
     })
@@ -98,7 +98,7 @@ async fn walk_visits_every_chunk_and_counts_repeated_content() {
     let memory = MemorySource::default();
     let root = memory.add(&tree, options()).expect("it can be read");
     let mut seen = std::collections::BTreeMap::new();
-    let size = level_walk::walk(&memory, &[root], "it", WalkScope::AllChunks, |cid, bytes| {
+    let size = level_walk::walk(&memory, &[root], "it", LevelScope::AllChunks, |cid, bytes| {
         seen.insert(cid, bytes);
         Ok(())
     })
