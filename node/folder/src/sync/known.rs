@@ -176,7 +176,9 @@ async fn follow_renames(deps: &SyncDeps) -> Result<()> {
         {
             // The legacy copy under the old name would otherwise apply to the next folder of that name.
             deps.store.remove_record(legacy::key(folder.name.as_bytes())).await?;
-            folder.name = composed(&current.name.unwrap_or_default()).into_owned();
+            let name = composed(&current.name.unwrap_or_default()).into_owned();
+            super::verify::follow_rename(&deps.store, &folder.name, &name).await?;
+            folder.name = name;
             folder.saved_at = current.time_milliseconds;
             STOPPED.put(&deps.store, &key, &folder).await?;
         }

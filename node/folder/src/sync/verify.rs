@@ -71,6 +71,9 @@ pub struct Difference {
     pub kind: DifferenceKind,
     /// The size, modification time and change time of the file on disk.
     stamp: Option<(u64, FileTime, FileTime)>,
+    /// The file's inode number, which tells it from a file with the same name and stamp in another directory.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    inode: Option<u64>,
     /// The CID of the stored entry.
     stored: Option<String>,
 }
@@ -84,7 +87,8 @@ impl Difference {
     /// Returns whether the file at `path` is the one that differs, and is unchanged. It may be in another directory,
     /// because renaming a directory does not change the stamps of its files.
     pub(super) fn is_about(&self, path: &[String], status: &FileStatus) -> bool {
-        self.path.last() == path.last() && self.stamp == Some((status.size, status.modified, status.changed))
+        let has_moved = self.path.last() == path.last() && self.inode == Some(status.id.inode);
+        (self.path == path || has_moved) && self.stamp == Some((status.size, status.modified, status.changed))
     }
 
     /// Returns whether `found` shows that this difference remains. A file that is missing while the store still has it
@@ -342,6 +346,14 @@ impl FolderVerifier {
 
 fn key_of(name: &str) -> Bytes {
     [CHECKS.prefix(), &blake3::hash(composed(name).as_bytes()).as_bytes()[..16]].concat().into()
+}
+
+/// Moves the verification state of the stored folder `old`, which has been renamed to `new`.
+pub(super) async fn follow_rename(store: &Store, old: &str, new: &str) -> Result<()> {
+    if let Some(record) = CHECKS.get_readable(store, &key_of(old))? {
+        store.change_records(vec![(key_of(old), None), (key_of(new), Some(CHECKS.encode(&record)))]).await?;
+    }
+    Ok(())
 }
 
 /// Returns the current paths of the unchanged files that `differences` are about, in the folder at `top`.

@@ -235,9 +235,12 @@ impl WalkGuide for RoundGuide {
             WalkScope::Overtaking(sizes) => sizes.get(&own_path).copied(),
             WalkScope::All | WalkScope::Small => found.saved_size,
         };
-        if let Some(known) = self.differences.iter().find(|known| known.is_about(&own_path, &found.status)) {
+        // A file without a stored entry is saved even if it may be damaged, because it has no other copy.
+        if !found.is_new
+            && let Some(known) = self.differences.iter().find(|known| known.is_about(&own_path, &found.status))
+        {
             lock(&self.found).former_paths.insert(own_path, vec![known.path.clone()]);
-            return FileAdvice::Keep;
+            return FileAdvice::Postpone;
         }
         self.follow_rename(&own_path, found.status.id.inode, saved_size, |saved_size| {
             if self.postpones(path, found, saved_size) {

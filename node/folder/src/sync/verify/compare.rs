@@ -117,8 +117,9 @@ impl OpenPair {
     fn differs(&mut self, name: &str, kind: DifferenceKind, status: Option<FileStatus>, link: Option<ChildLink>) {
         let file = status.filter(|status| status.kind != FileKind::Directory);
         let stamp = file.map(|file| (file.size, file.modified, file.changed));
+        let inode = file.map(|file| file.id.inode);
         let stored = link.map(|link| link.cid.to_string());
-        self.totals.differences.push(Difference { path: self.child(name), kind, stamp, stored });
+        self.totals.differences.push(Difference { path: self.child(name), kind, stamp, inode, stored });
     }
 
     fn entry_differs(&mut self, entry: &ComparedEntry, kind: DifferenceKind) {
@@ -219,7 +220,7 @@ impl FolderWalk {
             }
             Err(why) => {
                 let kind = DifferenceKind::Unreadable(reason(&why));
-                let differences = vec![Difference { path, kind, stamp: None, stored: None }];
+                let differences = vec![Difference { path, kind, stamp: None, inode: None, stored: None }];
                 return Ok((WalkTotals { differences, ..WalkTotals::default() }, Vec::new()));
             }
         };
@@ -283,6 +284,7 @@ impl FolderWalk {
                 path,
                 kind: DifferenceKind::OnlyOnDisk,
                 stamp: None,
+                inode: None,
                 stored: None,
             });
         }
