@@ -663,7 +663,9 @@ impl SyncService {
         let mut recalled = known::recall(&self.deps, &self.records(), &record).await?;
         recalled.matches.extend(carried);
         record.options = SyncOptions::combine(&recalled.matches, path);
-        record.has_new_copy_count = recalled.has_new_copy_count;
+        // A pending decrease is dropped, because the user may have raised the number since the stop.
+        let is_increase = record.options.replicas > self.deps.copies_of(&record);
+        record.has_new_copy_count = recalled.has_new_copy_count && is_increase;
         known::hand_over(&self.deps, &record, recalled.held).await?;
         Ok(record)
     }

@@ -201,10 +201,10 @@ async fn the_last_number_of_copies_counts_whichever_command_gave_it() {
         folder.sync(json!({ "paused": true, "options": { "replicas": 4 } })).await;
         folder.sync(json!({ "paused": false })).await;
         assert_eq!(copies(None).await, 4, "two-way: {is_two_way}");
-        folder.sync(json!({ "paused": true, "options": { "replicas": 3 } })).await;
+        folder.sync(json!({ "paused": true, "options": { "replicas": 5 } })).await;
         folder.home.stop_docs(DESK).await;
         folder.sync(json!({})).await;
-        assert_eq!(copies(None).await, 3, "two-way: {is_two_way}");
+        assert_eq!(copies(None).await, 5, "two-way: {is_two_way}");
         for (by_copies, by_sync) in [(2, 4), (5, 1)] {
             copies(Some(by_copies)).await;
             folder.change(&format!("put k {by_copies}")).await;
