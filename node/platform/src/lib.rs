@@ -50,6 +50,24 @@ pub use self::{
 /// directories need no watch there.
 pub const WATCHES_TREES: bool = !cfg!(target_os = "linux");
 
+/// Runs `work` with a umask of 0, on a thread of its own so that no other thread is affected. The umask stays in effect
+/// on systems other than Linux, and in a sandbox that forbids `unshare`.
+pub fn without_umask(work: impl FnOnce() -> std::io::Result<()> + Send) -> std::io::Result<()> {
+    let unmasked = || {
+        // SAFETY: the call takes only an integer, and separates only this thread's umask, root and working directory.
+        #[cfg(target_os = "linux")]
+        #[allow(unsafe_code)]
+        if unsafe { nix::libc::unshare(nix::libc::CLONE_FS) } == 0 {
+            rustix::process::umask(rustix::fs::Mode::empty());
+        }
+        work()
+    };
+    std::thread::scope(|scope| {
+        let thread = std::thread::Builder::new().spawn_scoped(scope, unmasked)?;
+        thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    })
+}
+
 /// Converts a "not found" error into `None`.
 pub fn if_found<T>(outcome: std::io::Result<T>) -> std::io::Result<Option<T>> {
     match outcome {

@@ -196,10 +196,10 @@ pub fn inheritance() -> Result<(), String> {
     }
 
     // The daemon's user owns the folder, but is not a member of its group.
-    let folder = FolderOnDisk::begin(SmallDisk::new(8)?, true, "mkdir -m 750 blog; echo post >blog/post");
+    let folder = FolderOnDisk::begin(SmallDisk::new(8)?, true, "mkdir -m 770 blog; echo post >blog/post");
     folder.on_disk("chgrp 4001 .; chmod 2750 .");
     folder.sync("--two-way");
-    assert_eq!(folder.on_disk("stat -c '%a %g' blog; stat -c %g blog/post"), "2750 4001\n4001");
+    assert_eq!(folder.on_disk("stat -c '%a %g' blog; stat -c %g blog/post"), "2770 4001\n4001");
     Ok(())
 }
 

@@ -238,7 +238,16 @@ impl OpenFolder {
         shown: &ShownDirectory,
     ) -> io::Result<DirectoryKey> {
         let above = self.open(parent)?;
-        let made = match above.create_directory(&disk_name, shown.mode().map_or(0o777, |mode| mode & 0o777 | 0o700)) {
+        // The mode cannot be set afterwards if that would end the inheritance of the group.
+        let keeps_first_mode = chmod_clears_set_group_id(&above.status()?);
+        let created = match shown.mode() {
+            Some(mode) if keeps_first_mode => {
+                platform::without_umask(|| above.create_directory(&disk_name, mode & 0o777 | 0o700))
+            }
+            Some(_) => above.create_directory(&disk_name, 0o700),
+            None => above.create_directory(&disk_name, 0o777),
+        };
+        let made = match created {
             Err(why) if why.kind() != io::ErrorKind::AlreadyExists => return Err(why),
             made => made,
         };
@@ -247,7 +256,7 @@ impl OpenFolder {
         // The directory may already exist without being in the record, because scans do not record one that contains
         // only ignored files.
         match made {
-            Ok(()) if chmod_clears_set_group_id(&directory.status()?) => {}
+            Ok(()) if keeps_first_mode => {}
             Ok(()) => self.disk.adopt(&directory, shown.mode(), &Inheritance::of(&above)?)?,
             Err(why)
                 if self.record.has_identity(identity) || !above.names()?.iter().any(|name| *name == *disk_name) =>

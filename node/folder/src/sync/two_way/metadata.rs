@@ -59,7 +59,7 @@ pub(super) fn inherited_group(status: &FileStatus) -> Option<u32> {
 }
 
 /// Returns whether changing the mode or ACL of a directory would stop it from passing on its group, as it does for a
-/// user outside that group (chmod(2)). Such a new directory is best left as the system has created it.
+/// user outside that group (chmod(2)).
 pub(super) fn chmod_clears_set_group_id(status: &FileStatus) -> bool {
     status.mode & SET_GROUP_ID != 0 && !platform::is_superuser() && !platform::users::is_in_group(status.owner.1)
 }
