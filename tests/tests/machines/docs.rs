@@ -125,7 +125,7 @@ fn scenario(page: &str) -> (&'static str, &'static str) {
         "README" => ("get_on_other_machine", "diff -r holiday other/holiday; p2p-node stat Documents"),
         "leaving" => ("versions Films 2 scans", "diff -r scans Films; grep -x 1 Films-old/count"),
         "adding" => (
-            "versions laptop 12 Documents; versions documents 1 Documents",
+            "versions papers 12 Documents; versions documents 1 Documents",
             "grep -x 12 old/count; test -s 2025.ods; test -s documents/count",
         ),
         "disk-dies" => (DEAD_DISK, "p2p-node get Photos back; diff -r holiday back"),

@@ -9,7 +9,7 @@ use p2p_node::{
 use serde_json::{Value, json};
 
 use super::{held_patterns::DeskFolder, summary};
-use crate::household::{DESK, Household, NAS};
+use crate::household::{DESK, Household, NAS, until};
 
 /// What happens to a folder before it is synced again without any option.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -172,7 +172,7 @@ async fn a_stopped_folder_leaves_the_records_that_release_0_4_reads() {
             store.record(&key).expect("an open store").map(|value| String::from_utf8_lossy(&value).into_owned())
         };
         assert_eq!(read(path.as_os_str().as_encoded_bytes()).as_deref(), Some(r#"["key"]"#), "{event:?}");
-        assert_eq!(read(b"docs").as_deref(), by_name, "{event:?}");
+        until("the record under the name is current", async || read(b"docs").as_deref() == by_name).await;
         assert_eq!(read(b"0/unplaced").as_deref(), Some("[]"), "{event:?}");
         // The other two records are the patterns and the encryption mark under the directory's identity.
         let all = store.records(b"stopped/", None, 10).expect("an open store");
