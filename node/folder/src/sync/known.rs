@@ -8,18 +8,20 @@ mod legacy;
 use std::{
     io,
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 use bytes::Bytes;
-use p2p_node_cluster::names::catalogue::now_milliseconds;
+use p2p_node_cluster::names::catalogue::{ChangeKind, now_milliseconds};
 use p2p_node_content::scanner::PatternMemory;
 use p2p_node_store::{RecordKind, RecordTable, StoredFormats};
-use p2p_node_util::plain_text::composed;
+use p2p_node_util::{plain_text::composed, rest::REST_INTERVAL};
 use serde::{Deserialize, Serialize};
+use tokio::time::{sleep, timeout};
 
 use super::{
     Result, SyncDeps, SyncOptions, memory_file::PatternMemoryFile, options::with_relative_forms, record::SyncRecord,
-    short_hex, unblock, worker::next_version,
+    short_hex, unblock,
 };
 
 /// The stopped folders, keyed by the hash of the path followed by the time of the stop.
@@ -29,6 +31,8 @@ pub(crate) const FORMATS: StoredFormats = &[&STOPPED, &legacy::STOPPED];
 /// Maximum number of records kept per path. A path that is a symbolic link may point to a different directory every
 /// day.
 const MAX_PER_PATH: usize = 16;
+/// The pause before looking for renames, which keeps an error of the store from causing a busy loop.
+const RENAME_PAUSE: Duration = Duration::from_millis(100);
 
 /// The options of a folder, with the three keys by which it is recognised: path, name and identity on disk.
 #[derive(Clone, Default, Debug, Serialize, Deserialize)]
@@ -188,12 +192,19 @@ async fn follow_renames(deps: &SyncDeps) -> Result<()> {
 
 /// Follows renames as they happen, because the catalogue forgets an old name after the trash period. Never returns.
 pub(super) async fn watch_renames(deps: SyncDeps) {
-    let mut changes = deps.catalogue.subscribe_live();
+    let mut changes = deps.catalogue.changes(None).await.expect("only a replay can fail");
     deps.catalogue.caught_up().await;
     loop {
         if let Err(error) = follow_renames(&deps).await {
             tracing::warn!(%error, "cannot check whether the name of a stopped folder has changed");
         }
-        next_version(&mut changes, |version| version.removed).await;
+        let removal = async {
+            while let Some(Ok(change)) = changes.next().await
+                && change.event != ChangeKind::Removed
+            {}
+        };
+        // The timeout finds a rename whose note has arrived later than the removal of the old name.
+        let _either = timeout(REST_INTERVAL, removal).await;
+        sleep(RENAME_PAUSE).await;
     }
 }

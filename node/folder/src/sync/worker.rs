@@ -471,10 +471,7 @@ impl<D: SyncDirection> FolderWorker<D> {
 }
 
 /// Waits until there may be a new version for which `is_wanted` returns `true`. Cancel-safe.
-pub(super) async fn next_version(
-    changes: &mut broadcast::Receiver<LiveChange>,
-    is_wanted: impl Fn(&Publication) -> bool,
-) {
+async fn next_version(changes: &mut broadcast::Receiver<LiveChange>, is_wanted: impl Fn(&Publication) -> bool) {
     loop {
         match changes.recv().await {
             Ok(LiveChange::Added(version)) if is_wanted(&version) => return,
