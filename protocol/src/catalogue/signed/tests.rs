@@ -477,8 +477,8 @@ proptest! {
         publication in any_publication(),
         extension in prop::collection::vec(any::<u8>(), 0..=MAX_EXTENSION_BYTES),
     ) {
-        // Skip random bytes that happen to encode a lineage, because a lineage is not an unknown extension.
-        prop_assume!(crate::catalogue::Lineage::decode(&extension).is_none());
+        // Skip random bytes that happen to begin with a known item, because that is not an unknown extension.
+        prop_assume!(crate::catalogue::Lineage::decode_items(&extension).1.len() == extension.len());
         let signed = SignedPublication::sign_extended(&keypair(9), "main", publication.clone(), &extension);
         let signed = signed.expect("it is valid");
         let read = SignedPublication::decode("main", signed.bytes());
