@@ -200,9 +200,10 @@ pub(super) async fn run(args: SyncArgs, client: &ApiClient, output: &mut Printer
     Err(CliFailure::Reported(kind))
 }
 
+/// Reads the status, because listing the synced folders would use up the notes that are shown only once.
 async fn is_synced(folder: &Path, client: &ApiClient) -> bool {
-    let Ok(response) = client.call(&SyncListRequest {}).await else { return false };
-    all_results(response, |_| {}).await.is_ok_and(|lines| lines.iter().any(|line| Path::new(&line.path) == folder))
+    let status = super::status::query(client).await;
+    status.is_some_and(|status| status.folders.iter().any(|line| Path::new(&line.path) == folder))
 }
 
 /// Asks before a new, empty folder is created whose name looks like a typo for a local or a stored folder.
