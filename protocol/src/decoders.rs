@@ -429,6 +429,10 @@ pub fn publication(bytes: &[u8]) {
     // The fuzzer cannot produce a signature, so the parsed fields are signed with a known key.
     let unsigned = [bytes, &[0; 64]].concat();
     let Ok((mut publication, extension)) = decode_ignoring_signature(&unsigned) else { return };
+    // A removal that another peer has signed (flag `02`) has different flags when its publisher signs it.
+    if bytes[1] & 0x02 != 0 {
+        return;
+    }
     let keypair = Keypair::ed25519_from_bytes([1; 32]).expect("any 32 bytes are a key");
     publication.publisher = keypair.public().to_peer_id();
     let signed = SignedPublication::sign_extended(&keypair, NETWORK, publication.clone(), extension)
