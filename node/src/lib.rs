@@ -53,5 +53,5 @@ pub use self::{
     library::Node,
     node::NodeError,
     report::{AddOptions, Added, Changed, Got, Update},
-    settings::{NodeOptions, Settings},
+    settings::Settings,
 };

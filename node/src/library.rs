@@ -19,7 +19,7 @@ use p2p_node_daemon::{
     error::{Error, Result},
     node::{LocalNode, NodeError, ReadyInfo},
     report::{AddOptions, Added, Changed, Got, Update},
-    settings::{NodeOptions, Settings},
+    settings::Settings,
 };
 use tokio::{io::AsyncRead, sync::watch};
 
@@ -38,18 +38,10 @@ impl Node {
     /// Opens the data directory, joins its network and starts serving.
     ///
     /// # Errors
-    /// The data directory is in use or unreadable, or an address cannot be bound.
+    /// The data directory is in use or unreadable, an address cannot be bound, or [`Settings::ephemeral`] is set for
+    /// the data directory of a permanent machine.
     pub async fn start(settings: Settings) -> Result<Self, NodeError> {
         LocalNode::start(settings).await.map(Self)
-    }
-
-    /// Like [`start`](Self::start), with further options.
-    ///
-    /// # Errors
-    /// Fails in the same cases as `start`, or if ephemeral mode is requested for the data directory of a permanent
-    /// machine.
-    pub async fn start_with(settings: Settings, options: NodeOptions) -> Result<Self, NodeError> {
-        LocalNode::start_with(settings, options).await.map(Self)
     }
 
     /// Returns the details for the `ready` line.

@@ -26,7 +26,6 @@ use p2p_protocol::{
         session::SessionFrame as _,
         sync::CatalogueSyncFrame,
         transfer::{HeldChunk, PeerHandshake, TransferMessage},
-        version::Hello,
     },
 };
 
@@ -239,9 +238,8 @@ fn transfers() -> Vec<Vec<u8>> {
     let cid = Cid::of(Codec::DagPb, b"root");
     let offer = ChunkRef { cid, length: 5 };
     let held = |length| Some(HeldChunk { length });
-    let hello = Hello { version: 1, features: 0 };
     let handshake = PeerHandshake {
-        hello,
+        indexes_all: true,
         storing: true,
         full: false,
         failing: false,
@@ -342,16 +340,10 @@ fn publications() -> Vec<Vec<u8>> {
 fn catalogue_syncs() -> Vec<Vec<u8>> {
     let entries: Vec<Bytes> = signed().iter().map(|signed| Bytes::copy_from_slice(signed.bytes())).collect();
     let fresh_response = entries[..1].to_vec();
-    let hello = CatalogueSyncFrame::PeerHandshake(Hello { version: 1, features: 0 });
     let request = Initiator::new(ReconcileLimits::default()).initiate(&fuzz_ids());
     let difference = respond(&IdSet::default(), &request, MIN_MESSAGE_BYTES).expect("a good request");
     let exchanges = [
-        vec![
-            hello.clone(),
-            hello,
-            CatalogueSyncFrame::Reconcile(request.into()),
-            CatalogueSyncFrame::Difference(difference.into()),
-        ],
+        vec![CatalogueSyncFrame::Reconcile(request.into()), CatalogueSyncFrame::Difference(difference.into())],
         vec![
             CatalogueSyncFrame::Want(vec![fuzz_id(1); 3]),
             CatalogueSyncFrame::Entries { answered: 3, entries: entries[..1].to_vec() },
@@ -398,7 +390,6 @@ fn audits() -> Vec<Vec<u8>> {
     let exchanges = [
         vec![compare, Compared { missing: 0, message: Some(response.into()) }, Compared { missing: 9, message: None }],
         vec![Prove { nonce: [3; 32], hashes }, Proofs(vec![Some([4; 16]), None]), auditing::AuditFrame::Unsupported],
-        vec![auditing::AuditFrame::PeerHandshake(Hello { version: 1, features: 0 })],
     ];
     let encode = |(request, frame): (u32, &auditing::AuditFrame)| frame.encode(request);
     exchanges.iter().map(|frames| (0..).zip(frames).flat_map(encode).collect()).collect()

@@ -124,7 +124,7 @@ pub struct Publication {
 }
 
 impl Publication {
-    /// Returns whether the manifest is a prefix tree. Older releases cannot read that format and skip the publication.
+    /// Returns whether the manifest is a prefix tree.
     pub fn has_prefix_tree(&self) -> bool {
         matches!(self.listing, ChunkListing::PrefixTree(_))
     }

@@ -49,9 +49,6 @@ pub enum CatalogueSyncInput {
         /// Whether to retry, as after a transient failure.
         retry: bool,
     },
-    /// A session ended with a peer whose release is too old for the two catalogues to become equal. On this connection,
-    /// further sessions run only on request.
-    EndedOutdated(PeerId),
 }
 
 /// An action requested by the catalogue sync scheduler.
@@ -70,8 +67,6 @@ struct CatalogueSyncPeer {
     failures: u32,
     /// Whether a session has ended on this connection, successfully or not.
     compared: bool,
-    /// Whether the peer runs an outdated release, in which case it is skipped when peers are chosen at random.
-    outdated: bool,
 }
 
 /// State machine that schedules catalogue sync sessions. Its memory use is proportional to the number of connected
@@ -116,7 +111,7 @@ impl CatalogueSyncScheduler {
                 _ => {
                     let wait = if self.local < peer { Duration::ZERO } else { TIE_BREAK_DELAY };
                     let due = Some(now + wait + self.rng.duration_below(CONNECT_JITTER));
-                    CatalogueSyncPeer { epoch, due, running, failures: 0, compared: false, outdated: false }
+                    CatalogueSyncPeer { epoch, due, running, failures: 0, compared: false }
                 }
             };
             self.peers.insert(peer, state);
@@ -126,7 +121,6 @@ impl CatalogueSyncScheduler {
     fn on_ended(&mut self, now: Instant, peer: PeerId, retry: bool) {
         let Some(state) = self.peers.get_mut(&peer) else { return };
         state.running = false;
-        state.outdated = false;
         state.compared = true;
         state.failures = if retry { state.failures + 1 } else { 0 };
         // If the peer has reconnected, a session may already be scheduled, and no retry is needed.
@@ -138,7 +132,7 @@ impl CatalogueSyncScheduler {
 
     /// Schedules an immediate session with up to `count` random peers.
     fn schedule_random(&mut self, now: Instant, count: usize) {
-        let mut peers: Vec<_> = self.peers.values_mut().filter(|state| !state.outdated).collect();
+        let mut peers: Vec<_> = self.peers.values_mut().collect();
         for _ in 0..count.min(peers.len()) {
             let state = peers.swap_remove(self.rng.below(peers.len()));
             state.due = Some(state.due.map_or(now, |due| due.min(now)));
@@ -189,10 +183,6 @@ impl StateMachine for CatalogueSyncScheduler {
                 }
             }
             CatalogueSyncInput::Ended { peer, retry } => self.on_ended(now, peer, retry),
-            CatalogueSyncInput::EndedOutdated(peer) => {
-                self.on_ended(now, peer, false);
-                self.peers.entry(peer).and_modify(|state| state.outdated = true);
-            }
         }
         self.advance(now);
     }

@@ -469,9 +469,8 @@ fn session_frames<T: session::SessionFrame>(bytes: &[u8]) {
         let Some((payload, next)) = after.split_at_checked(header.length as usize) else { return };
         if let Ok(read) = T::decode(header.kind, Bytes::copy_from_slice(payload)) {
             let written = read.encode(header.request);
-            // A handshake and `UNSUPPORTED` may carry trailing data that this version ignores, so they do not
-            // round-trip exactly.
-            let whole = read.as_handshake().is_none() && read != T::UNSUPPORTED;
+            // `UNSUPPORTED` may carry trailing data, which is ignored, so it does not round-trip exactly.
+            let whole = read != T::UNSUPPORTED;
             assert!(if whole {
                 written[frame::HEADER_BYTES..] == *payload
             } else {

@@ -212,15 +212,6 @@ impl LocateTable {
         changed
     }
 
-    /// Treats the `selected` peers as draining until their next handshake. Returns whether any peer's status changed.
-    pub fn mark_draining(&mut self, selected: impl Fn(&PeerId) -> bool) -> bool {
-        let mut changed = false;
-        for (_, known) in self.known.iter_mut().filter(|(peer, _)| selected(peer)) {
-            changed |= !std::mem::replace(&mut known.status.draining, true);
-        }
-        self.update_rankings() || changed
-    }
-
     /// Rebuilds `ranking` and `sources`. Returns whether `ranking` changed.
     fn update_rankings(&mut self) -> bool {
         let connected = |(peer, known): (&PeerId, &GreetedPeer)| {

@@ -39,8 +39,8 @@ const MAX_MALFORMED: u32 = 64;
 /// The layout of a manifest.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub enum ManifestForm {
-    /// The entries are concatenated into one UnixFS file. Every release can read this form, but inserting one entry
-    /// changes all later leaves.
+    /// The entries are concatenated into one UnixFS file. Inserting one entry changes all later leaves, so new
+    /// content does not use this form.
     #[default]
     Flat,
     /// The entries form a prefix tree over their keys, so the manifests of successive versions share most nodes.

@@ -33,9 +33,6 @@ const DIAL_SECONDS: u64 = 30;
 /// Maximum gap, in seconds, between two calls of `on_connections`. A longer gap means that this machine was suspended,
 /// so the connections do not prove that the peers were online in the meantime.
 const MAX_LOOK_GAP: u64 = 60;
-/// Seconds after its departure note that a machine must be seen in order to count as having returned. Peers can take
-/// this long to notice that a machine has gone down.
-const RETURN_MARGIN: u64 = 10;
 
 /// The parts of a machine's status report that affect the member list.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -46,8 +43,8 @@ pub struct PeerReportSummary {
     pub has_duties: bool,
     /// Whether the machine writes a backup.
     pub has_backups: bool,
-    /// The machine's trash period in seconds, or `None` if its release does not support membership notes.
-    pub trash_seconds: Option<u64>,
+    /// The machine's trash period in seconds.
+    pub trash_seconds: u64,
 }
 
 /// What is known of one machine.
@@ -141,20 +138,8 @@ impl MemberList {
     }
 
     /// Returns the departure state in the latest membership note about `peer`.
-    ///
-    /// A machine whose release does not support notes cannot cancel a note that declares it forgotten, so the note
-    /// counts as cancelled once the machine is seen again. The machine nevertheless stays [retired](Self::retired) from
-    /// quorums, because it does not know that it has missed writes.
     pub fn departure(&self, peer: &PeerId) -> Option<Departure> {
-        let note = self.note(peer)?;
-        let is_back = |entry: &MemberEntry| {
-            let knows_no_notes = entry.peer_report.is_some_and(|peer_report| peer_report.trash_seconds.is_none());
-            knows_no_notes && entry.last_seen > note.time.saturating_add(RETURN_MARGIN)
-        };
-        match note.departure {
-            Departure::Forgotten if self.entries.get(peer).is_some_and(is_back) => Some(Departure::Cancelled),
-            departure => Some(departure),
-        }
+        Some(self.note(peer)?.departure)
     }
 
     /// Yields all notes.
@@ -271,25 +256,13 @@ impl MemberList {
     }
 
     /// Returns the longest trash period, in seconds, among the storing machines that must accept a removal signed on
-    /// behalf of a departed machine.
-    ///
-    /// # Errors
-    /// Returns the machines whose release may be too old to accept such a removal. They would keep listing the removed
-    /// versions after the chunks have been deleted.
-    pub fn longest_trash_seconds(&self) -> Result<u64, Vec<PeerId>> {
+    /// behalf of a departed machine. Returns `None` while one of them has not reported its trash period.
+    pub fn longest_trash_seconds(&self) -> Option<u64> {
         let mut longest = 0;
-        let mut outdated = Vec::new();
-        for (peer, entry) in &self.entries {
-            let is_ephemeral = self.departure(peer).is_some_and(Departure::is_ephemeral);
-            if self.is_watched(peer) || entry.is_connected && !is_ephemeral {
-                match entry.peer_report.and_then(|peer_report| peer_report.trash_seconds) {
-                    Some(seconds) if self.stores(peer) => longest = longest.max(seconds),
-                    Some(_) => {}
-                    None => outdated.push(*peer),
-                }
-            }
+        for (_, entry) in self.entries.iter().filter(|(peer, _)| self.is_private && self.stores(peer)) {
+            longest = longest.max(entry.peer_report?.trash_seconds);
         }
-        if outdated.is_empty() { Ok(longest) } else { Err(outdated) }
+        Some(longest)
     }
 
     /// Removes the machines that have expired, and then evicts further machines if the list is still over its size

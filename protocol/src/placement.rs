@@ -49,9 +49,6 @@ pub const EXTRA_CANDIDATES: usize = 4;
 ///
 /// A more distant peer may do so only if its reference table covers the whole keyspace. Otherwise it would find no
 /// reference to the chunk and garbage-collect it.
-///
-/// A peer that runs release 0.2 stands in only if it is among the k + 4 closest, but more distant peers assume that it
-/// goes further. If five or more closer peers are full, a copy can therefore stay missing until that peer is upgraded.
 pub const STAND_INS: usize = 12;
 /// Maximum number of storing machines in a private network for which every machine's reference table covers the whole
 /// keyspace. At this size, the table has four times as many rows as a table of only the nearby keys.

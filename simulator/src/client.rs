@@ -2,11 +2,7 @@
 
 use std::time::Duration;
 
-use p2p_protocol::{
-    ChunkRef, Key, placement,
-    placement::STAND_INS,
-    replication::{EXTRA, RepairInput},
-};
+use p2p_protocol::{ChunkRef, Key, placement, placement::STAND_INS, replication::RepairInput};
 
 use crate::{
     catalogue::{PublicationKey, Version},
@@ -125,7 +121,7 @@ impl World {
     /// Stores a chunk on `node` and on the k nearest nodes that `node` knows. Returns the number of acknowledgements.
     fn put(&mut self, node: NodeId, key: Key, entry: ChunkRef, copies: u8) -> usize {
         let k = usize::from(copies);
-        let reach = k + if self.nodes[node].traits.is_old { EXTRA } else { STAND_INS };
+        let reach = k + STAND_INS;
         let Some(view) = self.view(node) else { return 0 };
         let ranked: Vec<NodeId> = if self.is_large() {
             let ranked = self.nearest_up(&key, reach);
@@ -134,10 +130,7 @@ impl World {
         } else {
             let own = &self.nodes[node];
             let flags = |peer: &_| if *peer == own.peer { own.flags() } else { view.flags(peer) };
-            let mut peers = placement::candidates(view.ranking(), &key, k, flags);
-            if own.traits.is_old {
-                peers.truncate(reach);
-            }
+            let peers = placement::candidates(view.ranking(), &key, k, flags);
             peers.iter().map(|peer| self.by_peer[peer]).collect()
         };
         let mut acknowledged = 0;

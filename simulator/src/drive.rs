@@ -107,7 +107,7 @@ impl World {
                 let (wait, peer) = (self.delay(), self.by_peer[&peer]);
                 self.after(wait, Event::Prove { node: id, starts, peer, request, keys });
             }
-            RepairOutput::Pull { entry, .. } if self.nodes[id].liar || self.is_beyond_old_reach(id, &entry.key()) => {
+            RepairOutput::Pull { entry, .. } if self.nodes[id].liar => {
                 self.after(
                     TIMEOUT,
                     Event::Input { node: id, starts, input: RepairInput::Pulled(entry.key(), PullOutcome::Failed) },
@@ -301,9 +301,6 @@ impl World {
             let key = entry.key();
             // The chunk may have been pinned since other peers proved that they hold it.
             if self.nodes[id].disk.rows.get(&key).is_some_and(|stored| stored.row.is_pinned()) {
-                continue;
-            }
-            if self.is_kept_by_old_rule(id, &key) {
                 continue;
             }
             self.log_event(|| format!("node {id} evicts {key:?}"));

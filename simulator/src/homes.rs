@@ -1,11 +1,10 @@
-//! Simulates home networks: private networks of unequal machines, with small disks, laptops that sleep, archives, and
-//! machines that run an older release.
+//! Simulates home networks: private networks of unequal machines, with small disks, laptops that sleep, and archives.
 
 use std::time::Duration;
 
 use p2p_protocol::{
     Key,
-    replication::{EXTRA, RepairConfig, RepairInput},
+    replication::{RepairConfig, RepairInput},
     rng::SeededRng,
 };
 
@@ -40,9 +39,8 @@ pub fn run(seed: u64) -> Result<RunStats, String> {
     let copies = 2 + rng.below(2);
     let share = (CHUNKS * copies / machines) as u64 * u64::from(crate::trace::CHUNK_BYTES);
     for _ in 0..machines {
-        let is_old = rng.below(5) == 0;
-        let is_archive = !is_old && rng.below(7) == 0;
-        let traits = NodeTraits { is_archive, is_laptop: !is_archive && rng.below(3) == 0, is_old };
+        let is_archive = rng.below(7) == 0;
+        let traits = NodeTraits { is_archive, is_laptop: !is_archive && rng.below(3) == 0 };
         let capacity = if rng.below(3) == 0 { u64::MAX } else { share * (10 + rng.below(110) as u64) / 100 };
         let node = world.join_home(traits, capacity);
         if traits.is_laptop {
@@ -99,21 +97,6 @@ impl World {
         }
     }
 
-    /// Returns whether node `id` runs the older release and is too far from `key` to fetch the chunk under that
-    /// release's rules.
-    pub(crate) fn is_beyond_old_reach(&self, id: NodeId, key: &Key) -> bool {
-        let is_beyond = |nearer| nearer >= self.model.wanted_copies(key) + EXTRA;
-        self.nodes[id].traits.is_old && self.view(id).is_some_and(|view| is_beyond(view.nearer(key)))
-    }
-
-    /// Returns whether node `id` runs the older release and would keep the chunk under that release's rules, because
-    /// one of the k nearest nodes lacks it.
-    pub(crate) fn is_kept_by_old_rule(&self, id: NodeId, key: &Key) -> bool {
-        let Some(view) = self.view(id).filter(|_| self.nodes[id].traits.is_old) else { return false };
-        let nearest = view.ranking().nearest(key, self.model.wanted_copies(key));
-        !nearest.iter().all(|peer| self.nodes[self.by_peer[peer]].disk.holds(key))
-    }
-
     /// Checks that an eviction in a private network was not made by an archive, and has left all wanted copies. The
     /// count is exact because home networks have no lying nodes, and all their content wants the same number of copies.
     pub(crate) fn check_eviction_at_home(&mut self, id: NodeId, key: &Key) {
@@ -124,25 +107,15 @@ impl World {
         }
     }
 
-    /// Returns whether node `id` expects a nearer node to hold the chunk, but that node runs the older release and is
-    /// too far from the key to fetch it.
-    fn relies_on_old(&self, id: NodeId, key: &Key) -> bool {
-        let has_space = |other: NodeId| self.nodes[other].running.as_ref().is_some_and(|running| !running.full);
-        let mut nearer = self.nearest_up(key, self.nodes.len()).into_iter().take_while(|other| *other != id);
-        nearer.any(|other| has_space(other) && self.is_beyond_old_reach(other, key))
-    }
-
     /// Checks that every archive with free space holds all live chunks, and that no chunk lacks a copy while another
     /// machine has free space for it.
     pub(crate) fn check_home_settled(&mut self) {
         let live: Vec<(Key, u8)> = self.model.live().map(|(key, copies)| (*key, copies)).collect();
-        for (id, node) in self.nodes.iter().enumerate().filter(|(_, node)| !node.traits.is_old) {
+        for (id, node) in self.nodes.iter().enumerate() {
             if node.running.as_ref().is_none_or(|running| running.repair.is_full()) {
                 continue;
             }
-            let is_due = |key: &Key, copies: u8| {
-                node.traits.is_archive || self.model.copies(key) < usize::from(copies) && !self.relies_on_old(id, key)
-            };
+            let is_due = |key: &Key, copies: u8| node.traits.is_archive || self.model.copies(key) < usize::from(copies);
             if let Some((key, _)) = live.iter().find(|(key, copies)| !node.disk.holds(key) && is_due(key, *copies)) {
                 let copies = self.model.copies(key);
                 return self

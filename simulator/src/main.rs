@@ -54,7 +54,7 @@ struct Options {
     /// Runs this many small random networks instead, from --seed on, and prints a line for each
     #[arg(long, value_name = "SEEDS")]
     survey: Option<u64>,
-    /// Makes the networks of --survey homes: unequal disks, laptops, archives and machines of an older release
+    /// Makes the networks of --survey homes: unequal disks, laptops and archives
     #[arg(long, requires = "survey")]
     homes: bool,
     /// Makes them offices: a few large disks among many small ones, and machines that leave

@@ -148,11 +148,6 @@ pub struct NodeTraits {
     pub is_archive: bool,
     /// Whether the node's status report says that it is a laptop that sleeps.
     pub is_laptop: bool,
-    /// Whether the node follows the rules of the older release 8fe7affe. That release does not wait for sleeping
-    /// laptops before it repairs, and substitutes for a full peer only if it is among the k + 4 nearest. It evicts a
-    /// chunk only after the k nearest peers have proved that they hold it, at least a day after they last came back
-    /// online.
-    pub is_old: bool,
 }
 
 /// A simulated node.
@@ -243,10 +238,7 @@ impl Node {
     /// Starts the state machines at `now`.
     pub fn start(&mut self, now: Instant, settings: RepairConfig, rng: SeededRng) {
         self.starts += 1;
-        let settings = match self.traits.is_old {
-            true => RepairConfig { sleep_delay: Duration::ZERO, is_private: false, ..settings },
-            false => RepairConfig { is_archive: self.traits.is_archive, ..settings },
-        };
+        let settings = RepairConfig { is_archive: self.traits.is_archive, ..settings };
         let repair = RepairLoop::new(self.peer, true, settings, now, self.disk.clock, rng);
         let indexer = ManifestIndexer::new(settings.grace, self.disk.ranges.clone()).with_private(settings.is_private);
         self.running = Some(RunningNode {

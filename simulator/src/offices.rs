@@ -34,8 +34,7 @@ pub fn run(seed: u64) -> Result<RunStats, String> {
     let machines = 17 + rng.below(5);
     let large = 3 + rng.below(3);
     for number in 0..machines {
-        let traits = NodeTraits { is_old: rng.below(10) == 0, ..NodeTraits::default() };
-        world.join_home(traits, CHUNK * if number < large { 999 } else { 1 + rng.below(4) as u64 });
+        world.join_home(NodeTraits::default(), CHUNK * if number < large { 999 } else { 1 + rng.below(4) as u64 });
     }
     for _ in 0..8 {
         let add = TraceEvent::Add(rng.below(machines), 1 + rng.below(12), COPIES, Duration::ZERO);

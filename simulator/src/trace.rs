@@ -213,8 +213,8 @@ impl World {
 
     fn retire(&mut self, node: NodeId) {
         self.depart(node);
-        for other in 0..self.nodes.len() {
-            if self.nodes[node].departed && !self.nodes[other].traits.is_old {
+        if self.nodes[node].departed {
+            for other in 0..self.nodes.len() {
                 self.send(other, RepairInput::Retired(self.nodes[node].peer));
             }
         }

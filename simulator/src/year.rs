@@ -36,7 +36,7 @@ const DAYS_PER_REPLACEMENT: u32 = 9;
 const DAYS_PER_SWITCH: u32 = 3;
 const BUILD_DAYS: usize = 30;
 const CONTAINER: PeerReportSummary =
-    PeerReportSummary { stores: false, has_duties: true, has_backups: false, trash_seconds: Some(0) };
+    PeerReportSummary { stores: false, has_duties: true, has_backups: false, trash_seconds: 0 };
 const SERVER: PeerReportSummary = PeerReportSummary { stores: true, has_duties: false, ..CONTAINER };
 
 /// Sizes of the data structures at the end of one day. Each count is the maximum over all running machines.

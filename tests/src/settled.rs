@@ -12,8 +12,7 @@ use crate::process::wait::check;
 /// `upkeep` keeps asking for chunks that are lost or do not fit, so only its transfers count.
 const ENDLESS: [&str; 3] = ["scrub", "announcing roots", "upkeep"];
 
-/// Returns an error that describes work still in progress. For a machine that runs an earlier release, only the fields
-/// that its status contains are checked.
+/// Returns an error that describes work still in progress.
 pub fn check_settled(machines: &[StatusReport]) -> Result<(), String> {
     for machine in machines {
         let name = machine.label.as_ref().unwrap_or(&machine.peer_id);
@@ -28,15 +27,12 @@ fn check_met(machine: &StatusReport, others: &[&StatusReport]) -> Result<(), Str
     let takers = storing.iter().filter(|other| !other.draining).count();
     let knows_them = (takers..=storing.len()).contains(&machine.known_peers);
     check(knows_them, format!("it knows {} of {} storing machines", machine.known_peers, storing.len()))?;
-    if machine.catalogue.is_empty() {
-        return Ok(());
-    }
     // A machine that has been drained is no longer a member.
     for other in storing.into_iter().filter(|other| !other.draining) {
         check(machine.members.contains(&other.peer_id), format!("{} is no member yet", other.peer_id))?;
     }
     // A catalogue that has reached its size limit omits entries that other machines have, so it cannot be compared.
-    let comparable = others.iter().filter(|other| !other.catalogue.is_empty() && !other.catalogue_full);
+    let comparable = others.iter().filter(|other| !other.catalogue_full);
     for other in comparable {
         let is_equal = machine.catalogue_full || machine.catalogue == other.catalogue;
         check(is_equal, format!("its catalogue differs from that of {}", other.peer_id))?;

@@ -56,8 +56,7 @@ pub(crate) struct BackupSettings {
     /// Trusted certificates in PEM. The server's certificate must be one of them, or be signed by one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) certificates: Option<String>,
-    /// Whether the user set `warn_after` explicitly. Release 0.3 did not record this.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    /// Whether the user set `warn_after` explicitly.
     pub(crate) is_warn_after_given: bool,
 }
 
@@ -83,8 +82,6 @@ pub(crate) struct BackupLedger {
     pub(crate) lacking: BTreeMap<String, u64>,
     pub(crate) keyless: u64,
     pub(crate) damage: Option<BackupDamage>,
-    /// Read only by release 0.3. Each run clears it, so that after a downgrade that release looks for unindexed packs.
-    pub(crate) has_indexed_all: bool,
     /// The fingerprint of the index and the packs, as the last run left them.
     pub(crate) index: Option<Id>,
     /// The root trees of the newest snapshots whose blobs were all indexed after the last run.
@@ -143,10 +140,6 @@ impl BackupLedger {
         file.part == RepositoryPart::Snapshots && !self.seen.contains_key(&file.id)
     }
 
-    pub(crate) fn all_suspects(&self) -> BTreeSet<RepositoryFile> {
-        self.suspects.iter().chain(self.damage.iter().flat_map(|damage| &damage.files)).copied().collect()
-    }
-
     pub(crate) fn is_repair_due(&self) -> bool {
         !self.suspects.is_empty() || self.damage.as_ref().is_some_and(|damage| damage.is_repair_due)
     }
@@ -166,8 +159,6 @@ impl BackupLedger {
 pub(crate) struct BackupDamage {
     /// A description of the damage, which does not reveal the name of any stored file.
     pub(crate) what: String,
-    /// The possibly damaged files, as recorded by release 0.3.
-    pub(crate) files: BTreeSet<RepositoryFile>,
     pub(crate) is_repair_due: bool,
 }
 

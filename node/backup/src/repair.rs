@@ -35,7 +35,7 @@ pub(crate) fn set_damage_aside(job: &BackupJob, session: &RepositorySession) -> 
     let ledger = job.ledger();
     survey(session)?;
     let is_pack = |file: &RepositoryFile| file.part == RepositoryPart::Data;
-    let doubtful = job.faults.files().into_iter().chain(ledger.all_suspects()).chain(ledger.set_aside.clone());
+    let doubtful = job.faults.files().into_iter().chain(ledger.suspects.clone()).chain(ledger.set_aside.clone());
     let mut doubtful = BTreeMap::from_iter(doubtful.filter(is_pack).map(|file| (file.id, Vec::new())));
     each_indexed(session, |pack| {
         doubtful.entry(*pack.id).and_modify(|blobs| *blobs = PackedBlob::all_in(pack).collect());

@@ -163,7 +163,6 @@ pub(crate) fn run(
         ledger.outdated.clone_from(&selection.outdated);
         ledger.told_forks = told_forks;
         ledger.whole_trees = whole_trees;
-        ledger.has_indexed_all = false;
         ledger.index = Some(index);
         ledger.checkpoints.clear();
     });

@@ -102,7 +102,7 @@ impl SpareFiles<'_> {
         self.keep(config)?;
         self.repair_keys()?;
         let listed = BTreeMap::from_iter(self.session.storage().list(RepositoryPart::Snapshots)?);
-        for file in self.job.ledger().all_suspects() {
+        for file in self.job.ledger().suspects {
             if file.part == RepositoryPart::Snapshots
                 && listed.contains_key(&file.id)
                 && let Some(spare) = self.load(file)

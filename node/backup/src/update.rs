@@ -52,7 +52,7 @@ fn attempt(job: &BackupJob) -> Result<RunOutcome> {
         job.forget_known_faults();
         // Ignore key and snapshot files that were already suspects, because repairing them from their spare copies has
         // been tried.
-        let tried = job.ledger().all_suspects();
+        let tried = job.ledger().suspects;
         job.faults.retain(|file| !file.needs_spare() || !tried.contains(file));
         session.connection.check_faults().map(|()| snapshots)
     };

@@ -29,7 +29,7 @@ pub fn peer(seed: u8) -> PeerId {
 
 /// The transfer protocol's name in tests.
 pub fn transfer_protocol() -> String {
-    protocol_name(NETWORK, "transfer", 1)
+    protocol_name(NETWORK, "transfer")
 }
 
 /// Starts nodes that serve chunks.

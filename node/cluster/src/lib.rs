@@ -24,7 +24,6 @@ pub fn stored_formats() -> Vec<&'static dyn p2p_node_store::StoredFormat> {
         names::catalogue::records::FORMATS,
         names::catalogue_sync::fresh::FORMATS,
         names::catalogue_sync::joining::FORMATS,
-        maintenance::rollout::FORMATS,
         maintenance::trash::FORMATS,
         maintenance::duplicate_identity::FORMATS,
         peers::member_list::FORMATS,

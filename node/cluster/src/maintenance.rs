@@ -7,6 +7,5 @@ pub mod duplicate_identity;
 pub mod key_rotation;
 pub mod leaving;
 pub mod peer_cache;
-pub mod rollout;
 mod timers;
 pub mod trash;

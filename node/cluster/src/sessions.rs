@@ -13,7 +13,6 @@ use p2p_protocol::{
     wire::{
         frame::{FrameHeader, HEADER_BYTES},
         session::{SessionFrame, SessionFrameError},
-        version::Hello,
     },
 };
 use tokio::time::timeout;
@@ -36,8 +35,8 @@ pub(super) enum SessionError {
     /// The session exceeded a limit.
     #[error("the session used more {0} than allowed")]
     LimitExceeded(&'static str),
-    /// One side is too old to understand the other.
-    #[error("the machine uses a different protocol version")]
+    /// The peer does not know the request, or has responded with an unknown frame.
+    #[error("the machine does not support the request")]
     Unsupported,
     /// This node cannot continue: it is starting or stopping, or has lost the data in question.
     #[error("{0}")]
@@ -75,49 +74,25 @@ pub(super) struct SessionRequester<T> {
     frame_timeout: Duration,
     /// The id of the last request.
     request: u32,
-    /// The features offered in the peer's handshake, once it has been received.
-    features: Option<u64>,
     /// Frame bytes sent and received since the last `take_bytes`.
     bytes: u64,
     frame_type: PhantomData<fn() -> T>,
 }
 
 impl<T: SessionFrame> SessionRequester<T> {
-    /// Sends the handshake. `frame_timeout` applies to each frame in either direction.
-    ///
-    /// # Errors
-    /// Fails if the stream breaks or the write times out.
-    pub(super) async fn begin(
-        mut stream: Stream,
-        handshake: Hello,
-        frame_timeout: Duration,
-    ) -> Result<Self, SessionError> {
-        let bytes = write(&mut stream, frame_timeout, 0, &T::handshake(handshake)).await?;
-        Ok(Self { stream, frame_timeout, request: 0, features: None, bytes, frame_type: PhantomData })
+    /// Starts a session. `frame_timeout` applies to each frame in either direction.
+    pub(super) fn new(stream: Stream, frame_timeout: Duration) -> Self {
+        Self { stream, frame_timeout, request: 0, bytes: 0, frame_type: PhantomData }
     }
 
     /// Sends a request. The caller must then [receive](Self::receive) the response.
     ///
     /// # Errors
-    /// As [`begin`](Self::begin).
+    /// Fails if the stream breaks or the write times out.
     pub(super) async fn send(&mut self, frame: &T) -> Result<(), SessionError> {
         self.request = self.request.wrapping_add(1);
         self.bytes += write(&mut self.stream, self.frame_timeout, self.request, frame).await?;
         Ok(())
-    }
-
-    /// Waits for the peer's handshake, which it sends without a request, and returns the features that it offers.
-    ///
-    /// # Errors
-    /// Fails on a protocol violation, timeout or disconnect.
-    pub(super) async fn handshake(&mut self) -> Result<u64, SessionError> {
-        if self.features.is_none() {
-            let first = read::<T>(&mut self.stream, self.frame_timeout).await?;
-            let first = first.ok_or_else(unexpected_eof)?;
-            self.bytes += first.bytes;
-            self.features = Some(check_handshake::<T>(first)?);
-        }
-        Ok(self.features())
     }
 
     /// Receives the response to the last request.
@@ -126,7 +101,6 @@ impl<T: SessionFrame> SessionRequester<T> {
     /// [`SessionError::Unsupported`] if the peer does not support the request. Also fails on a protocol violation,
     /// timeout or disconnect.
     pub(super) async fn receive(&mut self) -> Result<T, SessionError> {
-        self.handshake().await?;
         let received = read::<T>(&mut self.stream, self.frame_timeout).await?.ok_or_else(unexpected_eof)?;
         if received.request != self.request {
             return Err(unexpected_frame());
@@ -147,11 +121,6 @@ impl<T: SessionFrame> SessionRequester<T> {
         self.receive().await
     }
 
-    /// Returns the features that the peer offers: none before its first response.
-    pub(super) fn features(&self) -> u64 {
-        self.features.unwrap_or(0)
-    }
-
     /// Returns the frame bytes transferred since the last call.
     pub(super) fn take_bytes(&mut self) -> u64 {
         std::mem::take(&mut self.bytes)
@@ -167,8 +136,6 @@ impl<T: SessionFrame> SessionRequester<T> {
 pub(super) struct SessionResponder<T> {
     stream: Stream,
     frame_timeout: Duration,
-    /// The features that the peer offers.
-    pub(super) features: u64,
     /// Number of requests still allowed.
     remaining: usize,
     /// Id of the request to answer.
@@ -177,21 +144,10 @@ pub(super) struct SessionResponder<T> {
 }
 
 impl<T: SessionFrame> SessionResponder<T> {
-    /// Exchanges handshakes, or returns `None` if the opener closed the stream at once. `frame_timeout` applies to each
-    /// frame in either direction, and `max_frames` limits the number of requests.
-    ///
-    /// # Errors
-    /// Fails if the opener does not start with a handshake, times out or disconnects.
-    pub(super) async fn begin(
-        mut stream: Stream,
-        handshake: Hello,
-        frame_timeout: Duration,
-        max_frames: usize,
-    ) -> Result<Option<Self>, SessionError> {
-        write(&mut stream, frame_timeout, 0, &T::handshake(handshake)).await?;
-        let Some(first) = read(&mut stream, frame_timeout).await? else { return Ok(None) };
-        let features = check_handshake::<T>(first)?;
-        Ok(Some(Self { stream, frame_timeout, features, remaining: max_frames, request: 0, frame_type: PhantomData }))
+    /// Starts a session. `frame_timeout` applies to each frame in either direction, and `max_frames` limits the number
+    /// of requests.
+    pub(super) fn new(stream: Stream, frame_timeout: Duration, max_frames: usize) -> Self {
+        Self { stream, frame_timeout, remaining: max_frames, request: 0, frame_type: PhantomData }
     }
 
     /// Receives the next request, or `None` once the opener has closed. The inner error is a decoding error: an
@@ -228,15 +184,6 @@ struct SessionFrameRead<T> {
 
 fn unexpected_eof() -> SessionError {
     io::Error::from(io::ErrorKind::UnexpectedEof).into()
-}
-
-/// Checks that the peer's first frame is a handshake and returns the features that it offers.
-fn check_handshake<T: SessionFrame>(first: SessionFrameRead<T>) -> Result<u64, SessionError> {
-    match first.frame.map(|frame| frame.as_handshake()) {
-        Ok(Some(hello)) if first.request == 0 => Ok(hello.features),
-        Err(error @ (SessionFrameError::Frame(_) | SessionFrameError::Malformed(_))) => Err(error.into()),
-        _ => Err(SessionError::Hostile("it did not begin with a handshake".to_owned())),
-    }
 }
 
 /// Sends a frame and returns its length.

@@ -120,21 +120,19 @@ impl ReadOptions {
     }
 }
 
-/// How the chunks of an add are stored and listed.
+/// How the chunks of an add are stored.
 #[derive(Clone, Debug)]
 pub struct AddPlan {
     /// How many copies to make, and how many to wait for.
     pub replication: ReplicationOptions,
-    /// The format to use if a new manifest is written.
-    pub form: ManifestForm,
     /// Finds the baseline: the earlier version that guarantees that the chunks of unchanged files are still stored.
     pub baseline: Option<BaselineQuery>,
 }
 
 impl From<ReplicationOptions> for AddPlan {
-    /// Plans an add with a flat manifest and no earlier version.
+    /// Plans an add without an earlier version.
     fn from(replication: ReplicationOptions) -> Self {
-        Self { replication, form: ManifestForm::Flat, baseline: None }
+        Self { replication, baseline: None }
     }
 }
 
@@ -339,7 +337,7 @@ impl IngestService {
         let query = plan.baseline.as_ref();
         // Unchanged content keeps the manifest format it was published with, because a different manifest would make it
         // a new version.
-        let form = query.and_then(|query| query.published_form(link.cid)).unwrap_or(plan.form);
+        let form = query.and_then(|query| query.published_form(link.cid)).unwrap_or(ManifestForm::PrefixTree);
         let baseline = OptionFuture::from(query.filter(|_| has_unsent).map(BaselineQuery::find)).await.flatten();
         let (listing, chunks) = if has_unsent {
             let unsent = unsent::UnsentChunks { job: &job, shown, scratch: &scratch, blocking };

@@ -475,7 +475,7 @@ async fn compressed_share(store: &Store, job: &FetchJob, mut chunks: Vec<ChunkRe
         unsampled += u64::from(entry.length);
         if unsampled * SAMPLE_CHUNKS >= total || passed == total {
             let payload = match job.entry_chunk(entry).await {
-                // Compress the chunk here, because caches and peers running earlier releases return it uncompressed.
+                // Compress the chunk here, because a cache or a peer may return it uncompressed.
                 Ok(chunk) => store.compress(chunk).await.payload().len(),
                 Err(_) => entry.length as usize,
             };

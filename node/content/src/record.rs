@@ -249,8 +249,7 @@ fn record_path(directory: &Path, identity: &[u8]) -> PathBuf {
     directory.join(&blake3::hash(identity).to_hex()[..32])
 }
 
-/// Encodes a block's header. The checksum also identifies the block's layout, so release 0.1 treats a block in the
-/// current layout as damaged.
+/// Encodes a block's header. The checksum also identifies the block's layout.
 fn block_header(id: PathId, body: &[u8], is_earlier: bool) -> Vec<u8> {
     let checksum = if is_earlier { id } else { id.child(b"/layout 2") }.child(body);
     // `RecordedBlock` bounds the length.

@@ -32,7 +32,7 @@ use crate::{
     error::{Error, Result},
     identity::web::machine_hosts,
     report::{CertificateReport, rfc3339},
-    settings::{ListenSetting, NodeOptions, Settings},
+    settings::{ListenSetting, Settings},
 };
 
 const RELOAD_INTERVAL: Duration = Duration::from_secs(60);
@@ -63,15 +63,15 @@ pub struct HttpsCertificate {
 impl HttpsCertificate {
     /// Loads the certificate and starts watching its files, if HTTPS is enabled. The node runs even if there is no
     /// usable certificate.
-    pub(crate) async fn start(settings: &Settings, options: &NodeOptions, tasks: &TaskGroup) -> Option<Arc<Self>> {
-        let source = match options.https_files.clone() {
-            _ if !options.https => return None,
+    pub(crate) async fn start(settings: &Settings, tasks: &TaskGroup) -> Option<Arc<Self>> {
+        let source = match settings.https_files.clone() {
+            _ if !settings.https => return None,
             Some((chain, key)) => CertificateSource::Files { chain, key },
             None => {
                 let names = machine_hosts([settings.label.as_str(), host_name().as_str()]);
                 let mut hosts = Vec::from_iter(names.iter().flat_map(|name| [name.clone(), format!("{name}.local")]));
                 hosts.push("localhost".to_owned());
-                hosts.extend(options.outside_address.iter().map(|outside| outside.name().to_owned()));
+                hosts.extend(settings.outside_address.iter().map(|outside| outside.name().to_owned()));
                 let listen_ip = match settings.http {
                     Some(ListenSetting::At(address)) => address.ip(),
                     _ => Ipv4Addr::LOCALHOST.into(),

@@ -154,7 +154,6 @@ impl From<FsError> for Error {
             FsError::ForgetsOneVersion(_) => {
                 Self::usage(message).hint("use the name without a version, and --before DATE")
             }
-            FsError::NotUpgraded(_) => Self::refused(message).hint("`p2p-node status` lists the machines"),
             FsError::NoFolder(_) => Self::not_found(message).hint("create it with `p2p-node mkdir -p`"),
             FsError::Exists(_) | FsError::Irreplaceable(_) => {
                 Self::failed(message).hint("choose another name, or remove it first")
@@ -214,8 +213,6 @@ impl From<FsError> for Error {
             FsError::MovesHistory(_) => Self::refused(message).hint("`p2p-node get` it, and add it under the new name"),
             FsError::EndsHistory(_) => Self::refused(message).hint("copy it instead, or move it with `p2p-node mv`"),
             FsError::CopiesOfOneVersion(_) => Self::usage(message).hint("use the name without a version"),
-            FsError::CopiesNeedUpgrade(_) => Self::refused(message)
-                .hint("upgrade and start each machine, or run `p2p-node network forget` for one that is gone"),
             FsError::SeveralInTrash(_) => Self::usage(message).hint("use the CID shown by `p2p-node ls --removed -l`"),
             FsError::AfterLoss(_) => Self::refused(message)
                 .hint("run `p2p-node status --dismiss`, then `restic repair index`, and back up again"),
@@ -560,7 +557,7 @@ impl From<StoreError> for Error {
         match error {
             StoreError::NoSpace { reason, .. } => Self::refused(format!("this machine has no space left: {reason}"))
                 .hint("free some space on this disk, or start the daemon with a larger --capacity"),
-            StoreError::ReadOnly => Self::failed(message).hint(READ_ONLY),
+            StoreError::ReadOnly | StoreError::Unconverted => Self::failed(message).hint(READ_ONLY),
             StoreError::Locked(_) => {
                 Self::failed(message).hint("use the running daemon, stop it first, or choose another --data-dir")
             }
@@ -590,6 +587,7 @@ impl From<NetError> for Error {
                 Self::new(Kind::Failed, message).hint("check the address, and that a daemon of this network runs there")
             }
             NetError::WrongNetwork { .. } => Self::failed(message).hint("start both with the same --network"),
+            NetError::Incompatible { .. } => Self::refused(message).hint("upgrade the older of the two machines"),
             NetError::Unsupported { .. } | NetError::Stopped => Self::failed(message),
         }
     }

@@ -59,9 +59,6 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-// Kept for compatibility: the library's public API used this name in version 0.1.0.
-#[doc(hidden)]
-pub use self::ReadyInfo as Ready;
 use self::{
     change_log::ChangeLog,
     membership::{ResolvedNetwork, resolve_network},
@@ -82,7 +79,7 @@ use crate::{
     identity,
     identity::{IdentityError, logins::DeviceLogins, network::SavedNetwork, web::ReplacedAccess},
     report::LoginLine,
-    settings::{DEFAULT_PORT, MachineRole, NodeOptions, SettingChange, Settings},
+    settings::{DEFAULT_PORT, MachineRole, SettingChange, Settings},
     shares,
     shares::Shares,
 };
@@ -211,7 +208,6 @@ struct NodeInner {
     backups: BackupService,
     logins: Arc<DeviceLogins>,
     https: Option<Arc<HttpsCertificate>>,
-    options: NodeOptions,
     /// The settings with which the node was started. They may contain secrets, such as an alert's URL.
     #[debug(skip)]
     settings: Settings,
@@ -270,24 +266,17 @@ pub struct ReadyInfo {
 impl LocalNode {
     /// Opens the store (taking the data directory's lock first), joins the network, starts the services.
     #[boxed]
-    pub async fn start(settings: Settings) -> Result<Self> {
-        Self::start_with(settings, NodeOptions::default()).await
-    }
-
-    /// Like [`start`](Self::start), with further options.
-    #[boxed]
-    pub async fn start_with(settings: Settings, options: NodeOptions) -> Result<Self> {
-        let store = network_move::open_store(&settings.data_dir, settings.capacity_bytes).await?;
-        if options.ephemeral {
-            store.make_ephemeral();
-        }
+    pub async fn start(mut settings: Settings) -> Result<Self> {
+        let store = match network_move::open_store(&settings.data_dir, settings.capacity_bytes).await {
+            Err(NodeError::Store(StoreError::Unconverted)) => upgrade::open_converted_copy(&mut settings).await?,
+            opened => opened?,
+        };
         let bandwidth = net::BandwidthLimiter::new(net::BandwidthLimits {
             upload: NonZeroU64::new(settings.upload_rate),
             download: NonZeroU64::new(settings.download_rate),
         });
         let tuning = net::NetTuning { bandwidth: bandwidth.clone(), ..net::NetTuning::default() };
-        Self::start_on(settings, options, store, rand::random(), bandwidth, |config| net::start_tuned(config, tuning))
-            .await
+        Self::start_on(settings, store, rand::random(), bandwidth, |config| net::start_tuned(config, tuning)).await
     }
 
     /// Starts a complete node on a simulated network and the given store. The data directory must exist, and holds all
@@ -296,7 +285,6 @@ impl LocalNode {
     #[boxed]
     pub async fn start_simulated(
         settings: Settings,
-        options: NodeOptions,
         store: Store,
         network: &net::simulated::SimulatedNetwork,
         seed: u64,
@@ -305,23 +293,27 @@ impl LocalNode {
         let connect = |config: net::NetConfig| {
             std::future::ready(Ok(network.start(config.keypair.public().into(), config.keyring)))
         };
-        Self::start_on(settings, options, store, seed, net::BandwidthLimiter::default(), connect).await
+        Self::start_on(settings, store, seed, net::BandwidthLimiter::default(), connect).await
     }
 
     async fn start_on<F: Future<Output = Result<(Network, NetDriver), NetError>>>(
-        settings: Settings,
-        options: NodeOptions,
+        mut settings: Settings,
         store: Store,
         seed: u64,
         bandwidth: net::BandwidthLimiter,
         connect: impl FnOnce(net::NetConfig) -> F,
     ) -> Result<Self> {
+        if settings.ephemeral {
+            store.make_ephemeral();
+        }
         if settings.role == MachineRole::Light {
             store.make_light();
         }
         let opened = settings.clone();
         let OpenedDataDir { store, keypair, network_state, known, port } =
             tokio::task::spawn_blocking(move || open(&opened, store)).await.map_err(|_| NodeError::Opening)??;
+        // A data directory stays ephemeral without the option.
+        settings.ephemeral = store.is_ephemeral();
         let joining = async {
             let keypair = new_identity::activate_pending(&settings.data_dir, &store, keypair).await?;
             if network_state.is_first_start {
@@ -333,7 +325,7 @@ impl LocalNode {
                 catalogue_sync::record_joining(&store, !alone && !is_founderless_test()).await?;
             }
             let opened = OpenedDataDir { store: store.clone(), keypair, network_state, known, port };
-            Self::join(&settings, options, opened, seed, bandwidth, connect).await
+            Self::join(&settings, opened, seed, bandwidth, connect).await
         };
         let started: Result<Self> = joining.await;
         if started.is_err() {
@@ -345,7 +337,6 @@ impl LocalNode {
 
     async fn join<F: Future<Output = Result<(Network, NetDriver), NetError>>>(
         settings: &Settings,
-        options: NodeOptions,
         OpenedDataDir { store, keypair, network_state, known, port }: OpenedDataDir,
         seed: u64,
         bandwidth: net::BandwidthLimiter,
@@ -408,7 +399,7 @@ impl LocalNode {
             scrub_period: settings.scrub_period,
             trash_period: settings.trash_period,
             replicas: settings.replicas,
-            pair_policy: options.pair_policy,
+            pair_policy: settings.pair_policy,
             limits: CatalogueLimits::with_total(settings.catalogue_entries.unwrap_or(default_entries)),
             keyring: Some(keyring.clone()),
             data_dir: Some(settings.data_dir.as_path()),
@@ -488,17 +479,16 @@ impl LocalNode {
             bandwidth,
             tasks: services.top_tasks.clone(),
         });
-        let https = HttpsCertificate::start(settings, &options, &services.top_tasks).await;
+        let https = HttpsCertificate::start(settings, &services.top_tasks).await;
         let node = Self {
             login_fs: None,
             inner: Arc::new(NodeInner {
                 monitor,
-                shares: Shares::open(settings, &options, membership.id(), services.store.unreadable()),
+                shares: Shares::open(settings, membership.id(), services.store.unreadable()),
                 backups,
                 logins: Arc::new(DeviceLogins::open(&settings.data_dir, services.store.unreadable())),
                 settings: settings.clone(),
                 https,
-                options,
                 requested_change: watch::Sender::default(),
                 exit: CancellationToken::new(),
                 services,
@@ -590,9 +580,9 @@ impl LocalNode {
         Ok(closed.map_err(|_| NodeError::NotClosed)??)
     }
 
-    /// Returns the options with which the node was started.
-    pub fn options(&self) -> NodeOptions {
-        NodeOptions { ephemeral: self.services().store.is_ephemeral(), ..self.inner.options.clone() }
+    /// Returns the settings with which the node was started.
+    pub fn settings(&self) -> &Settings {
+        &self.inner.settings
     }
 
     /// Returns the node's services.
@@ -622,12 +612,6 @@ impl LocalNode {
     /// Returns the synced folders.
     pub fn folders(&self) -> &SyncService {
         &self.inner.services.sync
-    }
-
-    /// The name of [`services`](Self::services) in version 0.1.0.
-    #[doc(hidden)]
-    pub fn rooms(&self) -> &Services {
-        self.services()
     }
 
     /// Returns the task group for work above the services. It stops first.

@@ -20,9 +20,6 @@ use std::collections::BTreeMap;
 pub use p2p_node_store::{DiskState, DiskStatus};
 use serde::{Deserialize, Serialize};
 
-// Kept for compatibility: the library's public API used this name in version 0.1.0.
-#[doc(hidden)]
-pub use self::ConfirmedCopies as Copies;
 pub(crate) use self::time::rfc3339_ago;
 pub use self::{
     access::{CertificateReport, DevicePassword, LinkReach, LoginCode, LoginKind, LoginLine, MountReport, ShareLine},

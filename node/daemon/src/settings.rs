@@ -7,7 +7,6 @@ mod change;
 mod display;
 mod environment;
 mod file;
-mod options;
 mod origin;
 mod receivers;
 mod role;
@@ -28,21 +27,18 @@ use p2p_protocol::{
     Label,
     admission::{Admission, JoinCode, is_network_name},
     label::MAX_LABEL_BYTES,
+    placement::PairPolicy,
     replication,
 };
 use zeroize::Zeroizing;
 
-// The aliases below are kept for compatibility: the library's public API used these names in version 0.1.0.
 pub(crate) use self::change::save_changes;
 use self::units::{TypedCapacity, TypedRate};
-#[doc(hidden)]
-pub use self::{DisplayedSetting as Shown, ListenSetting as Served, PartialSettings as Partial};
 pub use self::{
     change::SettingChange,
     display::DisplayedSetting,
     environment::DATA_DIR_VARIABLE,
     file::{CONFIG_FILE, save_setting},
-    options::NodeOptions,
     origin::HttpOrigin,
     receivers::{AlertCommand, AlertUrl},
     role::MachineRole,
@@ -86,6 +82,8 @@ pub struct Settings {
     pub relay: Option<bool>,
     /// Default number of copies for content added on this node, 1 to 16.
     pub replicas: u8,
+    /// Whether two copies are enough in a two-machine network. `Strict` if the user has set `replicas` to 3 or more.
+    pub pair_policy: PairPolicy,
     /// Whether `add` skips unreadable files by default.
     pub keep_going: bool,
     /// Whether restic clients are prevented from deleting anything except their own locks.
@@ -112,6 +110,13 @@ pub struct Settings {
     pub http: Option<ListenSetting>,
     /// Additional origins under which the dashboard is reached.
     pub http_origin: Vec<HttpOrigin>,
+    /// Whether the dashboard also serves HTTPS. Other machines can then use only HTTPS.
+    pub https: bool,
+    /// The PEM files with the certificate chain and private key for HTTPS. Without them, the machine generates its own
+    /// certificate.
+    pub https_files: Option<(PathBuf, PathBuf)>,
+    /// The address at which devices and recipients of share links reach the dashboard from the internet.
+    pub outside_address: Option<HttpOrigin>,
     /// Address of the unauthenticated IPFS gateway.
     pub gateway: ListenSetting,
     /// How long the gateway waits for peers.
@@ -130,6 +135,9 @@ pub struct Settings {
     pub mount_check: Option<PathBuf>,
     /// Whether this machine holds copies for the others.
     pub role: MachineRole,
+    /// Makes the node a light machine that leaves the network when it stops, or after it has been unreachable for an
+    /// hour. A write then succeeds only once a machine that stores copies has it.
+    pub ephemeral: bool,
     /// Whether this machine is an archive, which stores everything. `None` keeps the setting from the last start.
     pub archive: Option<bool>,
     /// Limit on uploads to machines outside the local network, in bytes per second; 0 means no limit.
@@ -148,6 +156,11 @@ pub struct Settings {
     pub role_file: Option<PathBuf>,
     /// The settings file in which `http` can be changed; `None` if a flag or an environment variable overrides it.
     pub http_file: Option<PathBuf>,
+    /// The settings file in which `https` can be changed; `None` if a flag or an environment variable overrides it.
+    pub https_decided_in: Option<PathBuf>,
+    /// The settings file in which `outside_address` can be changed; `None` if a flag or an environment variable
+    /// overrides it.
+    pub outside_address_decided_in: Option<PathBuf>,
     /// The settings file in which `alert_url` can be changed; `None` if a flag or an environment variable overrides it.
     pub alert_url_file: Option<PathBuf>,
     /// A warning for each setting that is valid but probably not what the user intended.
@@ -224,7 +237,7 @@ pub struct PartialSettings {
     pub relay: Option<bool>,
     /// As [`Settings::replicas`].
     pub replicas: Option<u8>,
-    /// As [`NodeOptions::ephemeral`].
+    /// As [`Settings::ephemeral`].
     pub ephemeral: Option<bool>,
     /// As [`Settings::keep_going`].
     pub keep_going: Option<bool>,
@@ -258,13 +271,13 @@ pub struct PartialSettings {
     pub http: Option<ListenSetting>,
     /// As [`Settings::http_origin`].
     pub http_origin: Option<Vec<HttpOrigin>>,
-    /// As [`NodeOptions::https`].
+    /// As [`Settings::https`].
     pub https: Option<bool>,
-    /// The certificate chain file of [`NodeOptions::https_files`].
+    /// The certificate chain file of [`Settings::https_files`].
     pub https_cert: Option<PathBuf>,
     /// The private key file for `https_cert`.
     pub https_key: Option<PathBuf>,
-    /// As [`NodeOptions::outside_address`].
+    /// As [`Settings::outside_address`].
     pub outside_address: Option<HttpOrigin>,
     /// As [`Settings::gateway`].
     pub gateway: Option<ListenSetting>,
@@ -391,19 +404,6 @@ impl Settings {
         flags: PartialSettings,
         variable: impl Fn(&str) -> Option<std::ffi::OsString>,
     ) -> Result<Self> {
-        Ok(Self::load_with_options(data_dir, config, flags, variable)?.0)
-    }
-
-    /// Like [`load`](Self::load), and also returns the options for `Node::start_with`.
-    ///
-    /// # Errors
-    /// As for `load`.
-    pub fn load_with_options(
-        data_dir: &Path,
-        config: Option<&Path>,
-        flags: PartialSettings,
-        variable: impl Fn(&str) -> Option<std::ffi::OsString>,
-    ) -> Result<(Self, NodeOptions)> {
         let environment = environment::read(&variable)?;
         let named = config.map(Path::to_path_buf).or_else(|| environment::config(&variable));
         let file = match &named {
@@ -420,12 +420,8 @@ impl Settings {
         let https_decided_in = given.https.is_none().then(|| path.clone());
         let outside_address_decided_in = given.outside_address.is_none().then(|| path.clone());
         let alert_url_file = given.alert_url.is_none().then_some(path);
-        let mut partial = given.or(file);
-        let options = NodeOptions { https_decided_in, outside_address_decided_in, ..NodeOptions::resolve(&partial)? };
-        if options.ephemeral {
-            partial.role = Some(MachineRole::Light);
-        }
-        Ok((Self { role_file, http_file, alert_url_file, ..Self::resolve(data_dir, partial)? }, options))
+        let resolved = Self::resolve(data_dir, given.or(file))?;
+        Ok(Self { role_file, http_file, https_decided_in, outside_address_decided_in, alert_url_file, ..resolved })
     }
 
     /// Returns the default settings for `data_dir`.
@@ -456,6 +452,15 @@ impl Settings {
             Some(percent) if partial.capacity_bytes.is_none() => Some(share_of_disk(&data_dir, percent)?),
             _ => partial.capacity_bytes,
         };
+        let ephemeral = partial.ephemeral.unwrap_or(false);
+        if ephemeral && partial.role == Some(MachineRole::Full) {
+            return Err(Error::usage("An ephemeral machine stores no copies, so its role cannot be full")
+                .hint("omit --role or --ephemeral"));
+        }
+        if partial.https_cert.is_some() != partial.https_key.is_some() {
+            return Err(Error::usage("A certificate and its key must be set together")
+                .hint("set both --https-cert and --https-key, which may name the same file"));
+        }
         let warnings = warnings(&partial);
         let settings = Self {
             data_dir,
@@ -468,6 +473,7 @@ impl Settings {
             mdns: partial.mdns.unwrap_or(true),
             relay: partial.relay,
             replicas: partial.replicas.unwrap_or(DEFAULT_REPLICAS),
+            pair_policy: if partial.replicas >= Some(3) { PairPolicy::Strict } else { PairPolicy::TwoAreEnough },
             keep_going: partial.keep_going.unwrap_or(false),
             append_only: partial.append_only.unwrap_or(false),
             capacity_bytes,
@@ -476,6 +482,9 @@ impl Settings {
             label: partial.label.map_or_else(|| Ok(Label::new(&host_name())), |text| check_label(&text))?,
             http: partial.http,
             http_origin: partial.http_origin.unwrap_or_default(),
+            https: partial.https.unwrap_or(partial.https_cert.is_some()),
+            https_files: partial.https_cert.zip(partial.https_key),
+            outside_address: partial.outside_address,
             gateway: partial.gateway.unwrap_or(ListenSetting::Off),
             gateway_timeout: partial.gateway_timeout.unwrap_or(DEFAULT_GATEWAY_TIMEOUT),
             metrics: partial.metrics.unwrap_or(ListenSetting::Off),
@@ -484,7 +493,8 @@ impl Settings {
             log_format: partial.log_format.unwrap_or_default(),
             group: partial.group,
             mount_check: partial.mount_check,
-            role: partial.role.unwrap_or_default(),
+            role: if ephemeral { MachineRole::Light } else { partial.role.unwrap_or_default() },
+            ephemeral,
             archive: partial.archive,
             upload_rate: partial.upload_rate.unwrap_or(0),
             download_rate: partial.download_rate.unwrap_or(0),
@@ -494,6 +504,8 @@ impl Settings {
             desktop_alerts: partial.desktop_alerts.unwrap_or(true),
             role_file: None,
             http_file: None,
+            https_decided_in: None,
+            outside_address_decided_in: None,
             alert_url_file: None,
             warnings,
         };

@@ -29,7 +29,7 @@ use crate::{
     identity::{io_error, scope::LoginScope, web},
     node::{LocalNode, WeakNode},
     report::{LinkReach, ShareLine, rfc3339},
-    settings::{NodeOptions, Settings},
+    settings::Settings,
 };
 
 /// The share links file in the data directory. If it is lost, the links are fetched again from the peers.
@@ -70,18 +70,13 @@ pub(crate) struct Shares {
 
 impl Shares {
     /// Loads the links. Performs blocking I/O.
-    pub(crate) fn open(
-        settings: &Settings,
-        options: &NodeOptions,
-        network: &str,
-        unreadable: &UnreadableRecords,
-    ) -> Self {
+    pub(crate) fn open(settings: &Settings, network: &str, unreadable: &UnreadableRecords) -> Self {
         let saved = FILE.load_readable(&settings.data_dir.join(FILE.name), unreadable);
         let table = saved.filter(|saved| saved.network == network).map(|saved| saved.links).unwrap_or_default();
         Self {
             saved: Mutex::new(table.digest()),
             table: watch::Sender::new(table),
-            origin: settings.share_origin.as_ref().or(options.outside_address.as_ref()).map(ToString::to_string),
+            origin: settings.share_origin.as_ref().or(settings.outside_address.as_ref()).map(ToString::to_string),
             listener: OnceLock::new(),
             dashboard: OnceLock::new(),
             asked: tokio::sync::Mutex::default(),
@@ -143,10 +138,6 @@ impl LocalNode {
         line.reach = reach;
         line.warnings.extend(reach.map(reach_warning));
         line.warnings.extend(self.unsaved_warning(&link.anchor).await);
-        line.warnings.extend(self.monitor().older_server(&origin).map(|peer| {
-            let machine = self.fs().machine_name(&peer);
-            format!("Until you upgrade {machine}, the link also opens any file that later replaces a deleted one.")
-        }));
         if !self.fs().shares_names() {
             line.warnings.push("In an open network only this machine serves the link.".to_owned());
         }

@@ -19,6 +19,9 @@ use super::{
     unsolicited::UnsolicitedTracker,
 };
 
+/// What precedes the version of the program in identify's agent string.
+pub(super) const AGENT_PREFIX: &str = "p2p-node/";
+
 /// Maximum size of a gossip message. A publication is under 4 KiB, so a message can hold a batch of them.
 pub(super) const MAX_GOSSIP_BYTES: usize = 64 * 1024;
 
@@ -29,9 +32,6 @@ pub(super) const NEVER: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 /// and more requests than an honest peer sends.
 const KAD_BURST: u32 = 1000;
 const KAD_PER_SECOND: u32 = 100;
-/// Maximum size of a received Kademlia message. This node's own messages stay within the usual 16 KiB, but older
-/// releases list every address that a peer ever had.
-const KAD_MAX_PACKET_BYTES: usize = 128 * 1024;
 
 /// All protocols of the swarm.
 #[derive(NetworkBehaviour)]
@@ -96,8 +96,8 @@ fn limits() -> ConnectionLimits {
 }
 
 fn identify(keypair: &Keypair, network: &str) -> identify::Behaviour {
-    let config = identify::Config::new(protocol_name(network, "id", 1), keypair.public())
-        .with_agent_version(format!("p2p-node/{}", env!("CARGO_PKG_VERSION")))
+    let config = identify::Config::new(protocol_name(network, "id"), keypair.public())
+        .with_agent_version([AGENT_PREFIX, env!("CARGO_PKG_VERSION")].concat())
         // Address changes are pushed to peers, so the default identify request every five minutes is unnecessary.
         .with_interval(NEVER)
         .with_push_listen_addr_updates(true)
@@ -107,7 +107,7 @@ fn identify(keypair: &Keypair, network: &str) -> identify::Behaviour {
 }
 
 fn kademlia(local: PeerId, network: &str, tuning: &NetTuning) -> Result<kad::Behaviour<ProviderStore>, NetError> {
-    let mut config = kad::Config::new(stream_protocol(protocol_name(network, "kad", 1))?);
+    let mut config = kad::Config::new(stream_protocol(protocol_name(network, "kad"))?);
     config
         // A peer enters the routing table only after identify has shown that it belongs to this network.
         .set_kbucket_inserts(kad::BucketInserts::Manual)
@@ -122,7 +122,6 @@ fn kademlia(local: PeerId, network: &str, tuning: &NetTuning) -> Result<kad::Beh
         .set_provider_publication_interval(Some(Duration::from_secs(12 * 60 * 60)))
         // Periodic bootstrap is disabled, because the discovery state machine schedules its own lookups.
         .set_periodic_bootstrap_interval(None)
-        .set_max_packet_size(KAD_MAX_PACKET_BYTES)
         .set_substreams_timeout(Duration::from_secs(5))
         .set_query_timeout(Duration::from_secs(15))
         // With disjoint paths, a peer that returns only colluding peers misleads just one path of a lookup (Baumgart
@@ -139,7 +138,7 @@ fn gossip(network: &str) -> Result<gossipsub::Behaviour, NetError> {
     let config = gossipsub::ConfigBuilder::default()
         // Only version 1.1 is offered: each protocol name enlarges every identify message, and later versions do not
         // help with short messages.
-        .protocol_id(protocol_name(network, "gossip", 1), gossipsub::Version::V1_1)
+        .protocol_id(protocol_name(network, "gossip"), gossipsub::Version::V1_1)
         // The publisher signs the payload, so gossipsub needs no signatures.
         .validation_mode(gossipsub::ValidationMode::Anonymous)
         .message_id_fn(|message| gossipsub::MessageId::new(blake3::hash(&message.data).as_bytes()))

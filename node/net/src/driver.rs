@@ -343,6 +343,12 @@ impl SwarmLoop {
                             self.discovery.handle(DiscoveryInput::Announced { peer, addresses });
                         }
                     }
+                    // Discovery needs no input: when the connection closes, it counts a failed dial and backs off.
+                    Some(IdentifyOutcome::Incompatible(incompatible)) => {
+                        tracing::debug!(%peer, ?incompatible, "a member has another protocol number");
+                        self.swarm.behaviour_mut().kad.remove_peer(&peer);
+                        self.dials.on_incompatible(peer, &incompatible);
+                    }
                     Some(IdentifyOutcome::Foreign { speaks }) => {
                         tracing::debug!(%peer, %speaks, "not a node of this network");
                         self.swarm.behaviour_mut().kad.remove_peer(&peer);

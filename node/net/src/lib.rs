@@ -44,8 +44,8 @@ mod unsolicited;
 
 use std::{
     collections::BTreeMap,
+    net::IpAddr,
     sync::Arc,
-    task::Poll,
     time::{Duration, Instant},
 };
 
@@ -62,7 +62,6 @@ use libp2p::{Multiaddr, PeerId, identity::Keypair};
 pub use liveness::{Liveness, LivenessTracker};
 use p2p_node_platform::network as system;
 use p2p_node_util::timing::DurationHistogram;
-use p2p_protocol::wire::version::{ProtocolNames, ProtocolSupport};
 pub use p2p_protocol::{discovery::PeerSource, wire::version::protocol_name};
 use tokio::sync::{mpsc, oneshot, watch};
 pub use transport::{AdmittedTransport, build_transport};
@@ -192,11 +191,25 @@ pub struct PeerInfo {
     pub liveness: Liveness,
 }
 
+/// A machine of this network that has another protocol number. It is disconnected as soon as it has identified itself,
+/// and is redialled like an offline peer.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct IncompatiblePeer {
+    /// Its protocol number.
+    pub protocol: u32,
+    /// The version of its program, such as `0.5.0`.
+    pub version: String,
+    /// Its IP address, unless the connection was relayed.
+    pub ip: Option<IpAddr>,
+}
+
 /// Snapshot of the driver's state, published on every change. Clones share the rows.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct PeerTable {
     /// Every identified peer of this network; disconnected ones stay for an hour.
     pub peers: BTreeMap<PeerId, Arc<PeerInfo>>,
+    /// The machines that had another protocol number when they last identified themselves, within the last hour.
+    pub incompatible: BTreeMap<PeerId, IncompatiblePeer>,
     /// This node's listen addresses, with the bound ports and without `/p2p/…`.
     pub listen: Vec<Multiaddr>,
     /// Configured listen addresses that this machine does not have yet. They are retried every second.
@@ -291,6 +304,14 @@ pub enum NetError {
         /// How the mismatch was detected.
         reason: String,
     },
+    /// The peer belongs to this network, but has another protocol number.
+    #[error("{subject} runs p2p-node {}, which cannot work with version {}", .peer.version, env!("CARGO_PKG_VERSION"))]
+    Incompatible {
+        /// The peer or address.
+        subject: String,
+        /// What it runs.
+        peer: IncompatiblePeer,
+    },
     /// The peer does not support the protocol.
     #[error("{peer} does not support {protocol}")]
     Unsupported {
@@ -330,24 +351,13 @@ pub struct Network {
     local: PeerId,
     commands: mpsc::Sender<NetCommand>,
     peers: watch::Receiver<Arc<PeerTable>>,
-    support: ProtocolSupport,
     lookups: DurationHistogram,
 }
 
 impl Network {
     /// Creates a handle from a command channel and a watch on the peer table.
     pub fn new(local: PeerId, commands: mpsc::Sender<NetCommand>, peers: watch::Receiver<Arc<PeerTable>>) -> Self {
-        Self { local, commands, peers, support: ProtocolSupport::default(), lookups: DurationHistogram::default() }
-    }
-
-    /// Sets the protocol versions that the services use. Tests use this to imitate a newer node.
-    pub fn with_protocol_support(self, support: ProtocolSupport) -> Self {
-        Self { support, ..self }
-    }
-
-    /// Returns the protocol versions that the services use.
-    pub fn protocol_support(&self) -> ProtocolSupport {
-        self.support
+        Self { local, commands, peers, lookups: DurationHistogram::default() }
     }
 
     /// Returns this node's peer id.
@@ -415,32 +425,6 @@ impl Network {
         Ok(inbound)
     }
 
-    /// Opens a stream with the newest protocol version that the peer supports, and returns that version too.
-    ///
-    /// # Errors
-    /// [`NetError::Unsupported`] if there is no common version.
-    pub async fn open_versioned(&self, peer: PeerId, names: &ProtocolNames) -> Result<(u8, Stream), NetError> {
-        let advertised = self.peers.borrow().peers.get(&peer).map(|row| row.protocols.clone()).unwrap_or_default();
-        let mut refused = NetError::Unsupported { peer, protocol: String::new() };
-        for (version, name) in names.to_try(&advertised) {
-            match self.open_stream(peer, name).await {
-                Ok(stream) => return Ok((version, stream)),
-                Err(error @ NetError::Unsupported { .. }) => refused = error,
-                Err(error) => return Err(error),
-            }
-        }
-        Err(refused)
-    }
-
-    /// Accepts a protocol's inbound streams in all supported versions, queueing at most `capacity` per version.
-    pub async fn accept_versioned(&self, names: &ProtocolNames, capacity: usize) -> Result<StreamAcceptor, NetError> {
-        let mut inbound = Vec::with_capacity(2);
-        for (version, name) in names.names() {
-            inbound.push((version, self.accept_streams(name, capacity).await?));
-        }
-        Ok(StreamAcceptor { inbound })
-    }
-
     /// Subscribes to a gossip topic. At most `capacity` messages are queued; more are dropped.
     pub async fn subscribe(
         &self,
@@ -485,29 +469,5 @@ impl Network {
         let (reply, answer) = oneshot::channel();
         self.commands.send(command(reply)).await.map_err(|_| NetError::Stopped)?;
         answer.await.map_err(|_| NetError::Stopped)?
-    }
-}
-
-/// The inbound streams of one protocol, in all supported versions.
-#[derive(Debug)]
-pub struct StreamAcceptor {
-    inbound: Vec<(u8, mpsc::Receiver<InboundStream>)>,
-}
-
-impl StreamAcceptor {
-    /// Returns the next stream with its version and peer, or `None` once the network has stopped. Cancel-safe.
-    pub async fn recv(&mut self) -> Option<(u8, PeerId, Stream)> {
-        std::future::poll_fn(|context| {
-            let mut open = false;
-            for (version, streams) in &mut self.inbound {
-                match streams.poll_recv(context) {
-                    Poll::Ready(Some((peer, stream))) => return Poll::Ready(Some((*version, peer, stream))),
-                    Poll::Ready(None) => {}
-                    Poll::Pending => open = true,
-                }
-            }
-            if open { Poll::Pending } else { Poll::Ready(None) }
-        })
-        .await
     }
 }

@@ -12,14 +12,15 @@ use std::{
 };
 
 use libp2p::{Multiaddr, PeerId, core::ConnectedPoint, identify, swarm::ConnectionId};
+use p2p_protocol::wire::version::{PROTOCOL, protocol_number};
 use tokio::sync::watch;
 
 pub(super) use self::punch_retry::PunchRetry;
 use super::{
-    NetTuning, PeerInfo, PeerSource, PeerTable, address,
+    IncompatiblePeer, NetTuning, PeerInfo, PeerSource, PeerTable, address,
+    behaviour::AGENT_PREFIX,
     liveness::{Liveness, LivenessTracker},
     ping::Pong,
-    protocol_name,
 };
 
 /// How long a disconnected peer stays in the table.
@@ -31,7 +32,7 @@ const MAX_DISCONNECTED: usize = 4096;
 const MAX_FOREIGN: usize = 64;
 /// Maximum protocols stored per peer. This node has about ten.
 const MAX_PROTOCOLS: usize = 64;
-/// Delay before disconnecting a peer of another network, so that it also learns the reason.
+/// Delay before disconnecting a peer of another network or protocol number, so that it also learns the reason.
 const FOREIGN_CLOSE_DELAY: Duration = Duration::from_millis(300);
 /// Age that a direct connection must reach before the relayed connection to the same peer is closed. By then both sides
 /// know of the direct connection.
@@ -86,6 +87,8 @@ pub(super) struct ConnectionActions {
 pub(super) enum IdentifyOutcome {
     /// A member and its usable addresses. `first` marks the first identify since it connected.
     Member { addresses: Vec<Multiaddr>, first: bool },
+    /// A member with another protocol number.
+    Incompatible(IncompatiblePeer),
     /// A peer of another network, or another program.
     Foreign { speaks: String },
 }
@@ -93,12 +96,13 @@ pub(super) enum IdentifyOutcome {
 /// The open connections and the peer table.
 pub(super) struct PeerTracker {
     open: HashMap<PeerId, OpenPeer>,
+    /// When each disconnected or incompatible peer of the table was last seen.
     disconnected: HashMap<PeerId, Instant>,
     foreign: HashSet<PeerId>,
     table: PeerTable,
     changed: bool,
     watch: watch::Sender<Arc<PeerTable>>,
-    protocol: String,
+    network: String,
     tuning: NetTuning,
     liveness: LivenessTracker,
     last_tick: Instant,
@@ -119,7 +123,7 @@ impl PeerTracker {
             table: PeerTable::default(),
             changed: true,
             watch,
-            protocol: protocol_name(network, "id", 1),
+            network: network.to_owned(),
             tuning,
             liveness,
             last_tick: Instant::now(),
@@ -193,9 +197,18 @@ impl PeerTracker {
         now: Instant,
     ) -> Option<IdentifyOutcome> {
         let open = self.open.get_mut(&peer)?;
-        if info.protocol_version != self.protocol {
+        let number = protocol_number(&info.protocol_version, &self.network, "id");
+        if number != Some(PROTOCOL) {
             open.close_at = Some(now + FOREIGN_CLOSE_DELAY);
-            return Some(IdentifyOutcome::Foreign { speaks: sanitise(&info.protocol_version) });
+            let Some(protocol) = number else {
+                return Some(IdentifyOutcome::Foreign { speaks: sanitise(&info.protocol_version) });
+            };
+            let version = sanitise(info.agent_version.trim_start_matches(AGENT_PREFIX));
+            let ip = open.connections.iter().filter(|c| !c.relayed).find_map(|c| address::ip(&c.remote));
+            let incompatible = IncompatiblePeer { protocol, version, ip };
+            self.changed |= self.table.incompatible.insert(peer, incompatible.clone()).as_ref() != Some(&incompatible);
+            self.disconnected.insert(peer, now);
+            return Some(IdentifyOutcome::Incompatible(incompatible));
         }
         let first = !open.identified;
         open.identified = true;
@@ -237,6 +250,7 @@ impl PeerTracker {
             self.changed = true;
         }
         self.disconnected.remove(&peer);
+        self.changed |= self.table.incompatible.remove(&peer).is_some();
         if self.foreign.remove(&peer) {
             self.table.foreign_peers = self.foreign.len();
             self.changed = true;
@@ -293,9 +307,8 @@ impl PeerTracker {
     /// Removes a peer from the table.
     pub fn forget(&mut self, peer: &PeerId) {
         self.disconnected.remove(peer);
-        if self.table.peers.remove(peer).is_some() {
-            self.changed = true;
-        }
+        self.changed |= self.table.peers.remove(peer).is_some();
+        self.changed |= self.table.incompatible.remove(peer).is_some();
     }
 
     /// Returns the connections to close and to ping. Called about once a second.

@@ -8,7 +8,7 @@ use libp2p::{
     swarm::{ConnectionId, DialError},
 };
 
-use super::{NetError, NetReply, PeerSource, address, admission::AdmissionFailure};
+use super::{IncompatiblePeer, NetError, NetReply, PeerSource, address, admission::AdmissionFailure};
 
 /// Maximum waiting callers. Only a safeguard, since services bound their own work (a guess).
 const MAX_WAITING: usize = 1024;
@@ -88,6 +88,12 @@ impl PendingDials {
     /// Fails the dials of a peer that belongs to another network.
     pub fn on_foreign(&mut self, peer: PeerId, reason: &str) {
         let refused = |subject| Err(NetError::WrongNetwork { subject, reason: reason.to_owned() });
+        self.finish(|waiter| waiter.peer == Some(peer), refused);
+    }
+
+    /// Fails the dials of a peer that has another protocol number.
+    pub fn on_incompatible(&mut self, peer: PeerId, incompatible: &IncompatiblePeer) {
+        let refused = |subject| Err(NetError::Incompatible { subject, peer: incompatible.clone() });
         self.finish(|waiter| waiter.peer == Some(peer), refused);
     }
 

@@ -17,7 +17,7 @@ use std::{
 use bytes::Bytes;
 use libp2p::{Multiaddr, PeerId, identity::Keypair, multiaddr::Protocol};
 use p2p_node_util::{lock, runner};
-use p2p_protocol::{Key, Multihash};
+use p2p_protocol::{Key, Multihash, wire::version::PROTOCOL};
 pub use pipe::LinkProfile;
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
 use sha2::{Digest as _, Sha256};
@@ -28,8 +28,8 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 use super::{
-    BAN_DURATION, COMMAND_QUEUE_LEN, GossipMessage, GossipVerdict, InboundStream, Keyring, Liveness, NetCommand,
-    NetDriver, NetError, Network, PeerInfo, PeerSource, PeerTable, Stream,
+    BAN_DURATION, COMMAND_QUEUE_LEN, GossipMessage, GossipVerdict, InboundStream, IncompatiblePeer, Keyring, Liveness,
+    NetCommand, NetDriver, NetError, Network, PeerInfo, PeerSource, PeerTable, Stream,
 };
 
 /// How nodes are connected when they join.
@@ -66,6 +66,8 @@ struct SimulatedState {
     bans: Vec<BanRecord>,
     /// Nodes whose every link is down.
     offline: BTreeSet<PeerId>,
+    /// Nodes that imitate a program with another protocol number, with that number and the program's version.
+    programs: BTreeMap<PeerId, (u32, String)>,
     /// Nodes whose gossip is dropped.
     muted: BTreeSet<PeerId>,
     lookups: usize,
@@ -133,6 +135,7 @@ impl SimulatedNetwork {
             banned: HashMap::new(),
             bans: Vec::new(),
             offline: BTreeSet::new(),
+            programs: BTreeMap::new(),
             muted: BTreeSet::new(),
             lookups: 0,
             epoch: 0,
@@ -254,6 +257,13 @@ impl SimulatedNetwork {
         for other in others {
             state.connect(peer, other, PeerSource::Kademlia);
         }
+    }
+
+    /// Makes a node identify itself with another protocol number and version, and reconnects it.
+    pub fn set_program(&self, peer: PeerId, protocol: u32, version: &str) {
+        self.take_offline(peer);
+        self.lock().programs.insert(peer, (protocol, version.to_owned()));
+        self.bring_online(peer);
     }
 
     /// Freezes a node until it is killed: it stays connected, but its streams deliver nothing. Gossip still reaches it.
@@ -512,6 +522,9 @@ impl SimulatedState {
             of_a.simulate_admission(b, of_b);
             of_b.simulate_admission(a, of_a);
         }
+        if !self.identify(a, b) {
+            return false;
+        }
         self.links.insert(link, CancellationToken::new());
         self.epoch += 1;
         let epoch = self.epoch;
@@ -533,6 +546,26 @@ impl SimulatedState {
             });
         }
         true
+    }
+
+    /// Tells two nodes each other's protocol number. Returns whether the numbers are equal.
+    fn identify(&self, a: PeerId, b: PeerId) -> bool {
+        let program = |peer: PeerId| {
+            let own = || (PROTOCOL, env!("CARGO_PKG_VERSION").to_owned());
+            let (protocol, version) = self.programs.get(&peer).cloned().unwrap_or_else(own);
+            IncompatiblePeer { protocol, version, ip: None }
+        };
+        let is_compatible = program(a).protocol == program(b).protocol;
+        for (local, other) in [(a, b), (b, a)] {
+            self.update_table(local, |table| {
+                if is_compatible {
+                    table.incompatible.remove(&other);
+                } else {
+                    table.incompatible.insert(other, program(other));
+                }
+            });
+        }
+        is_compatible
     }
 
     fn disconnect(&mut self, a: PeerId, b: PeerId) {

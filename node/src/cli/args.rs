@@ -458,8 +458,8 @@ Examples:
   p2p-node copies Photos 3
   p2p-node copies --all 2
 
-Exit codes: 0 done; 1 failed; 2 usage; 3 no daemon; 4 unknown name; 5 set, but too few machines confirmed it; 6 a \
-storage machine needs an upgrade, or another machine of an open network added the name.";
+Exit codes: 0 done; 1 failed; 2 usage; 3 no daemon; 4 unknown name; 5 set, but too few machines confirmed it; 6 \
+another machine of an open network added the name.";
 
 const RELEASE: &str = "\
 A stored folder that is synced, or written by restic or as a drive, can be changed only on the machine that writes \
@@ -723,7 +723,7 @@ Examples:
   p2p-node forget laptop --before now        all but the current version
 
 Exit codes: 0 done; 1 failed; 2 usage; 3 no daemon; 4 unknown name; 5 done, but too few machines confirmed it; 6 \
-another machine of an open network added it, or a machine needs an upgrade.";
+another machine of an open network added it.";
 
 const WATCH: &str = "\
 Prints the local time, the event, the name, the size and the machine.

@@ -21,8 +21,8 @@ use p2p_node_daemon::{
     node,
     node::{LocalNode, NodeError, ReadyInfo},
     settings::{
-        AlertCommand, AlertUrl, HttpOrigin, ListenSetting, LogFormat, MAX_REPLICAS, MachineRole, NodeOptions,
-        PartialSettings, SettingChange, Settings, admission, multiaddr, read_join_file,
+        AlertCommand, AlertUrl, HttpOrigin, ListenSetting, LogFormat, MAX_REPLICAS, MachineRole, PartialSettings,
+        SettingChange, Settings, admission, multiaddr, read_join_file,
         units::{TypedCapacity, TypedRate, parse_duration, parse_period, parse_size},
     },
     system_service,
@@ -313,8 +313,7 @@ fn run_in_foreground(args: DaemonArgs, global: &GlobalOptions) -> Result<(), Cli
     let data_dir = own_data_dir(global, args.join.is_some())?;
     system_service::refuse_root(&data_dir)?;
     let interactive = listeners::given_interactively([args.http, args.gateway, args.metrics, args.share_listen]);
-    let (settings, options) =
-        Settings::load_with_options(&data_dir, args.config.as_deref(), args.partial()?, |name| std::env::var_os(name))?;
+    let settings = Settings::load(&data_dir, args.config.as_deref(), args.partial()?, |name| std::env::var_os(name))?;
     if let Some(marker) = &settings.mount_check {
         mount_check::check(marker, &settings.data_dir)?;
     }
@@ -333,8 +332,7 @@ fn run_in_foreground(args: DaemonArgs, global: &GlobalOptions) -> Result<(), Cli
         .enable_all()
         .build()
         .map_err(|error| Error::failed(format!("Cannot start threads: {error}")))?;
-    let outcome =
-        runtime.block_on(supervise(DaemonSetup { settings, options, interactive, json: global.json, recent }));
+    let outcome = runtime.block_on(supervise(DaemonSetup { settings, interactive, json: global.json, recent }));
     runtime.shutdown_timeout(TASKS_GRACE);
     outcome
 }
@@ -364,7 +362,6 @@ fn own_data_dir(global: &GlobalOptions, joins: bool) -> Result<PathBuf> {
 /// The state that outlives restarts of the node.
 struct DaemonSetup {
     settings: Settings,
-    options: NodeOptions,
     /// Which HTTP addresses were [given interactively](listeners::given_interactively).
     interactive: [bool; 4],
     json: bool,
@@ -414,7 +411,7 @@ async fn daemon(mut setup: DaemonSetup, stop: ServerShutdown) -> Result<(), CliF
             StopReason::RenewIdentity => continue,
             StopReason::ChangeSetting(changes) => {
                 for change in changes {
-                    change.apply(&mut setup.settings, &mut setup.options);
+                    change.apply(&mut setup.settings);
                 }
                 continue;
             }
@@ -434,7 +431,7 @@ async fn serve_node(setup: &DaemonSetup, stop: &ServerShutdown) -> Result<StopRe
     let starting = super::starting::ProcessMark::of_start(data_dir);
     super::open::question::end(data_dir).await;
     let node = tokio::select! {
-        node = start(settings, &setup.options) => node.map_err(|error| with_ownership_hint(error.into(), data_dir))?,
+        node = start(settings) => node.map_err(|error| with_ownership_hint(error.into(), data_dir))?,
         // Nothing has been acknowledged yet, so exiting loses nothing.
         () = stop.stopping.cancelled() => return Ok(StopReason::Shutdown),
     };
@@ -503,8 +500,8 @@ async fn save_after_signal(node: &LocalNode) -> Result<(), CliFailure> {
 
 /// Starts the node while extending the service manager's timeout. Rebuilding a large index after a crash is slow, and
 /// would start over if the daemon were killed.
-async fn start(settings: &Settings, options: &NodeOptions) -> Result<LocalNode, NodeError> {
-    let mut node = std::pin::pin!(LocalNode::start_with(settings.clone(), options.clone()));
+async fn start(settings: &Settings) -> Result<LocalNode, NodeError> {
+    let mut node = std::pin::pin!(LocalNode::start(settings.clone()));
     let mut ticks = tokio::time::interval(START_EXTENSION / 3);
     loop {
         tokio::select! {
@@ -528,7 +525,7 @@ async fn serve_all(listeners: DaemonListeners, setup: &DaemonSetup, node: &Local
         };
         let names = DashboardNames::new([host_name().as_str(), settings.label.as_str()], settings.http_origin.clone());
         let machine = MachineInfo {
-            settings: [settings.shown(), node.options().shown()].concat(),
+            settings: node.settings().shown(),
             log: setup.recent.clone(),
             append_only: settings.append_only,
             has_other_users: settings.group.is_some(),
@@ -636,8 +633,7 @@ mod tests {
     #[test]
     fn every_option_appears_in_displayed_settings() {
         let settings = Settings::resolve(Path::new("/d"), PartialSettings::default()).expect("the defaults are good");
-        let mut shown: Vec<&str> =
-            settings.shown().into_iter().chain(NodeOptions::default().shown()).map(|(name, _)| name).collect();
+        let mut shown: Vec<&str> = settings.shown().into_iter().map(|(name, _)| name).collect();
         // These options are not displayed: the join code is secret, and `config` only locates other settings.
         shown.extend(["join", "join-file", "config"]);
         let command = DaemonArgs::augment_args(clap::Command::new("daemon"));

@@ -105,9 +105,7 @@ fn summary(drained: &DrainReport, others: Option<usize>) -> String {
         return "Draining was cancelled. This machine accepts copies again.".to_owned();
     }
     let state = match drained.replicas {
-        None if drained.chunks == 0 => "There was nothing to hand over".to_owned(),
-        // Older daemons do not report the number of copies.
-        None => "Everything is on other machines".to_owned(),
+        None => "There was nothing to hand over".to_owned(),
         Some(ConfirmedCopies { wanted, min }) => {
             let (noun, verb) = if min == 1 { ("machine", "is") } else { ("machines", "are") };
             let shortfall = if min >= wanted {
@@ -141,7 +139,6 @@ mod tests {
                 3,
                 "Everything is on 2 other machines (3 were wanted, no other machine can accept a copy now).",
             ),
-            (9, None, 3, "Everything is on other machines."),
             (0, None, 3, "There was nothing to hand over."),
         ] {
             let drained = DrainReport { draining: true, chunks, replicas, ..DrainReport::default() };

@@ -61,8 +61,8 @@ mod tests {
 
     #[test]
     fn summary_says_what_was_freed_and_why_the_rest_waits() {
-        let older_daemon = r#"{"chunks_freed":2,"bytes_freed":1024,"kept_in_grace":1,"seconds":0.5}"#;
-        let mut response: GcResponse = serde_json::from_str(older_daemon).expect("the other fields have defaults");
+        let json = r#"{"chunks_freed":2,"bytes_freed":1024,"kept_in_grace":1,"seconds":0.5}"#;
+        let mut response: GcResponse = serde_json::from_str(json).expect("the other fields have defaults");
         assert_eq!(summary(&response), "Freed 1.0 KiB.");
         response.report.chunks_freed = 0;
         assert_eq!(summary(&response), "Freed 1.0 KiB of cache.");

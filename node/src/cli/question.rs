@@ -41,8 +41,7 @@ pub(super) async fn confirm_drop(
     if output.is_json() || !asks && output.is_quiet() {
         return Ok(());
     }
-    // Ignore a failed preview. The command itself reports an invalid reference, and still works with an older daemon
-    // that has no preview.
+    // Ignore a failed preview. The command itself reports an invalid reference.
     let Ok(preview) = call_for_one(client, &request).await else { return Ok(()) };
     if preview.versions == 0 {
         return Ok(());

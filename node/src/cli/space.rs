@@ -88,10 +88,9 @@ pub(super) async fn du(args: DuArgs, client: &ApiClient, output: &mut Printer) -
                  versions"
             }
         });
-        // Print the disk usage as notes, so that standard output remains a single table. Errors are ignored, because an
-        // older daemon does not support the request.
+        // Print the disk usage as notes, so that standard output remains a single table.
         if shows_all
-            && let Ok(usage) = call_for_one(client, &DiskUsageRequest {}).await
+            && let usage = call_for_one(client, &DiskUsageRequest {}).await?
             && usage.disk_bytes > 0
         {
             disk_lines(&usage).lines().for_each(output::note);

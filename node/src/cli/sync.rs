@@ -176,11 +176,6 @@ pub(super) async fn run(args: SyncArgs, client: &ApiClient, output: &mut Printer
             line => break line?,
         }
     };
-    if two_way && !line.two_way || args.pause && line.state != SyncState::Paused {
-        return Err(Error::failed("The daemon is older than this command and is still syncing the folder one way")
-            .hint("restart the daemon, and run this command again")
-            .into());
-    }
     print(&line, output)?;
     super::add::warn_unmatched(&args.exclude, |pattern| line.unmatched.contains(pattern));
     line.warnings.iter().for_each(|warning| output::warn(warning));

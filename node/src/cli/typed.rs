@@ -4,7 +4,7 @@
 use jiff::ZonedDateTime;
 use p2p_node_api::{client::ApiClient, commands::interpret::InterpretRequest, wire::WirePath};
 use p2p_node_content::inspect::{DATE_FORMS, Moment};
-use p2p_node_daemon::error::{Error, Kind, Result};
+use p2p_node_daemon::error::{Error, Result};
 use p2p_node_vfs::TypedReference;
 
 use super::{
@@ -27,12 +27,7 @@ pub(super) async fn rewrite(command: &mut CliCommand, global: &GlobalOptions) ->
     for reference in references(command) {
         use_slashes(reference);
         let client = daemon_client(global)?;
-        let typed = match interpret(&client, reference).await {
-            Err(why) if why.kind == Kind::NoDaemon => return Err(why),
-            // A daemon of version 0.1 cannot interpret references, so they are passed on unchanged.
-            Err(_) => return Ok(()),
-            Ok(typed) => typed,
-        };
+        let typed = interpret(&client, reference).await?;
         if must_be_plain {
             refuse_two_meanings(&client, reference, &typed).await?;
         }

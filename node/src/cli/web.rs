@@ -20,7 +20,7 @@ use p2p_node_daemon::{
 use super::{
     columns::Columns,
     local_time,
-    output::{self, CliFailure, Printer, call_for_one, single_result},
+    output::{self, CliFailure, Printer, call_for_one},
     qr_code, text,
 };
 
@@ -97,18 +97,14 @@ pub enum PasswordScope {
 pub(super) struct DashboardLinks {
     /// The permanent login link. It contains the token, so it is only printed, and not passed to a browser.
     pub(super) link: DashboardLink,
-    /// The link to pass on a browser's command line. Other users can read that, so the link is single-use if the daemon
-    /// supports it.
+    /// The link to pass on a browser's command line. Other users can read that, so the link is single-use.
     pub(super) for_browser: String,
 }
 
 impl DashboardLinks {
     pub(super) async fn fetch(client: &ApiClient) -> Result<Self, Error> {
-        let response = client.call(&LinkRequest {}).await?;
-        // A daemon that has not been restarted since an upgrade may accept only the token.
-        let accepts_codes = response.version_difference().is_none();
-        let link: DashboardLink = single_result(response, |_| {}).await?;
-        let for_browser = if accepts_codes { single_use_link(&link.url) } else { link.url.clone() };
+        let link: DashboardLink = call_for_one(client, &LinkRequest {}).await?;
+        let for_browser = single_use_link(&link.url);
         Ok(Self { link, for_browser })
     }
 }
@@ -158,9 +154,8 @@ pub(super) async fn run(args: &WebArgs, client: &ApiClient, output: &mut Printer
         return output.json(&link);
     }
     match args.password {
-        // A daemon that was started before an upgrade knows only the token.
-        Some(PasswordScope::Drive) if !link.drive_password.is_empty() => return output.line(&link.drive_password),
-        Some(PasswordScope::Drive | PasswordScope::Api) => return output.line(&link.token),
+        Some(PasswordScope::Drive) => return output.line(&link.drive_password),
+        Some(PasswordScope::Api) => return output.line(&link.token),
         Some(PasswordScope::Restic) => return output.line(&link.restic_password),
         None => output.line(&link.url)?,
     }
@@ -172,7 +167,6 @@ pub(super) async fn run(args: &WebArgs, client: &ApiClient, output: &mut Printer
 
 async fn invite_phone(request: &LoginCodeRequest, client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
     let code = call_for_one(client, request).await?;
-    check_limits(&request.scope, &code.scope)?;
     if output.is_json() {
         return output.json(&code);
     }
@@ -194,7 +188,6 @@ async fn make_password(
     output: &mut Printer,
 ) -> Result<(), CliFailure> {
     let made = call_for_one(client, request).await?;
-    check_limits(&request.scope, &made.login.scope)?;
     if output.is_json() {
         return output.json(&made);
     }
@@ -219,15 +212,6 @@ async fn make_password(
         output::note(&format!("Accept the certificate if its SHA-256 is {fingerprint}."));
     }
     output.line(&made.password)
-}
-
-/// Checks that the daemon has applied the requested limits. A daemon that was started before an upgrade silently
-/// ignores limits that it does not know.
-fn check_limits(asked: &LoginScope, got: &LoginScope) -> Result<(), Error> {
-    if asked.only.is_empty() == got.only.is_empty() && *got == (LoginScope { only: got.only.clone(), ..*asked }) {
-        return Ok(());
-    }
-    Err(Error::failed("The running daemon is too old to limit a login").hint("restart it"))
 }
 
 async fn show_certificate(

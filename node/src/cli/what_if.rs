@@ -28,7 +28,6 @@ pub(super) async fn run(args: WhatIfArgs, client: &ApiClient, output: &mut Print
 }
 
 fn describe(report: &WhatIfReport) -> Vec<String> {
-    // Compute the verdict here, because an older daemon does not send one.
     let verdict = report.judge();
     let ending = if report.lost_paths.is_empty() { '.' } else { ':' };
     let mut lines = vec![format!("{}{ending}", verdict.summary)];

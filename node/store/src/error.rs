@@ -37,6 +37,9 @@ pub enum StoreError {
         /// Free bytes available.
         free: u64,
     },
+    /// The directory can be opened only through a [`ConversionCopy`](crate::convert::ConversionCopy).
+    #[error("the data directory has format 1, and cannot be converted because its disk is read-only")]
+    Unconverted,
     /// An I/O operation failed.
     #[error("{doing}: {source}")]
     Io {

@@ -7,18 +7,17 @@ use std::{
 };
 
 use super::{
-    Store, StoreError, WriterAccess,
+    StoreError,
+    convert::ConversionCopy,
     disk::{Disk as _, SystemDisk},
     health::WriteFault,
     log::io_error,
 };
 
 /// The newest format. Each format has a fixture in `tests/fixtures`.
-pub const FORMAT: u32 = 4;
-/// The format of a new or converted data directory, until a record is written that older releases would misread.
-pub(super) const BASE_FORMAT: u32 = 2;
-/// Content of the `format` file during conversion. It is not a number, so versions that cannot finish the conversion
-/// refuse the directory.
+pub const FORMAT: u32 = 5;
+/// Content of the `format` file during the conversion from format 1. It is not a number, so versions that cannot finish
+/// the conversion refuse the directory.
 const CONVERTING: &str = "1 to 2";
 
 /// Paths of the data directory. Holds the directory's lock until dropped.
@@ -28,8 +27,9 @@ pub(super) struct StoreLayout {
     pub(super) segments: PathBuf,
     /// Whether any part of the directory had format 1 when it was opened.
     pub(super) is_format_1: bool,
-    is_raised: bool,
     lock: File,
+    /// Set if the directory is a temporary copy, which must last as long as the store.
+    pub(super) copy: Option<Box<ConversionCopy>>,
 }
 
 /// Unlocks explicitly. Closing is not enough, because a child forked by another thread briefly shares the file.
@@ -55,9 +55,12 @@ impl StoreLayout {
             Err(TryLockError::WouldBlock) => return Err(StoreError::Locked(root.to_owned())),
             Err(TryLockError::Error(error)) => return Err(io_error("locking", &lock_path, error)),
         }
-        let is_format_1 = read_format(root)? == 1;
-        let layout =
-            Self { root: root.to_owned(), segments: root.join("segments"), is_format_1, is_raised: false, lock };
+        let format = read_format(root)?;
+        if format.is_none() {
+            replace(root, "format", &format!("{FORMAT}\n"))?;
+        }
+        let is_format_1 = format == Some(1);
+        let layout = Self { root: root.to_owned(), segments: root.join("segments"), is_format_1, lock, copy: None };
         match layout.prepare() {
             // An unwritable disk can still serve reads.
             Err(error) if WriteFault::from_store_error(&error).is_some() && layout.segments.is_dir() => {
@@ -73,18 +76,9 @@ impl StoreLayout {
         replace(&self.root, "format", &format!("{CONVERTING}\n"))
     }
 
-    /// Records that the conversion is complete.
+    /// Records that the directory has format 2.
     pub(super) fn mark_converted(&self) -> Result<(), StoreError> {
-        replace(&self.root, "format", &format!("{BASE_FORMAT}\n"))
-    }
-
-    /// Like [`Store::raise_format`], but blocking, for use on the writer thread.
-    pub(super) fn raise_format(&mut self) -> Result<(), StoreError> {
-        if !self.is_raised {
-            write_newest_format(&self.root)?;
-            self.is_raised = true;
-        }
-        Ok(())
+        replace(&self.root, "format", "2\n")
     }
 
     fn prepare(&self) -> Result<(), StoreError> {
@@ -100,26 +94,9 @@ impl StoreLayout {
     }
 }
 
-impl Store {
-    /// Durably marks the directory with [`FORMAT`], so that older releases refuse to open it. Must be called before
-    /// writing the first record that they would misread. Does nothing once it has succeeded.
-    ///
-    /// # Errors
-    /// If the disk is not writable, fails with the same error as writing a record would.
-    pub async fn raise_format(&self) -> Result<(), StoreError> {
-        let WriterAccess::Thread { root, raised, .. } = &self.inner.writer else { return Ok(()) };
-        let raise = || async {
-            let root = root.clone();
-            let written = tokio::task::spawn_blocking(move || write_newest_format(&root)).await;
-            written.map_err(|_| StoreError::Closed)?
-        };
-        raised.get_or_try_init(raise).await.copied()
-    }
-}
-
 /// Writes the newest format number to the `format` file, in place if possible: changing one byte is atomic, and needs
 /// no free block or inode.
-fn write_newest_format(root: &Path) -> Result<(), StoreError> {
+pub(super) fn mark_current(root: &Path) -> Result<(), StoreError> {
     let text = format!("{FORMAT}\n");
     let overwrite = || {
         let mut file = OpenOptions::new().write(true).open(root.join("format"))?;
@@ -134,22 +111,20 @@ fn write_newest_format(root: &Path) -> Result<(), StoreError> {
     })
 }
 
-/// Returns the directory's format. A new directory is marked with [`BASE_FORMAT`].
-fn read_format(root: &Path) -> Result<u32, StoreError> {
+/// Returns the directory's format, or `None` if it is new.
+pub(super) fn read_format(root: &Path) -> Result<Option<u32>, StoreError> {
     let path = root.join("format");
     match fs::read_to_string(&path) {
-        Ok(text) if text.trim() == CONVERTING => Ok(1),
+        Ok(text) if text.trim() == CONVERTING => Ok(Some(1)),
         Ok(text) => match text.trim().parse::<u32>() {
             Ok(found) if found > FORMAT => Err(StoreError::TooNew { found, known: FORMAT }),
-            Ok(found @ 1..) => Ok(found),
+            Ok(found @ 1..) => Ok(Some(found)),
             _ => {
                 let reason = io::Error::new(io::ErrorKind::InvalidData, "it does not contain a format version");
                 Err(io_error("reading", &path, reason))
             }
         },
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            replace(root, "format", &format!("{BASE_FORMAT}\n")).map(|()| BASE_FORMAT)
-        }
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(io_error("reading", &path, error)),
     }
 }

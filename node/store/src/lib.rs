@@ -9,10 +9,10 @@
 mod catch_panic;
 mod change_set;
 mod compact;
+pub mod convert;
 mod disk;
 mod erase;
 mod error;
-pub mod format_1;
 mod health;
 mod index;
 mod index_scan;
@@ -45,7 +45,7 @@ mod writer_thread;
 use std::{
     collections::BTreeSet,
     fmt,
-    path::{Path, PathBuf},
+    path::Path,
     sync::{
         Arc, Mutex, PoisonError,
         atomic::Ordering,
@@ -59,7 +59,7 @@ use bytes::Bytes;
 use futures::{StreamExt as _, stream::FuturesUnordered};
 use p2p_protocol::{Chunk, ChunkRef, Key, Multihash};
 use tokio::{
-    sync::{OnceCell, Semaphore, oneshot},
+    sync::{Semaphore, oneshot},
     task,
 };
 
@@ -129,6 +129,8 @@ struct StoreTuning {
     reserve_bytes: u64,
     /// Time between disk checks. An idle disk can still fail, recover or change size.
     check_interval: Duration,
+    /// Whether to treat the disk as read-only, whatever the system reports.
+    is_read_only: bool,
 }
 
 impl Default for StoreTuning {
@@ -138,6 +140,7 @@ impl Default for StoreTuning {
             min_dead_bytes: MIN_DEAD_BYTES,
             reserve_bytes: RESERVE_BYTES,
             check_interval: DISK_CHECK_INTERVAL,
+            is_read_only: false,
         }
     }
 }
@@ -156,14 +159,7 @@ struct StoreInner {
 /// How requests reach the writer.
 enum WriterAccess {
     /// The writer runs on its own thread.
-    Thread {
-        sender: Sender<WriteOp>,
-        queue: Arc<Semaphore>,
-        verifying: Arc<Semaphore>,
-        root: PathBuf,
-        /// Set once this run has written the newest format's number.
-        raised: OnceCell<()>,
-    },
+    Thread { sender: Sender<WriteOp>, queue: Arc<Semaphore>, verifying: Arc<Semaphore> },
     /// The writer runs on the caller's thread. A simulation can set the flag to make writes hang.
     Inline(Box<Mutex<Option<StoreWriter>>>, tokio::sync::watch::Sender<bool>),
 }
@@ -208,9 +204,20 @@ impl Store {
     ) -> Result<Self, StoreError> {
         let layout = StoreLayout::open(dir)?;
         if layout.is_format_1 {
-            format_1::convert(&*disk, &layout, tuning.reserve_bytes)?;
+            convert::format_1::convert(&*disk, &layout, tuning.reserve_bytes)?;
         }
-        let writer = writer::open(&disk, dir, capacity_bytes, tuning)?;
+        Self::open_in(disk, layout, capacity_bytes, tuning)
+    }
+
+    /// Opens the store in the locked directory `layout`, and starts its threads.
+    fn open_in(
+        disk: Arc<dyn Disk>,
+        layout: StoreLayout,
+        capacity_bytes: Option<u64>,
+        tuning: StoreTuning,
+    ) -> Result<Self, StoreError> {
+        read_only::remove_stale_copies(&layout.root);
+        let writer = writer::open(&disk, &layout.root, capacity_bytes, tuning)?;
         let shared = Arc::clone(&writer.shared);
         let (sender, receiver) = mpsc::channel();
         // The next segment is chosen only after the previous job has finished.
@@ -241,7 +248,7 @@ impl Store {
         thread::Builder::new().name("store-writer".into()).spawn(move || thread.run()).map_err(spawning)?;
         let queue = Arc::new(Semaphore::new(QUEUE_BYTES as usize));
         let verifying = Arc::new(Semaphore::new(MAX_VERIFICATIONS));
-        let writer = WriterAccess::Thread { sender, queue, verifying, root: dir.to_owned(), raised: OnceCell::new() };
+        let writer = WriterAccess::Thread { sender, queue, verifying };
         Ok(Self { inner: Arc::new(StoreInner { shared, writer }) })
     }
 
@@ -256,20 +263,13 @@ impl Store {
     }
 
     /// Like [`get`](Self::get), but returns only the length of a chunk over `max_bytes`. This saves callers that
-    /// reserve memory before reading a second lookup for small chunks. If `takes_frames` is set, a compressed chunk is
-    /// returned as its zstd frame.
-    pub async fn get_bounded(
-        &self,
-        hash: &Multihash,
-        max_bytes: u32,
-        takes_frames: bool,
-    ) -> Result<Option<BoundedRead>, StoreError> {
+    /// reserve memory before reading a second lookup for small chunks. A compressed chunk is returned as its zstd
+    /// frame.
+    pub async fn get_bounded(&self, hash: &Multihash, max_bytes: u32) -> Result<Option<BoundedRead>, StoreError> {
         let within = move |shared: &StoreState, hash: &Multihash, wait: BlockingMode| {
             shared.read_with(hash, |indexed| match indexed.entry.length {
                 length if length > max_bytes => Ok(Some(BoundedRead::TooLarge(length))),
-                _ if takes_frames && indexed.is_compressed() => {
-                    Ok(shared.read_frame(indexed, wait)?.map(BoundedRead::Frame))
-                }
+                _ if indexed.is_compressed() => Ok(shared.read_frame(indexed, wait)?.map(BoundedRead::Frame)),
                 _ => Ok(shared.read_verified(indexed, wait)?.map(BoundedRead::Chunk)),
             })
         };

@@ -9,11 +9,10 @@ use std::{
 };
 
 use super::{
-    StoreError, StoreTuning,
+    StoreError, StoreTuning, convert,
     disk::Disk,
     health::{DiskHealth, DiskSpace, DiskState, WriteFault},
     log::SegmentLog,
-    read_only,
     recover::{self, IndexPaths, RecoveredIndex},
     shared::IndexState,
     writer::StoreWriter,
@@ -87,7 +86,10 @@ impl StoreDisk {
 
     /// Opens the store read-write.
     fn open_writable(&self) -> Result<(SegmentLog, RecoveredIndex), StoreError> {
-        read_only::remove_stale_copies(&self.root);
+        if convert::is_due(&self.root)? {
+            let (mut log, recovered) = self.open_on(&self.disk)?;
+            convert::convert(&self.root, &mut log, &recovered.table)?;
+        }
         self.open_on(&self.disk)
     }
 
@@ -98,6 +100,10 @@ impl StoreDisk {
             source: Arc::new(source),
         })?;
         let (log, recovered) = self.open_on(&disk)?;
+        // A failing disk may not even yield its format. The step is harmless in the current one.
+        if convert::is_due(&self.root).unwrap_or(true) {
+            convert::convert_index(&recovered.table)?;
+        }
         Ok(OpenedStore { log, recovered, read_only: Some(fault) })
     }
 
@@ -112,6 +118,7 @@ impl StoreDisk {
     fn check_health(&self, health: &Mutex<DiskHealth>, suspect: bool) -> Option<WriteFault> {
         // I/O runs outside the lock: a dying disk can block for minutes, and status queries must not wait.
         let space = self.disk.space(&self.root);
+        let space = space.map(|space| DiskSpace { read_only: space.read_only || self.tuning.is_read_only, ..space });
         let now = Instant::now();
         {
             let mut health = lock(health);

@@ -23,12 +23,51 @@ use super::{
 /// Space to leave free for other programs on the file system that holds the copy.
 const SPARE_BYTES: u64 = 32 * 1024 * 1024;
 
+/// A private directory on another file system, which is deleted when dropped.
+#[derive(Debug)]
+pub(super) struct TemporaryCopy(PathBuf);
+
+impl TemporaryCopy {
+    /// Has `fill` copy about `bytes` of the data directory `root` into the first temporary directory with enough space.
+    pub(super) fn new(root: &Path, bytes: u64, fill: impl Fn(&Path) -> io::Result<()>) -> io::Result<Self> {
+        let mut errors = String::new();
+        for temp_dir in TEMP_DIRS {
+            // The name is unique, because the previous copy may still be in use.
+            let copy = Self(temp_dir().join(format!("{}{:08x}", prefix(root), rand::random::<u32>())));
+            match copy.create(bytes).and_then(|()| fill(&copy.0)) {
+                Ok(()) => return Ok(copy),
+                Err(error) => errors.push_str(&format!("; {}: {error}", copy.0.display())),
+            }
+        }
+        Err(io::Error::other(format!("a temporary copy needs {bytes} bytes on another disk{errors}")))
+    }
+
+    fn create(&self, bytes: u64) -> io::Result<()> {
+        create_new_private_directory(&self.0)?;
+        if SystemDisk.space(&self.0)?.free_bytes < bytes + SPARE_BYTES {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        Ok(())
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        &self.0
+    }
+}
+
+impl Drop for TemporaryCopy {
+    fn drop(&mut self) {
+        // The next start removes any leftover.
+        let _ = remove(&self.0);
+    }
+}
+
 /// A disk that leaves the data directory untouched and redirects the index to a temporary copy.
 #[derive(Debug)]
 pub(super) struct ReadOnlyDisk {
     root: PathBuf,
     /// Temporary stand-in for the data directory, holding only the index directories.
-    copy: PathBuf,
+    copy: TemporaryCopy,
 }
 
 impl ReadOnlyDisk {
@@ -37,59 +76,40 @@ impl ReadOnlyDisk {
         let index = root.join("index");
         // An unreadable index is rebuilt from the segments instead, at a similar size.
         let bytes = size(&index).unwrap_or_default();
-        let mut errors = String::new();
-        for temp_dir in TEMP_DIRS {
-            // The name is unique, because the previous copy may still be in use.
-            let name = format!("{}{:08x}", prefix(root), rand::random::<u32>());
-            let disk = Self { root: root.to_owned(), copy: temp_dir().join(name) };
-            match disk.copy_index(&index, bytes) {
-                Ok(()) => {
-                    tracing::info!(copy = %disk.copy.display(), bytes, "using a temporary copy of the index because the disk is not writable");
-                    return Ok(disk);
-                }
-                Err(error) => errors.push_str(&format!("; {}: {error}", disk.copy.display())),
+        let copy = TemporaryCopy::new(root, bytes, |into| {
+            if index.exists()
+                && let Err(error) = copy(&index, &into.join("index"))
+            {
+                tracing::warn!(%error, "cannot copy the index; rebuilding it from the data files");
+                remove(&into.join("index"))?;
             }
-        }
-        Err(io::Error::other(format!("the index needs {bytes} bytes on another disk{errors}")))
-    }
-
-    fn copy_index(&self, index: &Path, bytes: u64) -> io::Result<()> {
-        create_new_private_directory(&self.copy)?;
-        if SystemDisk.space(&self.copy)?.free_bytes < bytes + SPARE_BYTES {
-            return Err(io::ErrorKind::StorageFull.into());
-        }
-        if index.exists()
-            && let Err(error) = copy(index, &self.copy.join("index"))
-        {
-            tracing::warn!(%error, "cannot copy the index; rebuilding it from the data files");
-            remove(&self.copy.join("index"))?;
-        }
-        Ok(())
+            Ok(())
+        })?;
+        tracing::info!(
+            copy = %copy.0.display(), bytes,
+            "using a temporary copy of the index because the disk is not writable"
+        );
+        Ok(Self { root: root.to_owned(), copy })
     }
 
     /// Maps an index path into the copy. Returns `None` for other paths.
     fn redirect(&self, path: &Path) -> Option<PathBuf> {
         let inside = path.strip_prefix(&self.root).ok()?;
-        inside.to_str().is_some_and(|inside| inside.starts_with("index")).then(|| self.copy.join(inside))
+        inside.to_str().is_some_and(|inside| inside.starts_with("index")).then(|| self.copy.0.join(inside))
     }
 }
 
-impl Drop for ReadOnlyDisk {
-    fn drop(&mut self) {
-        // The next start removes any leftover.
-        let _ = remove(&self.copy);
-    }
-}
-
-/// Deletes index copies of `root` left by killed processes. The caller holds the directory's lock.
+/// Deletes the temporary copies of `root` left by killed processes. The caller holds the directory's lock.
 pub(super) fn remove_stale_copies(root: &Path) {
     let prefix = prefix(root);
     for temp_dir in TEMP_DIRS {
         let Ok(found) = fs::read_dir(temp_dir()) else { continue };
         let stale = found.flatten().filter(|found| found.file_name().as_encoded_bytes().starts_with(prefix.as_bytes()));
         for copy in stale {
+            // A copy of the whole directory has its own copy of the index.
+            remove_stale_copies(&copy.path());
             if let Err(error) = remove(&copy.path()) {
-                tracing::debug!(copy = %copy.path().display(), %error, "an old copy of the index cannot be removed");
+                tracing::debug!(copy = %copy.path().display(), %error, "an old temporary copy cannot be removed");
             }
         }
     }
@@ -98,7 +118,7 @@ pub(super) fn remove_stale_copies(root: &Path) {
 /// Candidate directories for the copy. The memory-backed one is the last resort.
 const TEMP_DIRS: [fn() -> PathBuf; 2] = [std::env::temp_dir, || "/dev/shm".into()];
 
-/// Returns the name prefix of the index copies of `root`.
+/// Returns the name prefix of the temporary copies of `root`.
 fn prefix(root: &Path) -> String {
     format!("p2p-node-index-{}-", &blake3::hash(root.as_os_str().as_encoded_bytes()).to_hex()[..16])
 }
@@ -107,7 +127,7 @@ fn remove(directory: &Path) -> io::Result<()> {
     if_found(fs::remove_dir_all(directory)).map(drop)
 }
 
-fn size(directory: &Path) -> io::Result<u64> {
+pub(super) fn size(directory: &Path) -> io::Result<u64> {
     let mut bytes = 0;
     for found in fs::read_dir(directory)? {
         let found = found?;
@@ -118,12 +138,17 @@ fn size(directory: &Path) -> io::Result<u64> {
 
 fn copy(from: &Path, to: &Path) -> io::Result<()> {
     create_new_private_directory(to)?;
+    copy_into(from, to)
+}
+
+/// Copies the files and directories in `from`. A socket that a killed daemon has left is skipped.
+pub(super) fn copy_into(from: &Path, to: &Path) -> io::Result<()> {
     for found in fs::read_dir(from)? {
         let found = found?;
         let to = to.join(found.file_name());
-        if found.file_type()?.is_dir() {
+        if found.path().is_dir() {
             copy(&found.path(), &to)?;
-        } else {
+        } else if found.path().is_file() {
             let mut file = private_file_options().write(true).create_new(true).open(&to)?;
             io::copy(&mut fs::File::open(found.path())?, &mut file)?;
         }

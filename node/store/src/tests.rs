@@ -2,6 +2,7 @@
 
 mod capacity;
 mod compression;
+mod convert;
 mod crash;
 mod damage;
 mod disk;
@@ -34,6 +35,7 @@ const SMALL: StoreTuning = StoreTuning {
     min_dead_bytes: u64::MAX,
     reserve_bytes: 0,
     check_interval: Duration::from_millis(50),
+    is_read_only: false,
 };
 
 /// Returns a chunk of `length` bytes derived from `seed`.

@@ -102,16 +102,6 @@ impl WriteRequest {
         }
     }
 
-    /// Returns whether this request may write a compressed record.
-    pub(super) fn is_compressed(&self) -> bool {
-        match self {
-            Self::Put(chunk) => chunk.is_compressed(),
-            Self::PutWith(chunk, ..) => chunk.payload().len() < chunk.entry().length as usize,
-            Self::Relocate(moved) => moved.iter().any(|(_, record)| record.is_compressed()),
-            _ => false,
-        }
-    }
-
     /// Returns the request's key table change, if any.
     fn change(&self) -> Option<&TableChange> {
         match self {

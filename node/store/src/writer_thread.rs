@@ -85,9 +85,8 @@ impl WriterThread {
                 }
                 Err(RecvTimeoutError::Disconnected) => break None,
             };
-            let (mut batch, barrier) = self.gather(first, last);
+            let (batch, barrier) = self.gather(first, last);
             last = batch.len();
-            self.raise_format_for(&mut batch);
             self.writer.commit(batch);
             match barrier {
                 Some(operation) if matches!(operation.request, WriteRequest::Close) => break Some(operation),
@@ -120,18 +119,6 @@ impl WriterThread {
         drop(layout);
         if let Some(operation) = close {
             let _ = operation.reply.send(Ok(WriteReply::Done));
-        }
-    }
-
-    /// Raises the data directory's format before the first compressed record is written, because older releases would
-    /// mistake such a record for a lost chunk. If that fails, the requests with compressed records fail too.
-    fn raise_format_for(&mut self, batch: &mut Vec<WriteOp>) {
-        if batch.iter().any(|operation| operation.request.is_compressed())
-            && let Err(error) = self.layout.raise_format()
-        {
-            for operation in batch.extract_if(.., |operation| operation.request.is_compressed()) {
-                let _caller_has_gone = operation.reply.send(Err(error.clone()));
-            }
         }
     }
 

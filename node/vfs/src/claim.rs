@@ -4,8 +4,7 @@
 //! of the claim refuse changes from anyone else. If two machines write anyway, their versions become conflicting heads.
 //!
 //! Two drives that write without knowing of each other merge their changes later, whereas two synced folders leave two
-//! heads. Releases before format 3 ignore claims, and the release that introduced format 3 ignores them for `add
-//! --name`.
+//! heads.
 
 use std::path::PathBuf;
 
@@ -119,7 +118,7 @@ impl Fs {
         if !is_local && !self.shares_names() {
             return Err(ReadError::OtherPublisher { reference: name(), publishers: vec![machine()] }.into());
         }
-        // In a two-way name, the writer field is set only for older releases and is ignored here.
+        // A two-way name has many writers, so its writer field is not a claim.
         if head.lineage.has_state {
             return if matches!(kind, None | Some(WriterKind::Drive)) { Ok(()) } else { Err(FsError::TwoWay(name())) };
         }

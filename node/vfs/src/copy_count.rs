@@ -83,15 +83,11 @@ impl Fs {
     /// Sets the number of copies for the timeline of `version`, regardless of any writer's claim.
     ///
     /// # Errors
-    /// Fails if this machine may not change the name, or if a storing machine runs a release that ignores the setting.
+    /// Fails if this machine may not change the name.
     #[boxed]
     pub async fn set_copy_count(&self, version: &Publication, copies: u8) -> Result<CopyCount> {
         if !self.may_change(version) {
             self.check_claim(version, None)?;
-        }
-        let older = self.deps.rollout.peers_without_copy_settings().await;
-        if !older.is_empty() {
-            return Err(FsError::CopiesNeedUpgrade(older.iter().map(|peer| self.machine_name(peer)).collect()));
         }
         let line = self.with_latest_setting(version).await?;
         let before = line.versions().iter().filter(|old| old.is_content()).map(|old| old.replicas).max();

@@ -60,8 +60,6 @@ pub enum FsError {
     EndsHistory(String),
     #[error("{0} refers to one version, but all versions have the same number of copies")]
     CopiesOfOneVersion(String),
-    #[error("the number of copies cannot be set until these machines have connected with this version: {}", .0.join(", "))]
-    CopiesNeedUpgrade(Vec<String>),
     #[error("Several files called {0} are in the trash")]
     SeveralInTrash(String),
     #[error("the backup would not have a second copy{reasons}")]
@@ -87,8 +85,6 @@ pub enum FsError {
     RestoreIntoFolder { name: String, reference: String, folder: Option<std::path::PathBuf>, machine: String },
     #[error("{0} refers to one version, but versions can only be forgotten by date")]
     ForgetsOneVersion(String),
-    #[error("the versions of {0} cannot be dropped until this machine knows that all others are upgraded")]
-    NotUpgraded(String),
     #[error("the folder {0} does not exist")]
     NoFolder(String),
     #[error("{0} is not a folder")]

@@ -3,7 +3,7 @@
 use p2p_node_content::inspect::ReadError;
 use p2p_node_store::StoreError;
 use p2p_node_util::worker::{Setback, SetbackKind, WorkerPlan};
-use p2p_protocol::{manifest::ManifestForm, replication::LocalTime};
+use p2p_protocol::replication::LocalTime;
 
 use crate::{Fs, FsError};
 
@@ -25,7 +25,7 @@ impl Fs {
             // The replica count already reports lost data and how to give up on it.
             _ if self.is_lost(&error) => SetbackKind::Reported,
             FsError::Unavailable(_) | FsError::Read(ReadError::Missing { .. }) => SetbackKind::Absence,
-            FsError::Unanswered(_) | FsError::NotUpgraded(_) | FsError::Joining => SetbackKind::Absence,
+            FsError::Unanswered(_) | FsError::Joining => SetbackKind::Absence,
             FsError::Store(StoreError::Unreadable(_)) => SetbackKind::Reported,
             FsError::Store(_) => SetbackKind::Fault,
             _ if self.deps.locate.reachable() == 0 && !self.is_all_connected() => SetbackKind::Absence,
@@ -47,12 +47,6 @@ impl Fs {
         }
         let barrier = self.deps.repair.barrier_past(LocalTime(due.min(now))).await;
         barrier.map(|time| time.0).ok_or_else(Setback::no_quorum)
-    }
-
-    /// Returns whether every machine runs a release that supports snapshots, and versions re-signed with a higher floor
-    /// (the number of the oldest retained version).
-    pub(crate) async fn has_snapshots(&self) -> bool {
-        self.deps.rollout.form().await == ManifestForm::PrefixTree
     }
 
     pub(crate) fn now(&self) -> u64 {

@@ -64,7 +64,6 @@ use p2p_node_cluster::{
         archive::ArchiveRecords, baseline::Baselines, fetch::FetchService, locate::LocateService,
         references::ReferenceTable, repair::RepairService, replicate::ReplicateService, transfer::TransferService,
     },
-    maintenance::rollout::ManifestRollout,
     names::{catalogue::CataloguePublisher, catalogue_sync::CatalogueSyncService},
 };
 pub use p2p_node_cluster::{
@@ -138,7 +137,6 @@ pub struct FsDeps {
     pub repair: RepairService,
     pub catalogue: CataloguePublisher,
     pub catalogue_sync: CatalogueSyncService,
-    pub rollout: ManifestRollout,
     pub inspect: Inspect,
     pub ingest: IngestService,
     pub import: ImportService,

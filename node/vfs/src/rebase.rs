@@ -62,9 +62,9 @@ struct UnsettledRecord {
     sequence: u64,
     root: String,
     base: (String, u64, String),
-    /// When the version was published, in seconds of running time. Absent in records written by release 0.3.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    since: Option<u64>,
+    /// When the version was published, in seconds of running time.
+    #[serde(default)]
+    since: u64,
     /// Each path with its old and its new link.
     changes: Vec<(TreePath, RecordedLink, RecordedLink)>,
 }
@@ -77,7 +77,7 @@ impl UnsettledRecord {
             root: self.root.parse().ok()?,
             base,
             is_on_disk: true,
-            since: LocalTime(self.since.unwrap_or(0)),
+            since: LocalTime(self.since),
         })
     }
 
@@ -196,7 +196,7 @@ impl Volume {
         let record = |(part, changes): (u32, _)| {
             let base = (publisher.to_string(), number, root.to_string());
             let (name, sequence, root) = (self.name.clone(), version.sequence, version.root.to_string());
-            let record = UnsettledRecord { name, sequence, root, base, since: Some(version.since.0), changes };
+            let record = UnsettledRecord { name, sequence, root, base, since: version.since.0, changes };
             (self.record_key(version, &part.to_be_bytes()), Some(UNSETTLED.encode(&record)))
         };
         self.fs.deps.store.change_records((0..).zip(parts).map(record).collect()).await

@@ -84,8 +84,8 @@ pub struct SoleWriter {
     pub sequence: u64,
 }
 
-/// How a version relates to the versions that all publishers have of the same name. Older releases publish no lineage,
-/// which is read as the default value.
+/// How a version relates to the versions that all publishers have of the same name. A publication without a lineage
+/// is read as having the default value.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Lineage {
     /// The origins of the timelines that this version descends from. An empty set means the publisher's
@@ -189,7 +189,7 @@ impl Lineage {
     /// Decodes a canonically encoded lineage at the start of `bytes`, and also returns the remaining bytes.
     ///
     /// Returns `None` for any other input. Such input is treated as an unknown extension rather than an error, because
-    /// older releases forward it unchecked.
+    /// a stored publication may have any extension.
     pub(super) fn decode(bytes: &[u8]) -> Option<(Self, &[u8])> {
         let mut rest = bytes.strip_prefix(&[TAG])?;
         let [flags] = take(&mut rest).ok()?;

@@ -227,8 +227,7 @@ impl Timeline {
         self.heads().filter(|head| head.root != self.current().root)
     }
 
-    /// Returns the strongest retention policy among the heads, or `None` if all heads come from older releases that
-    /// publish no policy.
+    /// Returns the strongest retention policy among the heads, or `None` if no head has one.
     pub fn policy(&self) -> Option<NamePolicy> {
         let inherited = |head: &Publication| {
             let mut past = self.versions.iter().filter(|old| head.contains(&old.publisher, old.version));

@@ -69,7 +69,7 @@ impl SignedPublication {
         if !removal.removed {
             return Err(InvalidPublication::Flags(body::ON_BEHALF));
         }
-        // The lineage is cleared because older releases expect the signer's key at that position in the extension area.
+        // The lineage is cleared because the signer's key takes its position in the extension area.
         let removal = Publication { lineage: Default::default(), ..removal };
         let signer = public_key_bytes(&keypair.public().to_peer_id())?;
         Self::sign_with_flags(keypair, network, removal, &[&SIGNER_HEADER[..], &signer].concat(), body::ON_BEHALF)

@@ -1,8 +1,7 @@
 //! Defines and encodes a version's *terms*: the name's retention policy, and flags that say how the version was made
 //! (`SPEC.md`, "Version terms").
 //!
-//! The terms follow the lineage in the publication's extension area, where older releases skip them but still forward
-//! them.
+//! The terms follow the lineage in the publication's extension area.
 
 use super::{body::take, lineage::take_varint};
 use crate::dag::put_varint;

@@ -27,9 +27,6 @@ struct QuorumModelNode {
     /// For each node, how many of its membership notes this node has received. The notes alternate between leaving and
     /// returning, so an odd count means that the node has left.
     notes: SeenVersions,
-    /// Whether the node runs release 0.3, which ignores membership notes and learns of a drain only from the drained
-    /// node itself.
-    is_old: bool,
 }
 
 /// A response in flight.
@@ -129,7 +126,6 @@ impl QuorumModel {
             incarnation: 0,
             partition,
             notes: vec![0; MAX_NODES],
-            is_old: self.rng.below(6) == 0,
         };
         self.nodes.push(node);
         self.log.push(format!("{number} joins, stores: {stores}"));
@@ -177,12 +173,10 @@ impl QuorumModel {
     /// Applies the membership notes received from a peer, along with the members that the peer has `reported`.
     fn take_notes(&mut self, number: usize, notes: &SeenVersions, reported: &[super::ReportedMember]) {
         let node = &mut self.nodes[number];
-        if !node.is_old {
-            merge(&mut node.notes, notes);
-            let retired = (0..MAX_NODES).filter(|other| node.notes[*other] % 2 == 1);
-            node.members.retire(retired.map(|other| self.peers[other]).collect());
-            node.members.merge(NOW, reported);
-        }
+        merge(&mut node.notes, notes);
+        let retired = (0..MAX_NODES).filter(|other| node.notes[*other] % 2 == 1);
+        node.members.retire(retired.map(|other| self.peers[other]).collect());
+        node.members.merge(NOW, reported);
         node.members.mark_if_complete(NOW);
     }
 
@@ -197,7 +191,7 @@ impl QuorumModel {
             // An introduction that began before the return does not count.
             self.tasks.retain(|(of, _, task)| *of != number || !matches!(task, QuorumModelTask::Introduction(_)));
             self.log.push(format!("{number} returns"));
-        } else if node.members.stores() && node.members.is_complete() && !node.is_old && !is_draining {
+        } else if node.members.stores() && node.members.is_complete() && !is_draining {
             node.members.set_leaving(true);
             self.tasks.push((number, node.incarnation, QuorumModelTask::Drain(WriteQuorum::default())));
             self.log.push(format!("{number} drains"));

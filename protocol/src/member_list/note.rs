@@ -14,8 +14,7 @@ use crate::{
     reconcile::ItemId,
 };
 
-/// The first byte of a note. Notes are sent over the same channels as publications, and older releases skip them as
-/// publications of an unknown format.
+/// The first byte of a note. Notes are sent over the same channels as publications, which begin with another byte.
 const FORMAT: u8 = 0x4c;
 const DOMAIN: &[u8] = b"p2p-node roster note\0";
 

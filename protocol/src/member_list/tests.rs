@@ -11,7 +11,7 @@ use crate::{
 const DAY: u64 = 86_400;
 const NOW: u64 = 20_000 * DAY;
 const IDLE: PeerReportSummary =
-    PeerReportSummary { stores: false, has_duties: false, has_backups: false, trash_seconds: Some(DAY) };
+    PeerReportSummary { stores: false, has_duties: false, has_backups: false, trash_seconds: DAY };
 const SERVER: PeerReportSummary = PeerReportSummary { stores: true, ..IDLE };
 const LAPTOP: PeerReportSummary = PeerReportSummary { has_duties: true, ..IDLE };
 
@@ -148,29 +148,17 @@ fn connection_says_nothing_about_the_time_of_a_sleep() {
 }
 
 #[test]
-fn pruning_waits_for_the_longest_period_and_for_older_programs() {
+fn pruning_waits_for_the_longest_period_of_the_storing_machines() {
     let mut member_list = member_list_of(&[
         SERVER,
-        PeerReportSummary { trash_seconds: Some(90 * DAY), ..SERVER },
-        PeerReportSummary { trash_seconds: None, ..LAPTOP },
-        PeerReportSummary { trash_seconds: None, ..IDLE },
+        PeerReportSummary { trash_seconds: 90 * DAY, ..SERVER },
+        PeerReportSummary { trash_seconds: 365 * DAY, ..LAPTOP },
     ]);
-    assert_eq!(member_list.longest_trash_seconds(), Err(vec![peer(2)]));
-    member_list.merge_note(signed(2, Forgotten, NOW));
-    assert_eq!(member_list.longest_trash_seconds(), Ok(90 * DAY));
-}
-
-#[test]
-fn a_forgotten_machine_that_knows_no_notes_is_watched_once_it_is_back() {
-    let mut member_list = member_list_of(&[PeerReportSummary { trash_seconds: None, ..SERVER }, SERVER]);
-    for number in 0..2 {
-        member_list.merge_note(signed(number, Forgotten, NOW));
-        assert!(!member_list.is_watched(&peer(number)));
-        member_list.on_handshake(NOW + DAY, peer(number), NOW + DAY, true);
-    }
-    assert_eq!([0, 1].map(|number| member_list.is_watched(&peer(number))), [true, false]);
-    member_list.merge_note(signed(0, Forgotten, NOW + 2 * DAY));
-    assert!(member_list.is_gone(NOW + 2 * DAY, &peer(0)));
+    assert_eq!(member_list.longest_trash_seconds(), Some(90 * DAY));
+    member_list.on_handshake(NOW, peer(3), NOW, true);
+    assert_eq!(member_list.longest_trash_seconds(), None, "a storing machine has not reported yet");
+    member_list.merge_note(signed(3, Forgotten, NOW));
+    assert_eq!(member_list.longest_trash_seconds(), Some(90 * DAY));
 }
 
 #[test]

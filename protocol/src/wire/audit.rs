@@ -1,14 +1,13 @@
-//! Frames of the audit protocol `/p2p-node/<network>/audit/<version>` (`SPEC.md`, "Audits").
+//! Frames of the audit protocol `/p2p-node/<network>/audit/<number>` (`SPEC.md`, "Audits").
 //!
-//! Both sides start with a handshake. The opener of the stream then sends one request at a time: `COMPARE` is answered
+//! The opener of the stream sends one request at a time: `COMPARE` is answered
 //! by `COMPARED`, and `PROVE` by `PROOFS`. The acceptor keeps no state between requests.
 
 use bytes::Bytes;
 
 use super::{
-    frame::{EXTENSIBLE_LIMIT, HANDSHAKE, UNSUPPORTED},
-    session::{SessionFrame, SessionFrameError, read_handshake},
-    version::Hello,
+    frame::{EXTENSIBLE_LIMIT, UNSUPPORTED},
+    session::{SessionFrame, SessionFrameError},
 };
 use crate::{
     Multihash,
@@ -38,8 +37,6 @@ const DIVERGED: u8 = 1;
 /// A frame of the audit protocol.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum AuditFrame {
-    /// The first frame from each side (request 0).
-    PeerHandshake(Hello),
     /// Compares the chunks that the opener expects with those the acceptor holds.
     Compare {
         /// Fingerprint of all publications in the catalogue.
@@ -72,20 +69,9 @@ pub enum AuditFrame {
 impl SessionFrame for AuditFrame {
     const UNSUPPORTED: Self = Self::Unsupported;
 
-    fn handshake(hello: Hello) -> Self {
-        Self::PeerHandshake(hello)
-    }
-
-    fn as_handshake(&self) -> Option<Hello> {
-        match self {
-            Self::PeerHandshake(hello) => Some(*hello),
-            _ => None,
-        }
-    }
-
     fn limit(kind: u8) -> Option<u32> {
         Some(match kind {
-            HANDSHAKE | UNSUPPORTED => EXTENSIBLE_LIMIT,
+            UNSUPPORTED => EXTENSIBLE_LIMIT,
             COMPARE => (2 * 16 + MAX_MESSAGE_BYTES) as u32,
             COMPARED => (1 + 4 + MAX_MESSAGE_BYTES) as u32,
             PROVE => (NONCE_BYTES + MAX_PROOFS * MULTIHASH_BYTES) as u32,
@@ -96,10 +82,6 @@ impl SessionFrame for AuditFrame {
 
     fn encode_payload(&self, out: &mut Vec<u8>) -> u8 {
         match self {
-            Self::PeerHandshake(hello) => {
-                hello.encode(out);
-                HANDSHAKE
-            }
             Self::Compare { catalogue, range, message } => {
                 out.extend_from_slice(&catalogue.0);
                 out.extend_from_slice(&range.0);
@@ -130,7 +112,6 @@ impl SessionFrame for AuditFrame {
 
     fn decode(kind: u8, payload: Bytes) -> Result<Self, SessionFrameError> {
         Ok(match kind {
-            HANDSHAKE => Self::PeerHandshake(read_handshake(&payload)?),
             COMPARE => {
                 let (fingerprints, _) =
                     payload.split_first_chunk::<32>().ok_or(SessionFrameError::Malformed("no fingerprints"))?;

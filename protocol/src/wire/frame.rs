@@ -5,8 +5,6 @@
 
 /// Size of a frame header.
 pub const HEADER_BYTES: usize = 9;
-/// Kind of each side's first frame in every protocol. Its body starts with a [`Hello`](super::version::Hello).
-pub const HANDSHAKE: u8 = 0x01;
 /// Kind of the response to a frame that is not understood. It carries that frame's (first) request id.
 pub const UNSUPPORTED: u8 = 0x7f;
 /// Maximum payload bytes of a handshake or `UNSUPPORTED` frame. The limit leaves space for fields that later versions

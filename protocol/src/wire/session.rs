@@ -1,23 +1,14 @@
-//! Framing shared by the request/response protocols. Both sides start with a handshake, then the opener of the stream
-//! sends one request at a time (`SPEC.md`, "Catalogue sync" and "Audits").
+//! Framing shared by the request/response protocols, in which the opener of the stream sends one request at a time
+//! (`SPEC.md`, "Catalogue sync" and "Audits").
 
 use bytes::Bytes;
 
-use super::{
-    frame::{FrameError, FrameHeader, HEADER_BYTES},
-    version::Hello,
-};
+use super::frame::{FrameError, FrameHeader, HEADER_BYTES};
 
 /// A frame of a request/response protocol.
 pub trait SessionFrame: Sized + PartialEq {
     /// The answer to a request that is not understood.
     const UNSUPPORTED: Self;
-
-    /// Creates the handshake frame that each side sends first (request 0).
-    fn handshake(hello: Hello) -> Self;
-
-    /// Returns the version and features if this frame is a handshake.
-    fn as_handshake(&self) -> Option<Hello>;
 
     /// Returns the maximum payload bytes for `kind`, or `None` if it is unknown.
     fn limit(kind: u8) -> Option<u32>;
@@ -57,12 +48,6 @@ pub enum SessionFrameError {
     Malformed(&'static str),
 }
 
-/// Decodes the payload of a handshake, ignoring fields appended by later versions.
-pub(super) fn read_handshake(payload: &[u8]) -> Result<Hello, SessionFrameError> {
-    let hello = payload.split_first_chunk().and_then(|(hello, _)| Hello::decode(*hello));
-    hello.ok_or(SessionFrameError::Malformed("no greeting"))
-}
-
 /// Decodes exactly one frame, including its header.
 #[cfg(test)]
 pub(super) fn decode_whole<T: SessionFrame>(bytes: &[u8]) -> Result<T, SessionFrameError> {
@@ -79,10 +64,8 @@ pub(super) fn decode_whole<T: SessionFrame>(bytes: &[u8]) -> Result<T, SessionFr
 pub(super) fn round_trips_or_fails<T: SessionFrame>(kind: u8, bytes: &[u8]) -> bool {
     let _ = decode_whole::<T>(bytes);
     match T::decode(kind, Bytes::copy_from_slice(bytes)) {
-        // Handshakes and `UNSUPPORTED` need not round-trip, because decoding drops their trailing data.
-        Ok(frame) if frame.as_handshake().is_none() && frame != T::UNSUPPORTED => {
-            frame.encode(7)[HEADER_BYTES..] == *bytes
-        }
+        // `UNSUPPORTED` need not round-trip, because decoding drops its payload.
+        Ok(frame) if frame != T::UNSUPPORTED => frame.encode(7)[HEADER_BYTES..] == *bytes,
         _ => true,
     }
 }

@@ -1,17 +1,16 @@
-//! Frames of the catalogue sync (anti-entropy) protocol `/p2p-node/<network>/catalogue/<version>` (`SPEC.md`,
+//! Frames of the catalogue sync (anti-entropy) protocol `/p2p-node/<network>/catalogue/<number>` (`SPEC.md`,
 //! "Catalogue sync").
 //!
-//! Both sides start with a handshake. The opener of the stream then sends one request at a time: `RECONCILE` is
+//! The opener of the stream sends one request at a time: `RECONCILE` is
 //! answered by `DIFFERENCE`, `WANT` by `ENTRIES`, `PUSH` by `TAKEN`, and `ASK` by `TOLD`. Neither side buffers more
 //! than one frame.
 
 use bytes::Bytes;
 
 use super::{
-    frame::{EXTENSIBLE_LIMIT, HANDSHAKE, UNKNOWN_LIMIT, UNSUPPORTED},
+    frame::{EXTENSIBLE_LIMIT, UNKNOWN_LIMIT, UNSUPPORTED},
     fresh_read::{FreshRequest, FreshResponse, StateDigest},
-    session::{SessionFrame, SessionFrameError, read_handshake},
-    version::Hello,
+    session::{SessionFrame, SessionFrameError},
 };
 use crate::{catalogue::MAX_ENTRY_BYTES, reconcile::ItemId};
 
@@ -37,8 +36,6 @@ const MEMBERS_DIFFER: u8 = 0x49;
 /// A frame of the catalogue sync protocol.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum CatalogueSyncFrame {
-    /// The first frame from each side (request 0).
-    PeerHandshake(Hello),
     /// A set reconciliation request for the set of publications.
     Reconcile(Bytes),
     /// A set reconciliation request for the set of membership notes.
@@ -73,20 +70,9 @@ pub enum CatalogueSyncFrame {
 impl SessionFrame for CatalogueSyncFrame {
     const UNSUPPORTED: Self = Self::Unsupported;
 
-    fn handshake(hello: Hello) -> Self {
-        Self::PeerHandshake(hello)
-    }
-
-    fn as_handshake(&self) -> Option<Hello> {
-        match self {
-            Self::PeerHandshake(hello) => Some(*hello),
-            _ => None,
-        }
-    }
-
     fn limit(kind: u8) -> Option<u32> {
         Some(match kind {
-            HANDSHAKE | UNSUPPORTED => EXTENSIBLE_LIMIT,
+            UNSUPPORTED => EXTENSIBLE_LIMIT,
             MEMBERS_DIFFER => 0,
             RECONCILE | RECONCILE_NOTES | DIFFERENCE | ENTRIES | PUSH | ASK | ASK_BRIEFLY | TOLD => {
                 MAX_PAYLOAD_BYTES as u32
@@ -100,10 +86,6 @@ impl SessionFrame for CatalogueSyncFrame {
     /// Appends the payload. All entries must have been accepted by [`try_pack`].
     fn encode_payload(&self, out: &mut Vec<u8>) -> u8 {
         match self {
-            Self::PeerHandshake(hello) => {
-                hello.encode(out);
-                HANDSHAKE
-            }
             Self::Reconcile(message) => {
                 out.extend_from_slice(message);
                 RECONCILE
@@ -153,7 +135,6 @@ impl SessionFrame for CatalogueSyncFrame {
 
     fn decode(kind: u8, payload: Bytes) -> Result<Self, SessionFrameError> {
         Ok(match kind {
-            HANDSHAKE => Self::PeerHandshake(read_handshake(&payload)?),
             RECONCILE => Self::Reconcile(payload),
             RECONCILE_NOTES => Self::ReconcileNotes(payload),
             DIFFERENCE => Self::Difference(payload),

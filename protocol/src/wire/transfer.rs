@@ -1,4 +1,4 @@
-//! Messages of the chunk transfer protocol `/p2p-node/<network>/transfer/1` (`SPEC.md`, "Chunk transfer").
+//! Messages of the chunk transfer protocol `/p2p-node/<network>/transfer/<number>` (`SPEC.md`, "Chunk transfer").
 //!
 //! Both sides start with a [`PeerHandshake`]; the opener of the stream then sends requests. A request for a batch of n
 //! chunks uses the wrapping request ids `request .. request + n`, which are answered individually, in any order.
@@ -6,10 +6,7 @@
 use bytes::{BufMut as _, Bytes};
 use libp2p_identity::PeerId;
 
-use super::{
-    frame::{EXTENSIBLE_LIMIT, FrameError, FrameHeader, HANDSHAKE, HEADER_BYTES, UNSUPPORTED},
-    version::Hello,
-};
+use super::frame::{EXTENSIBLE_LIMIT, FrameError, FrameHeader, HEADER_BYTES, UNSUPPORTED};
 use crate::{
     ChunkRef, Cid, CidError, Codec, Label, MAX_CHUNK_BYTES, Multihash,
     cid::{CID_BYTES, MULTIHASH_BYTES},
@@ -32,6 +29,7 @@ pub const MAX_RENEWALS: usize = 1024;
 /// Maximum length of the reason in a [`TransferMessage::Refused`].
 pub const MAX_REASON_BYTES: usize = 256;
 
+const HANDSHAKE: u8 = 0x01;
 const GREET: u8 = 0x02;
 const WANT: u8 = 0x10;
 const CHUNK: u8 = 0x11;
@@ -60,12 +58,11 @@ const FLAG_STORING: u8 = 1;
 const FLAG_FULL: u8 = 2;
 const FLAG_DRAINING: u8 = 4;
 const FLAG_FAILING: u8 = 8;
+const FLAG_INDEXES_ALL: u8 = 16;
 
 /// A peer's status, sent at the start of a session and whenever it changes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PeerHandshake {
-    /// Supported version and features.
-    pub hello: Hello,
     /// Whether the peer accepts chunks.
     pub storing: bool,
     /// Whether the peer is full: set above 95 % of its capacity, cleared below 85 %.
@@ -77,6 +74,9 @@ pub struct PeerHandshake {
     /// Whether the peer is draining, that is, handing over its replicas before it leaves. Its chunks can be fetched but
     /// do not count as replicas.
     pub draining: bool,
+    /// Whether the peer has indexed the whole keyspace. It can then hold a replica in place of a full peer, however far
+    /// it is from the chunk's key.
+    pub indexes_all: bool,
     /// Total storage capacity.
     pub capacity_bytes: u64,
     /// Remaining storage space.
@@ -227,11 +227,11 @@ impl TransferMessage {
         let mut payload = Bytes::new();
         match self {
             Self::PeerHandshake(handshake) => {
-                handshake.hello.encode(out);
                 let flag = |set: bool, flag: u8| if set { flag } else { 0 };
                 let (full, draining) = (flag(handshake.full, FLAG_FULL), flag(handshake.draining, FLAG_DRAINING));
                 let failing = flag(handshake.failing, FLAG_FAILING);
-                out.put_u8(flag(handshake.storing, FLAG_STORING) | full | draining | failing);
+                let indexes_all = flag(handshake.indexes_all, FLAG_INDEXES_ALL);
+                out.put_u8(flag(handshake.storing, FLAG_STORING) | full | draining | failing | indexes_all);
                 out.put_u64(handshake.capacity_bytes);
                 out.put_u64(handshake.free_bytes);
                 // A label has at most 64 bytes.
@@ -334,27 +334,24 @@ fn encode_held(held: Option<HeldChunk>, out: &mut Vec<u8>) {
 }
 
 fn decode_handshake(mut rest: &[u8]) -> Result<PeerHandshake, WireError> {
-    let hello = Hello::decode(take(&mut rest)?).ok_or(WireError::Value { field: "version", value: 0 })?;
     let [flags] = take(&mut rest)?;
     let capacity_bytes = u64::from_be_bytes(take(&mut rest)?);
     let free_bytes = u64::from_be_bytes(take(&mut rest)?);
-    // The label is optional, and is sanitised because users see it.
-    let label = match rest.split_first() {
-        None => Label::default(),
-        Some((length, rest)) if usize::from(*length) <= MAX_LABEL_BYTES => {
-            let bytes = rest.get(..usize::from(*length)).ok_or(WireError::Truncated)?;
-            Label::new(&String::from_utf8_lossy(bytes))
-        }
-        Some((length, _)) => return Err(WireError::Value { field: "label length", value: u32::from(*length) }),
-    };
+    let [length] = take(&mut rest)?;
+    if usize::from(length) > MAX_LABEL_BYTES {
+        return Err(WireError::Value { field: "label length", value: length.into() });
+    }
+    let label = rest.get(..usize::from(length)).ok_or(WireError::Truncated)?;
+    // The label is sanitised, because users see it.
+    let label = Label::new(&String::from_utf8_lossy(label));
     let has_flag = |flag: u8| flags & flag != 0;
     let (storing, full, draining) = (has_flag(FLAG_STORING), has_flag(FLAG_FULL), has_flag(FLAG_DRAINING));
     Ok(PeerHandshake {
-        hello,
         storing,
         full,
         failing: has_flag(FLAG_FAILING),
         draining,
+        indexes_all: has_flag(FLAG_INDEXES_ALL),
         capacity_bytes,
         free_bytes,
         label,

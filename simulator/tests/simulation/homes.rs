@@ -1,4 +1,4 @@
-//! Scenarios for home networks, with unequal disks, sleeping laptops, archives and machines that run an older release.
+//! Scenarios for home networks, with unequal disks, sleeping laptops and archives.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use p2p_simulator::{
 
 use crate::steps::{HOUR, MINUTE, apply, held, wait};
 
-const DESKTOP: NodeTraits = NodeTraits { is_archive: false, is_laptop: false, is_old: false };
+const DESKTOP: NodeTraits = NodeTraits { is_archive: false, is_laptop: false };
 const LAPTOP: NodeTraits = NodeTraits { is_laptop: true, ..DESKTOP };
 
 /// Creates a home network of `machines`, each given with its capacity in chunks. The first machine has added 300

@@ -22,6 +22,7 @@ use p2p_node::{
     report::{SafetyLevel, rfc3339_in},
     web::remedies::RemedyStep,
 };
+use p2p_protocol::wire::version::PROTOCOL;
 use tokio::time::{Instant, sleep};
 
 use super::{
@@ -245,6 +246,9 @@ impl<'a> Follower<'a> {
             // A restart also stands in for a disk replacement, because a simulated store always starts with a healthy
             // disk.
             Act::Restart(machine) | Act::ReplaceDisk(machine) => self.restart(machine, |_| ()).await?,
+            Act::Upgrade(machine) => {
+                self.machines.set_program(self.find(machine)?, PROTOCOL, env!("CARGO_PKG_VERSION"))
+            }
             Act::AddMachine { .. } => {
                 if self.machines.all().len() == LABELS.len() {
                     return Err(Failure::undecided("there is no further machine"));

@@ -10,12 +10,12 @@ use std::{
 
 use libp2p::PeerId;
 use p2p_node::{
-    NodeOptions, Settings,
+    Settings,
     net::simulated::{self, LinkProfile, SimulatedNetwork, Topology},
     node::LocalNode,
     store::{Store, StoreImage},
 };
-use p2p_protocol::{Label, admission::Admission};
+use p2p_protocol::{Label, admission::Admission, placement::PairPolicy};
 
 use super::{client::Client, clock::fast_forward};
 
@@ -64,8 +64,8 @@ pub struct Machines {
     network: SimulatedNetwork,
     link: LinkProfile,
     hosts: Vec<Host>,
-    /// The options that each machine is given at its next start.
-    pub options: NodeOptions,
+    /// The policy that each machine is given at its next start.
+    pub pair_policy: PairPolicy,
     /// The seed from which the machines' identities are derived. Unlike `seed`, it does not change with each start.
     first_seed: u64,
     seed: u64,
@@ -99,7 +99,7 @@ impl Machines {
             network,
             link,
             hosts: Vec::new(),
-            options: NodeOptions::default(),
+            pair_policy: PairPolicy::default(),
             first_seed: seed,
             seed,
         };
@@ -280,14 +280,8 @@ impl Machines {
             store.make_ephemeral();
         }
         self.seed = self.seed.wrapping_mul(31).wrapping_add(1);
-        let node = LocalNode::start_simulated(
-            host.settings.clone(),
-            self.options.clone(),
-            store.clone(),
-            &self.network,
-            self.seed,
-        )
-        .await;
+        let settings = Settings { pair_policy: self.pair_policy, ..host.settings.clone() };
+        let node = LocalNode::start_simulated(settings, store.clone(), &self.network, self.seed).await;
         let node = node.map_err(|why| why.to_string())?;
         assert_eq!(node.ready().peer_id, host.peer.to_string());
         host.running = Some((Client::new(node), store));
@@ -326,6 +320,11 @@ impl Machines {
                 false => self.network.sever(peer, other.peer),
             }
         }
+    }
+
+    /// Makes a machine identify itself as this release of the program, with this protocol number.
+    pub fn set_program(&self, machine: Machine, protocol: u32, version: &str) {
+        self.network.set_program(self.hosts[machine].peer, protocol, version);
     }
 
     /// Makes a machine stop responding, while its connections stay open until it is killed.

@@ -7,7 +7,7 @@ use p2p_protocol::Cid;
 
 use super::{
     Cluster, Daemon, Program, ScratchDir,
-    evil::{EvilPeer, Tactic, frame, handshake, hello},
+    evil::{EvilPeer, Tactic, frame, handshake},
     forge::{self, Chunks},
     placement, sybil, text, tree, utf8,
 };
@@ -81,11 +81,11 @@ fn flood_publications(fixture: &AttackFixture) -> Vec<EvilPeer> {
     attackers
 }
 
-/// Opens sessions of each protocol that send a handshake and then only an occasional byte.
+/// Opens sessions of each protocol that then send only an occasional byte.
 fn hold_sessions(fixture: &AttackFixture) -> Vec<EvilPeer> {
     let attackers = fixture.start_attackers(Tactic::RequestOnly, keys());
     for (attacker, node) in pairs(&attackers, fixture) {
-        for (protocol, handshake) in [("transfer", handshake()), ("catalogue", hello()), ("audit", hello())] {
+        for (protocol, handshake) in [("transfer", handshake()), ("catalogue", Vec::new()), ("audit", Vec::new())] {
             attacker.open_trickling_streams(node, protocol, &handshake, 16);
         }
     }

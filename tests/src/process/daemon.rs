@@ -169,6 +169,39 @@ impl DaemonOptions {
         daemon.launch()?;
         Ok(daemon)
     }
+
+    fn base_command(&self) -> Command {
+        let program = OsString::from(self.program.0);
+        let mut args = self.prefix.iter().cloned().chain([program]);
+        let mut command = Command::new(args.next().unwrap_or_default());
+        command.args(args);
+        isolate(&mut command);
+        command
+    }
+
+    /// Returns the command that starts the daemon on `data_dir`.
+    pub(super) fn daemon_command(&self, data_dir: &Path) -> Command {
+        let mut command = self.base_command();
+        command.arg("--data-dir").arg(data_dir).arg("daemon");
+        for address in &self.listen {
+            command.args(["--listen", address]);
+        }
+        for address in &self.bootstrap {
+            command.args(["--bootstrap", address]);
+        }
+        if !self.mdns {
+            command.arg("--no-mdns");
+        }
+        if let Some(capacity) = &self.capacity {
+            command.args(["--capacity", capacity]);
+        }
+        command.args(&self.arguments).envs(self.environment.iter().map(|(name, value)| (name, value)));
+        // `P2P_TEST_LOG` sets the daemons' `RUST_LOG`, for debugging.
+        if let Some(log) = std::env::var_os("P2P_TEST_LOG") {
+            command.env("RUST_LOG", log);
+        }
+        command
+    }
 }
 
 /// A running or stopped daemon. Dropping it kills the process and removes its scratch directory.
@@ -352,35 +385,12 @@ impl Daemon {
     }
 
     pub(super) fn base_command(&self) -> Command {
-        let program = OsString::from(self.options.program.0);
-        let mut args = self.options.prefix.iter().cloned().chain([program]);
-        let mut command = Command::new(args.next().unwrap_or_default());
-        command.args(args);
-        isolate(&mut command);
-        command
+        self.options.base_command()
     }
 
     fn launch(&mut self) -> Result<(), (String, String)> {
         let options = &self.options;
-        let mut command = self.base_command();
-        command.arg("--data-dir").arg(&self.data_dir).arg("daemon");
-        for address in &options.listen {
-            command.args(["--listen", address]);
-        }
-        for address in &options.bootstrap {
-            command.args(["--bootstrap", address]);
-        }
-        if !options.mdns {
-            command.arg("--no-mdns");
-        }
-        if let Some(capacity) = &options.capacity {
-            command.args(["--capacity", capacity]);
-        }
-        command.args(&options.arguments).envs(options.environment.iter().map(|(name, value)| (name, value)));
-        // `P2P_TEST_LOG` sets the daemons' `RUST_LOG`, for debugging.
-        if let Some(log) = std::env::var_os("P2P_TEST_LOG") {
-            command.env("RUST_LOG", log);
-        }
+        let mut command = options.daemon_command(&self.data_dir);
         // The daemon gets its own process group. Otherwise a SIGSTOPped daemon causes a SIGHUP when the shell that
         // started the tests in the background exits (POSIX, "orphaned process group").
         command.process_group(0);

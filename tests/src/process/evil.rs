@@ -15,7 +15,7 @@ use std::{
 
 pub(super) use frames::read_frame;
 use frames::{HANDSHAKE, STREAM_ACCEPTED, serve_catalogue_sync, serve_transfer};
-pub use frames::{frame, handshake, handshake_reply, hello, oversized_header};
+pub use frames::{frame, handshake, handshake_reply, oversized_header};
 use futures::{AsyncReadExt as _, AsyncWriteExt as _, StreamExt as _};
 use libp2p::{
     Multiaddr, PeerId, StreamProtocol, Swarm,
@@ -411,20 +411,20 @@ fn publish(swarm: &mut Swarm<Behaviour>, topics: &BTreeSet<String>, messages: &[
 }
 
 fn protocol_name(network: &str, protocol: &str) -> StreamProtocol {
-    StreamProtocol::try_from_owned(format!("/p2p-node/{network}/{protocol}/1")).expect("valid protocol id")
+    StreamProtocol::try_from_owned(net::protocol_name(network, protocol)).expect("valid protocol id")
 }
 
 fn build_swarm(keypair: Keypair, membership: &Membership) -> Swarm<Behaviour> {
     let network = membership.id();
     let local = keypair.public().to_peer_id();
     let gossip = gossipsub::ConfigBuilder::default()
-        .protocol_id(format!("/p2p-node/{network}/gossip/1"), gossipsub::Version::V1_1)
+        .protocol_id(net::protocol_name(network, "gossip"), gossipsub::Version::V1_1)
         .validation_mode(gossipsub::ValidationMode::Anonymous)
         .max_transmit_size(1 << 20)
         .flood_publish(true)
         .build()
         .expect("valid gossip config");
-    let identity = identify::Config::new(format!("/p2p-node/{network}/id/1"), keypair.public())
+    let identity = identify::Config::new(net::protocol_name(network, "id"), keypair.public())
         .with_agent_version("p2p-node/evil".into());
     let mut kad = kad::Behaviour::with_config(
         local,

@@ -4,12 +4,15 @@ use std::{
     collections::BTreeMap,
     fs::{self, File},
     path::{Path, PathBuf},
-    process::Command,
+    process::{Command, Stdio},
+    thread::sleep,
+    time::{Duration, Instant},
 };
 
+use p2p_node::store::FORMAT;
 use serde_json::Value;
 
-use super::{CommandOutput, Daemon, ScratchDir, text, utf8};
+use super::{CommandOutput, Daemon, DaemonOptions, ScratchDir, TIMEOUT, reaper, text, utf8};
 use crate::nodes::machines::files_below;
 
 /// The fixture for one on-disk format version.
@@ -91,6 +94,30 @@ pub fn unpack_used(name: &str, parent: &Path) -> BTreeMap<String, Vec<String>> {
         (lines.next().expect("a command"), lines.collect())
     });
     sections.collect()
+}
+
+/// Starts a daemon on `data_dir` again and again, and kills it a little later each time, until the directory has the
+/// current format. The kills so fall on all parts of its conversion.
+///
+/// # Panics
+/// If a daemon exits by itself, or never converts the directory.
+pub fn kill_during_conversion(options: &DaemonOptions, data_dir: &Path) {
+    let is_converted = || fs::read_to_string(data_dir.join("format")).is_ok_and(|text| text == format!("{FORMAT}\n"));
+    let mut lifetime = Duration::from_millis(5);
+    while !is_converted() {
+        assert!(lifetime < TIMEOUT, "the directory is never converted");
+        let mut command = options.daemon_command(data_dir);
+        let mut child = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("spawn");
+        reaper::register_process(child.id());
+        let started = Instant::now();
+        while started.elapsed() < lifetime && !is_converted() {
+            sleep(Duration::from_millis(1));
+        }
+        child.kill().expect("send signal");
+        assert_eq!(child.wait().expect("wait for child").code(), None, "the daemon exited before the kill");
+        reaper::unregister_process(child.id());
+        lifetime = lifetime.mul_f64(rand::random_range(1.05..1.25));
+    }
 }
 
 /// Copies an empty restic repository, `red` or `blue`, to `target`. Its password is `secret`, and its key derivation is

@@ -14,7 +14,7 @@ use futures::AsyncWriteExt as _;
 use libp2p::{PeerId, Stream, identity::Keypair};
 
 use super::{
-    evil::{frame, handshake, handshake_reply, hello, read_frame},
+    evil::{frame, handshake, handshake_reply, read_frame},
     placement,
 };
 
@@ -113,8 +113,9 @@ pub(super) async fn acknowledge_all(
     requester: PeerId,
     stats: &RequestStats,
 ) -> io::Result<()> {
-    let handshake = if protocol == "transfer" { handshake() } else { hello() };
-    stream.write_all(&handshake).await?;
+    if protocol == "transfer" {
+        stream.write_all(&handshake()).await?;
+    }
     stream.flush().await?;
     loop {
         let (kind, request, body) = read_frame(&mut stream).await?;

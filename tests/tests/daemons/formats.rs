@@ -4,12 +4,12 @@ use std::{fs, path::Path, process::Stdio, time::Duration};
 
 use p2p_node::store::{
     FORMAT, PUBLICATION_PREFIX, Store,
-    format_1::{CONVERTED, PEERS},
+    convert::format_1::{CONVERTED, PEERS},
 };
 use p2p_protocol::{catalogue::SignedPublication, manifest::ManifestForm};
 use p2p_tests::process::{
     Daemon, DaemonOptions, ScratchDir, TIMEOUT,
-    fixture::FormatFixture,
+    fixture::{FormatFixture, kill_during_conversion},
     reaper, text, utf8,
     wait::{check, sleep_random},
     wait_until,
@@ -62,10 +62,15 @@ fn publisher_without_roots(parent: &Path) -> DaemonOptions {
 }
 
 #[test]
-fn fixture_of_every_format_matches_its_recorded_output() {
-    for fixture in (1..=FORMAT).map(FormatFixture) {
-        let work = ScratchDir::new("formats");
-        let mut node = daemon_on(&fixture.unpack(work.path())).start();
+fn fixture_of_every_format_matches_its_recorded_output_also_after_kills() {
+    for (format, is_killed) in (1..=FORMAT).flat_map(|format| [(format, false), (format, true)]) {
+        let (fixture, work) = (FormatFixture(format), ScratchDir::new("formats"));
+        let directory = fixture.unpack(work.path());
+        if is_killed {
+            kill_during_conversion(&daemon_on(&directory), &directory);
+        }
+        let mut node = daemon_on(&directory).start();
+        assert_eq!(fs::read_to_string(directory.join("format")).expect("read"), format!("{FORMAT}\n"));
         fixture.check(&node);
         assert_eq!(node.run(["cat", "hello"]).ok().text(), "hello\n");
         // Format 1 stored the name of its open network only in the settings.

@@ -165,18 +165,17 @@ fn streams_full_of_garbage_are_closed_and_memory_stays_bounded() {
     let root = cluster[0].add_random(&file, 331, 3 << 20);
     let payloads = |protocol: &str| -> Vec<Vec<u8>> {
         let after_handshake = |frame: Vec<u8>| [evil::handshake(), frame].concat();
-        let after_hello = |frame: Vec<u8>| [evil::hello(), frame].concat();
         let mut cid = vec![1, 0x55, 0x1e, 32];
         cid.extend_from_slice(&[7; 32]);
         if protocol == "catalogue" {
             return vec![
                 tree::seeded_bytes(332, 100_000),
                 evil::oversized_header(1, 0),
-                after_hello(evil::oversized_header(0x10, 1)),
-                after_hello(evil::oversized_header(0x77, 1)),
-                after_hello(evil::frame(0x10, 1, &tree::seeded_bytes(333, 65_536))),
-                after_hello(evil::frame(0x20, 1, &tree::seeded_bytes(334, 0x4000))),
-                after_hello(evil::frame(0x30, 1, &tree::seeded_bytes(335, 1024))),
+                evil::oversized_header(0x10, 1),
+                evil::oversized_header(0x77, 1),
+                evil::frame(0x10, 1, &tree::seeded_bytes(333, 65_536)),
+                evil::frame(0x20, 1, &tree::seeded_bytes(334, 0x4000)),
+                evil::frame(0x30, 1, &tree::seeded_bytes(335, 1024)),
                 vec![9; 9],
             ];
         }
@@ -240,7 +239,7 @@ fn unknown_frames_are_answered_with_bounded_memory_and_no_ban() {
     let root = cluster[0].add_random(&file, 381, 1 << 20);
     let evil = EvilPeer::start("main", &[&cluster[0]], Tactic::Serve, Chunks::new());
     evil.wait_until_known_by(&cluster[0], 1);
-    for (protocol, handshake) in [("transfer", evil::handshake()), ("catalogue", evil::hello())] {
+    for (protocol, handshake) in [("transfer", evil::handshake()), ("catalogue", Vec::new())] {
         // The peer sends ten frames of maximum size and reads the responses.
         let mut few = handshake.clone();
         for request in 1..=10 {

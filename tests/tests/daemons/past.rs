@@ -11,7 +11,7 @@ fn three_versions(save: &str) -> UserHome {
     three_versions_on(alone(), save)
 }
 
-/// Starts a machine that founds its own network, and therefore knows that no peer runs an older release.
+/// Starts a machine that founds its own network.
 pub fn founder() -> Daemon {
     NODE.daemon().environment("P2P_NODE_JOIN", "").arguments(["--replicas", "1"]).start()
 }

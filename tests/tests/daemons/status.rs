@@ -94,14 +94,3 @@ fn machine_that_joins_after_a_removal_of_more_copies_can_be_checked() {
         wait_for_summary(node, "Safe on 3 machines");
     }
 }
-
-#[test]
-fn machine_that_was_never_met_is_not_taken_for_an_older_one() {
-    let mut cluster = NODE.cluster(2);
-    cluster[1].kill();
-    let newcomer = NODE.daemon().bootstrap(&cluster[0]).start();
-    wait_until("it has heard of that machine", TIMEOUT, || {
-        let notes = newcomer.json(["status", "--check"])["safety"]["notes"].to_string();
-        check(notes.contains(" cannot be reached from here.") && !notes.contains("upgraded"), notes)
-    });
-}

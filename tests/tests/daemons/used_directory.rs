@@ -2,15 +2,15 @@
 //! snapshots, a restic repository, an overflowed row in the reference table, and a write that is only in the journal
 //! (`tests/fixtures/README.md`).
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, path::Path};
 
 use p2p_node::store::{PUBLICATION_PREFIX, Store};
 use p2p_protocol::catalogue::SignedPublication;
 use p2p_tests::{
     drive::{DriveClient, missing_program},
     process::{
-        CommandOutput, Daemon, ScratchDir, TIMEOUT,
-        fixture::{assert_lines, unpack_used},
+        CommandOutput, Daemon, DaemonOptions, ScratchDir, TIMEOUT,
+        fixture::{assert_lines, kill_during_conversion, unpack_used},
         placement::{chunks, stored_chunks, wait_for_gc_cycle},
         text, tree,
         wait::check,
@@ -30,11 +30,17 @@ struct UsedDirectory {
 
 impl UsedDirectory {
     fn start() -> Self {
+        Self::start_after(|_, _| ())
+    }
+
+    /// Calls `prepare` with the daemon's options and data directory before the daemon starts.
+    fn start_after(prepare: fn(&DaemonOptions, &Path)) -> Self {
         let work = ScratchDir::new("used-directory");
         let answers = unpack_used("used-format-3", work.path());
         let options = NODE.daemon().data_dir(work.join("format-3")).environment("P2P_NODE_JOIN", "");
-        let node = options.arguments(["--label", "fixture", "--gc-grace", "2s", "--http", "127.0.0.1:0"]).start();
-        Self { node, answers, work }
+        let options = options.arguments(["--label", "fixture", "--gc-grace", "2s", "--http", "127.0.0.1:0"]);
+        prepare(&options, &work.join("format-3"));
+        Self { node: options.start(), answers, work }
     }
 
     fn recorded(&self, command: &str) -> Vec<Value> {
@@ -56,7 +62,15 @@ impl UsedDirectory {
 
 #[tokio::test]
 async fn names_versions_snapshots_and_the_journal_are_all_there() {
-    let mut used = UsedDirectory::start();
+    assert_whole(UsedDirectory::start()).await;
+}
+
+#[tokio::test]
+async fn kills_during_the_conversion_lose_nothing() {
+    assert_whole(UsedDirectory::start_after(kill_during_conversion)).await;
+}
+
+async fn assert_whole(mut used: UsedDirectory) {
     used.node.wait_for_file("drive/journal.txt", Some("in the journal one\n"));
     wait_until("the journal is published", TIMEOUT, || check(used.node.run(["ls", "drive@3"]).code == 0, "not yet"));
     // A garbage collection now would delete any chunk that the rebuilt reference table has missed.

@@ -1,13 +1,18 @@
 //! Tests that this release resumes from the data directories of two machines that were killed while running an earlier
 //! release (`tests/fixtures/README.md`).
 
-use std::{fs, os::unix::fs::MetadataExt as _, path::Path};
+use std::{
+    collections::BTreeMap,
+    fs,
+    os::unix::fs::MetadataExt as _,
+    path::{Path, PathBuf},
+};
 
 use libtest_mimic::Trial;
 use p2p_tests::drive::DriveClient;
 use p2p_tests::process::{
-    Daemon, ScratchDir, TIMEOUT,
-    fixture::{assert_lines, unpack_used},
+    Daemon, DaemonOptions, ScratchDir, TIMEOUT,
+    fixture::{assert_lines, kill_during_conversion, unpack_used},
     mounts::SmallDisk,
     placement::stored_chunks,
     tree,
@@ -18,29 +23,52 @@ use serde_json::Value;
 
 use crate::{NODE, trial_with};
 
+/// The fixtures, each with the word in which all its text files end.
+pub const RELEASES: [(&str, &str); 4] =
+    [("release-0.2", "one"), ("release-0.3", "one"), ("release-0.4", "four"), ("release-0.5", "given")];
+
 pub fn trials() -> Vec<Trial> {
-    vec![
-        trial_with("last_release::all_of_0_2_is_there", &["tar"], || opens_whole("release-0.2", "one")),
-        trial_with("last_release::all_of_0_3_is_there", &["tar"], || opens_whole("release-0.3", "one")),
-        trial_with("last_release::all_of_0_4_is_there", &["tar"], || opens_whole("release-0.4", "four")),
-    ]
+    let mut trials = Vec::new();
+    for (fixture, word) in RELEASES {
+        for (ending, is_killed) in [("", false), ("_after_kills_during_the_conversion", true)] {
+            let name = format!("last_release::all_of_{}_is_there{ending}", fixture.replace(['-', '.'], "_"));
+            trials.push(trial_with(&name, &["tar"], move || opens_whole(fixture, word, is_killed)));
+        }
+    }
+    trials
 }
 
-/// Checks that `fixture` opens with all its data. All text files of the fixture end in `word`.
-fn opens_whole(fixture: &str, word: &str) -> Result<(), String> {
-    let work = ScratchDir::new("last-release");
-    let root = work.join("fixture");
-    fs::create_dir(&root).expect("create dir");
-    let answers = unpack_used(fixture, &root);
-    // The daemons record their synced folders by absolute path, so they run in a mount namespace with a private `/srv`.
-    let namespace = SmallDisk::new(1)?;
-    assert!(namespace.shell(&format!("mount --bind '{}' /srv", work.path().display())).0);
-    let machine = |label: &str| {
-        let options = NODE.daemon().data_dir(root.join(label)).environment("P2P_NODE_JOIN", "");
-        namespace.visible_to(options).arguments(["--label", label, "--replicas", "1", "--gc-grace", "5s"])
-    };
+/// A fixture that is unpacked at `/srv/fixture` in its own mount namespace, because daemons record their synced folders
+/// by absolute path.
+pub struct Capture {
+    pub namespace: SmallDisk,
+    /// The output lines that the earlier release printed for each command.
+    pub answers: BTreeMap<String, Vec<String>>,
+    /// The path of `/srv/fixture` outside the namespace.
+    pub root: PathBuf,
+    pub work: ScratchDir,
+}
 
-    let nas = machine("nas").arguments(["--http", "127.0.0.1:0"]).start();
+impl Capture {
+    pub fn unpack(fixture: &str) -> Result<Self, String> {
+        let work = ScratchDir::new("last-release");
+        let root = work.join("fixture");
+        fs::create_dir(&root).expect("create dir");
+        let answers = unpack_used(fixture, &root);
+        let namespace = SmallDisk::new(1)?;
+        assert!(namespace.shell(&format!("mount --bind '{}' /srv", work.path().display())).0);
+        Ok(Self { namespace, answers, root, work })
+    }
+
+    /// Returns the options for the machine whose data directory is named after its `label`.
+    pub fn machine(&self, label: &str) -> DaemonOptions {
+        let options = NODE.daemon().data_dir(self.root.join(label)).environment("P2P_NODE_JOIN", "");
+        self.namespace.visible_to(options).arguments(["--label", label, "--replicas", "1", "--gc-grace", "5s"])
+    }
+}
+
+/// Checks that `nas` prints what the earlier release printed.
+pub fn assert_answers(nas: &Daemon, answers: &BTreeMap<String, Vec<String>>) {
     for (command, lines) in answers {
         let mut recorded: Vec<Value> = lines.iter().map(|line| serde_json::from_str(line).expect("JSON")).collect();
         let mut answered = nas.json_lines(command.split(' '));
@@ -67,8 +95,22 @@ fn opens_whole(fixture: &str, word: &str) -> Result<(), String> {
             assert_lines(&answered, &Vec::from_iter(&recorded));
         }
     }
+}
 
-    let air = machine("air").arguments(["--role", "light"]).bootstrap(&nas).start();
+/// Checks that `fixture` opens with all its data. All text files of the fixture end in `word`.
+fn opens_whole(fixture: &str, word: &str, is_killed: bool) -> Result<(), String> {
+    let capture = Capture::unpack(fixture)?;
+    let Capture { answers, root, work, .. } = &capture;
+    let nas = capture.machine("nas").arguments(["--http", "127.0.0.1:0"]);
+    let air = capture.machine("air").arguments(["--role", "light"]);
+    if is_killed {
+        kill_during_conversion(&nas, &root.join("nas"));
+        kill_during_conversion(&air, &root.join("air"));
+    }
+    let nas = nas.start();
+    assert_answers(&nas, answers);
+
+    let air = air.bootstrap(&nas).start();
     let content = |start: &str| format!("{start} {word}\n");
     nas.wait_for_file("note", Some(&content("outbox")));
     wait_until("the unsent edit arrives", TIMEOUT, || {
@@ -89,7 +131,7 @@ fn opens_whole(fixture: &str, word: &str) -> Result<(), String> {
     let key = fs::metadata(work.join("Backup/key")).expect("it exists");
     assert_eq!((key.mode() & 0o777, key.nlink(), key.mtime()), (0o600, 2, 1_000_000_000));
     if fixture != "release-0.2" {
-        archive_backup_and_passwords_go_on(&nas, &root);
+        archive_backup_and_passwords_go_on(&nas, root);
     }
     Ok(())
 }

@@ -26,6 +26,7 @@ mod last_release;
 mod mount;
 mod namespaces;
 mod nat;
+mod old_data;
 mod phone_media;
 mod rates;
 #[cfg(target_os = "linux")]
@@ -80,6 +81,7 @@ fn main() -> ExitCode {
         writer_faults::trials(),
         hanging_disk::trials(),
         last_release::trials(),
+        old_data::trials(),
         sync::trials(),
         folders::trials(),
         namespaces::trials(),

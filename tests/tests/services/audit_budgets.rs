@@ -35,7 +35,7 @@ use p2p_protocol::{
     replication::AuditOutcome,
     wire::{
         audit::{AuditFrame, MAX_PROOFS},
-        version::{Hello, ProtocolNames, VersionRange},
+        version::protocol_name,
     },
 };
 use p2p_tests::sessions::{read_frame, write_frame};
@@ -83,25 +83,22 @@ impl BudgetFixture {
     }
 }
 
-fn protocol_names() -> ProtocolNames {
-    ProtocolNames::new(NETWORK, "audit", VersionRange::up_to(1))
-}
-
-fn handshake() -> AuditFrame {
-    AuditFrame::PeerHandshake(Hello { version: 1, features: 0 })
+fn protocol() -> String {
+    protocol_name(NETWORK, "audit")
 }
 
 /// The requesting side of an audit session.
 struct AuditClient(Stream);
 
 impl AuditClient {
-    /// Opens a session. Returns `None` if the remote side closes it before its handshake.
     async fn open(network: &Network, peer: PeerId) -> Option<Self> {
-        let (_, mut stream) = network.open_versioned(peer, &protocol_names()).await.ok()?;
-        write_frame(&mut stream, 0, &handshake()).await.ok()?;
-        let (_, frame) = read_frame(&mut stream).await.ok()?;
-        assert!(matches!(frame, AuditFrame::PeerHandshake(_)), "{frame:?}");
-        Some(Self(stream))
+        network.open_stream(peer, protocol()).await.ok().map(Self)
+    }
+
+    /// Opens a session and waits until it is served. Returns `None` if the remote side closes it instead.
+    async fn served(network: &Network, peer: PeerId) -> Option<Self> {
+        let mut session = Self::open(network, peer).await?;
+        session.request(&compare_request()).await.map(|_| session)
     }
 
     /// Sends a request and returns the response, or `None` if the remote side closed the session.
@@ -214,40 +211,36 @@ async fn proof_reads_are_limited_across_all_peers() {
 async fn sessions_are_limited_and_idle_sessions_time_out() {
     let mut fixture = BudgetFixture::new().await;
     let (local, (_, first)) = (fixture.local(), fixture.add_peer());
-    let open = [AuditClient::open(&first, local).await, AuditClient::open(&first, local).await];
+    let open = [AuditClient::served(&first, local).await, AuditClient::served(&first, local).await];
     assert!(open.iter().all(Option::is_some));
-    assert!(AuditClient::open(&first, local).await.is_none(), "a third session of one peer");
-    // Half of these peers send only a handshake; the other half send nothing.
-    let (greeted, opened) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
+    assert!(AuditClient::served(&first, local).await.is_none(), "a third session of one peer");
+    // These peers send one request, and then nothing.
+    let (served, opened) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
     let count = |count: &AtomicUsize| count.load(Ordering::Relaxed);
     for _ in 0..40 {
-        let ((_, network), greeted, opened) = (fixture.add_peer(), greeted.clone(), opened.clone());
+        let ((_, network), served, opened) = (fixture.add_peer(), served.clone(), opened.clone());
         tokio::spawn(async move {
-            let (_, mut stream) =
-                network.open_versioned(local, &protocol_names()).await.expect("it waits for its turn");
+            let mut session = AuditClient::open(&network, local).await.expect("it waits for its turn");
             opened.fetch_add(1, Ordering::Relaxed);
-            if read_frame::<AuditFrame>(&mut stream).await.is_ok() {
-                let turn = greeted.fetch_add(1, Ordering::Relaxed);
-                if turn % 2 == 0 {
-                    write_frame(&mut stream, 0, &handshake()).await.expect("the greeting is sent");
-                }
-                assert!(read_frame::<AuditFrame>(&mut stream).await.is_err(), "it was not asked anything");
+            if session.request(&compare_request()).await.is_some() {
+                served.fetch_add(1, Ordering::Relaxed);
+                assert!(read_frame::<AuditFrame>(&mut session.0).await.is_err(), "it was not asked anything");
             }
         });
     }
     sleep(10 * SECOND).await;
-    assert_eq!(count(&greeted), 14, "sixteen sessions");
+    assert_eq!(count(&served), 14, "sixteen sessions");
     assert_eq!(count(&opened), 40, "the others wait for their turn");
     // An attacker with many identities can block only unknown peers.
     let (known, network) = fixture.add_peer();
-    assert!(timeout(SECOND, AuditClient::open(&network, local)).await.is_err(), "it is a stranger");
+    assert!(timeout(SECOND, AuditClient::served(&network, local)).await.is_err(), "it is a stranger");
     fixture.node.repair.restore_established([known]);
-    assert!(AuditClient::open(&network, local).await.is_some(), "it is known");
+    assert!(AuditClient::served(&network, local).await.is_some(), "it is known");
     drop(open);
     sleep(SECOND).await;
-    assert_eq!(count(&greeted), 16, "the next two");
+    assert_eq!(count(&served), 16, "the next two");
     sleep(3 * MINUTE).await;
-    assert_eq!(count(&greeted), 40, "idle sessions timed out and freed their slots");
+    assert_eq!(count(&served), 40, "idle sessions timed out and freed their slots");
 }
 
 #[tokio::test(start_paused = true)]
@@ -279,24 +272,18 @@ async fn spawn_responder(
     answer: impl Fn(AuditFrame) -> Option<(Duration, AuditFrame)> + Send + Sync + 'static,
 ) -> Arc<AtomicUsize> {
     let (sessions, answer) = (Arc::new(AtomicUsize::new(0)), Arc::new(answer));
-    let mut inbound = network.accept_versioned(&protocol_names(), 16).await.expect("the protocol has no other handler");
+    let mut inbound = network.accept_streams(protocol(), 16).await.expect("the protocol has no other handler");
     let counted = sessions.clone();
     tokio::spawn(async move {
-        while let Some((_, _, mut stream)) = inbound.recv().await {
+        while let Some((_, mut stream)) = inbound.recv().await {
             counted.fetch_add(1, Ordering::Relaxed);
             let answer = answer.clone();
             tokio::spawn(async move {
-                let mut greeted = false;
                 // The loop ends when the remote side closes the stream.
                 while let Ok((request, frame)) = read_frame(&mut stream).await {
-                    if matches!(frame, AuditFrame::PeerHandshake(_)) {
-                        continue;
-                    }
                     let Some((after, frame)) = answer(frame) else { continue };
                     sleep(after).await;
-                    let begun = if greeted { Ok(()) } else { write_frame(&mut stream, 0, &handshake()).await };
-                    greeted = true;
-                    if begun.is_err() || write_frame(&mut stream, request, &frame).await.is_err() {
+                    if write_frame(&mut stream, request, &frame).await.is_err() {
                         return;
                     }
                 }
@@ -390,8 +377,8 @@ async fn opening_a_stream_times_out_after_fifteen_seconds() {
     let entries = publish_content(&fixture.node).await;
     let ((peer, network), (_, other)) = (fixture.add_peer(), fixture.add_peer());
     // Another stream fills the peer's accept queue of size 1.
-    let _never_taken = network.accept_versioned(&protocol_names(), 1).await.expect("the protocol has no other handler");
-    let _waiting = other.open_versioned(peer, &protocol_names()).await.expect("the first one opens");
+    let _never_taken = network.accept_streams(protocol(), 1).await.expect("the protocol has no other handler");
+    let _waiting = other.open_stream(peer, protocol()).await.expect("the first one opens");
     for proves in [false, true] {
         let start = Instant::now();
         if proves {

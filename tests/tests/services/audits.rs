@@ -13,7 +13,7 @@ use p2p_node::{
     cluster::{copies::replicate::ReplicationOptions, names::catalogue::PublicationDraft},
     content::ingest::ReadOptions,
     net::{
-        Network, Stream,
+        Stream,
         simulated::{LinkProfile, SimulatedNetwork, Topology, eventually, expected_replica_set, keypair},
     },
     node::{ServiceConfig, Services},
@@ -31,7 +31,7 @@ use p2p_protocol::{
         audit::AuditFrame,
         frame::{FrameHeader, HEADER_BYTES},
         session::SessionFrame as _,
-        version::{Hello, ProtocolNames, ProtocolSupport, VersionRange},
+        version::protocol_name,
     },
 };
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
@@ -64,11 +64,11 @@ impl AuditCluster {
     }
 
     /// Adds a node. `change` can modify its network handle.
-    async fn join_with(&mut self, capacity: u64, change: impl FnOnce(Network) -> Network) -> PeerId {
+    async fn join_with(&mut self, capacity: u64) -> PeerId {
         let number = self.order.len() as u64;
         let keypair = keypair(number);
         let peer = keypair.public().to_peer_id();
-        let network = change(self.fabric.join(peer));
+        let network = self.fabric.join(peer);
         let config = ServiceConfig {
             replicas: K as u8,
             replication: self.settings,
@@ -84,7 +84,7 @@ impl AuditCluster {
 
     async fn join(&mut self, count: usize) {
         for _ in 0..count {
-            self.join_with(LARGE_CAPACITY, |network| network).await;
+            self.join_with(LARGE_CAPACITY).await;
         }
     }
 
@@ -217,7 +217,7 @@ async fn cached_copy_is_evicted_only_for_space_and_after_k_proofs() {
     let settings = replication::RepairConfig { probation: HOUR, audit_interval: 6 * HOUR, ..Default::default() };
     let mut net = AuditCluster::new(3, settings);
     net.join(6).await;
-    let small = net.join_with(SMALL_CAPACITY, |network| network).await;
+    let small = net.join_with(SMALL_CAPACITY).await;
     net.wait_for_handshakes().await;
     let hashes = add_file(&net.nodes[&small], &mut StdRng::seed_from_u64(3)).await;
     let all = net.peers();
@@ -300,28 +300,21 @@ type FakeProver = dyn Fn([u8; NONCE_BYTES], usize) -> Vec<Option<[u8; PROOF_BYTE
 
 /// Serves an audit session by claiming to hold every chunk and sending fake proofs.
 async fn serve_as_liar(mut stream: Stream, proofs: Arc<FakeProver>) -> std::io::Result<()> {
-    let mut handshake = AuditFrame::PeerHandshake(Hello { version: 1, features: 0 }).encode(0);
     loop {
-        stream.write_all(&handshake).await?;
-        stream.flush().await?;
-        let (request, frame) = loop {
-            let mut header = [0; HEADER_BYTES];
-            stream.read_exact(&mut header).await?;
-            let header = FrameHeader::decode(&header, AuditFrame::limit).expect("honest peers keep to the bounds");
-            let mut payload = vec![0; header.length as usize];
-            stream.read_exact(&mut payload).await?;
-            match AuditFrame::decode(header.kind, payload.into()).expect("honest peers send valid frames") {
-                AuditFrame::PeerHandshake(_) => {}
-                frame => break (header.request, frame),
-            }
-        };
+        let mut header = [0; HEADER_BYTES];
+        stream.read_exact(&mut header).await?;
+        let header = FrameHeader::decode(&header, AuditFrame::limit).expect("honest peers keep to the bounds");
+        let mut payload = vec![0; header.length as usize];
+        stream.read_exact(&mut payload).await?;
+        let frame = AuditFrame::decode(header.kind, payload.into()).expect("honest peers send valid frames");
         let answer = match frame {
             // Skipping the whole range reports no difference.
             AuditFrame::Compare { .. } => AuditFrame::Compared { missing: 0, message: Some(vec![0xff, 0].into()) },
             AuditFrame::Prove { nonce, hashes } => AuditFrame::Proofs(proofs(nonce, hashes.len())),
             other => panic!("{other:?} is not a request"),
         };
-        handshake = answer.encode(request);
+        stream.write_all(&answer.encode(header.request)).await?;
+        stream.flush().await?;
     }
 }
 
@@ -336,20 +329,12 @@ async fn join_liar_with(
     proofs: impl Fn([u8; NONCE_BYTES], usize) -> Vec<Option<[u8; PROOF_BYTES]>> + Send + Sync + 'static,
 ) -> PeerId {
     let proofs: Arc<FakeProver> = Arc::new(proofs);
-    let later = ProtocolSupport { audit: VersionRange::up_to(3), ..ProtocolSupport::default() };
-    // The real audit service accepts only later versions, so version 1 sessions reach the fake responder.
-    let mut handle = None;
-    let peer = net
-        .join_with(LARGE_CAPACITY, |network| {
-            handle = Some(network.clone());
-            network.with_protocol_support(later)
-        })
-        .await;
-    let names = ProtocolNames::new(NETWORK, "audit", VersionRange::up_to(1));
-    let network = handle.expect("it joined");
-    let mut inbound = network.accept_versioned(&names, 16).await.expect("the protocol has no other handler");
+    let peer = net.join_with(LARGE_CAPACITY).await;
+    // On the simulated network, a second handler of a protocol replaces the first.
+    let accepting = net.nodes[&peer].network.accept_streams(protocol_name(NETWORK, "audit"), 16);
+    let mut inbound = accepting.await.expect("the network runs");
     tokio::spawn(async move {
-        while let Some((_, _, stream)) = inbound.recv().await {
+        while let Some((_, stream)) = inbound.recv().await {
             // The task ends when the remote side closes the stream.
             tokio::spawn(serve_as_liar(stream, proofs.clone()));
         }
@@ -399,7 +384,7 @@ async fn liar_that_only_stands_in_for_a_full_peer_is_audited() {
         if peer == liar {
             join_liar(&mut net).await;
         } else {
-            net.join_with(if peer == full { 100_000 } else { LARGE_CAPACITY }, |network| network).await;
+            net.join_with(if peer == full { 100_000 } else { LARGE_CAPACITY }).await;
         }
     }
     let filling = Chunk::new(Codec::Raw, p2p_tests::process::tree::seeded_bytes(1, 99_000)).expect("it is short");
@@ -416,7 +401,7 @@ async fn undetected_liar_cannot_cause_eviction() {
     let mut net = AuditCluster::new(5, settings);
     net.join(5).await;
     let liar = join_liar(&mut net).await;
-    let small = net.join_with(SMALL_CAPACITY, |network| network).await;
+    let small = net.join_with(SMALL_CAPACITY).await;
     net.wait_for_handshakes().await;
     let hashes = add_file(&net.nodes[&small], &mut StdRng::seed_from_u64(5)).await;
     let all = net.peers();

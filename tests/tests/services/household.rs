@@ -13,8 +13,8 @@ use p2p_node::{
     },
     folder::sync::flush_watches,
     net::simulated::LinkProfile,
-    settings::PartialSettings,
 };
+use p2p_protocol::placement::PairPolicy;
 use p2p_tests::process::ScratchDir;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
@@ -68,9 +68,7 @@ impl Household {
     /// not count as enough.
     pub async fn found_wanting_three_copies(count: usize) -> Self {
         let mut home = Self::found(count).await;
-        let flags = PartialSettings { replicas: Some(3), ..PartialSettings::default() };
-        let loaded = Settings::load_with_options(&home.machines.settings(NAS).data_dir, None, flags, |_| None);
-        home.machines.options = loaded.expect("valid settings").1;
+        home.machines.pair_policy = PairPolicy::Strict;
         for machine in 0..count {
             home.restart_with(machine, |_| ()).await;
         }

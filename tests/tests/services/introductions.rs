@@ -18,7 +18,7 @@ use p2p_protocol::{
     wire::{
         fresh_read::{FreshRequest, FreshResponse},
         sync::CatalogueSyncFrame,
-        version::{Hello, ProtocolNames, VersionRange},
+        version::protocol_name,
     },
 };
 use p2p_tests::sessions::{read_frame, write_frame};
@@ -27,12 +27,8 @@ use tokio::{sync::watch, time::sleep};
 const NETWORK: &str = "introductions";
 const MINUTE: Duration = Duration::from_secs(60);
 
-fn protocol_names() -> ProtocolNames {
-    ProtocolNames::new(NETWORK, "catalogue", VersionRange::up_to(1))
-}
-
-fn handshake() -> CatalogueSyncFrame {
-    CatalogueSyncFrame::PeerHandshake(Hello { version: 1, features: 0 })
+fn protocol() -> String {
+    protocol_name(NETWORK, "catalogue")
 }
 
 fn peer(number: u64) -> PeerId {
@@ -48,17 +44,13 @@ async fn start(fabric: &SimulatedNetwork, store: &Store) -> Services {
 
 /// Sends an ASK to `node` as a storing peer that knows `members`.
 async fn ask(network: &Network, node: PeerId, members: Vec<ReportedMember>) -> FreshResponse {
-    let (_, mut stream) = network.open_versioned(node, &protocol_names()).await.expect("it takes sessions");
-    write_frame(&mut stream, 0, &handshake()).await.expect("it listens");
+    let mut stream = network.open_stream(node, protocol()).await.expect("it takes sessions");
     write_frame(&mut stream, 1, &CatalogueSyncFrame::Ask(FreshRequest { stores: true, members, name: None }))
         .await
         .expect("it listens");
-    loop {
-        match read_frame(&mut stream).await.expect("it answers") {
-            (_, CatalogueSyncFrame::PeerHandshake(_)) => {}
-            (_, CatalogueSyncFrame::Told(response)) => return response,
-            (_, other) => panic!("{other:?} is not a response"),
-        }
+    match read_frame(&mut stream).await.expect("it answers") {
+        (_, CatalogueSyncFrame::Told(response)) => response,
+        (_, other) => panic!("{other:?} is not a response"),
     }
 }
 
@@ -91,17 +83,15 @@ async fn introduction_requires_catalogue_sync_after_member_exchange() {
     // The scripted peer is the only complete member. After the newcomer's ASK, it delays catalogue sync until the test
     // releases it.
     let network = fabric.join(peer(1));
-    let mut inbound = network.accept_versioned(&protocol_names(), 16).await.expect("the protocol has no other handler");
+    let mut inbound = network.accept_streams(protocol(), 16).await.expect("the protocol has no other handler");
     let (release, released) = watch::channel(false);
     let (stage, mut staged) = watch::channel("nothing");
     tokio::spawn(async move {
         let mut compared = 0;
-        while let Some((_, _, mut stream)) = inbound.recv().await {
-            let mut greeted = false;
+        while let Some((_, mut stream)) = inbound.recv().await {
             // Sessions are served one at a time, each until the newcomer closes it.
             while let Ok((request, frame)) = read_frame(&mut stream).await {
                 let answer = match frame {
-                    CatalogueSyncFrame::PeerHandshake(_) => continue,
                     CatalogueSyncFrame::Reconcile(_) => {
                         if *stage.borrow() == "told" {
                             stage.send_replace("comparing");
@@ -123,9 +113,7 @@ async fn introduction_requires_catalogue_sync_after_member_exchange() {
                     }
                     other => panic!("{other:?} is not a request"),
                 };
-                let begun = if greeted { Ok(()) } else { write_frame(&mut stream, 0, &handshake()).await };
-                greeted = true;
-                if begun.is_err() || write_frame(&mut stream, request, &answer).await.is_err() {
+                if write_frame(&mut stream, request, &answer).await.is_err() {
                     break;
                 }
             }

@@ -255,7 +255,7 @@ async fn removal_for_a_machine_that_has_left_waits_for_each_ones_own_period() {
     for version in versions.clone() {
         let removal = Publication { floor: version.version, removed: true, ..version };
         let signed = SignedPublication::sign_on_behalf(&keypair(99), laptop.network_id(), removal).unwrap();
-        let topic = protocol_name(laptop.network_id(), "catalogue", 1);
+        let topic = protocol_name(laptop.network_id(), "catalogue");
         laptop.services().network.publish(&topic, announce::encode(&signed).into()).await.unwrap();
     }
     let live = || versions.each_ref().map(|version| home.on(NAS).library.services().catalogue.is_live(version));

@@ -40,7 +40,6 @@ mod retention;
 mod retention_days;
 mod rewrites;
 mod rights;
-mod rollout;
 mod save_state;
 mod shares;
 mod side_effects;

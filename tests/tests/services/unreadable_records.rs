@@ -148,7 +148,7 @@ async fn folder_does_not_begin_again_without_its_unreadable_patterns() {
 
 #[tokio::test(start_paused = true)]
 async fn machine_works_on_without_its_bookkeeping_and_loses_none_of_the_bytes() {
-    use RecordKind::{Abilities, Confirmed, FolderBase, IdentityPlace, LogOrigin, Member, Publication, TrashTimer};
+    use RecordKind::{Confirmed, FolderBase, IdentityPlace, LogOrigin, Member, Publication, TrashTimer};
 
     let mut home = Household::found(2).await;
     home.save(NAS, "docs", "first").await;
@@ -156,7 +156,7 @@ async fn machine_works_on_without_its_bookkeeping_and_loses_none_of_the_bytes() 
     home.rm(NAS, &home.add(NAS, "old", json!({})).await).await;
     let store = home.machines.store(NAS);
     until("the trash has a timer", async || !store.records(b"trash/", None, 1).expect("it reads").is_empty()).await;
-    let kinds = [Abilities, Confirmed, FolderBase, IdentityPlace, LogOrigin, Member, Publication, TrashTimer];
+    let kinds = [Confirmed, FolderBase, IdentityPlace, LogOrigin, Member, Publication, TrashTimer];
     let spoiled = spoil(&mut home, &kinds).await;
 
     home.wait_for_file("docs/text", "first").await;

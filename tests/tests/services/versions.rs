@@ -1,255 +1,82 @@
-//! Tests rolling upgrades: nodes of the current and the next protocol version must connect, share files and sync their
-//! catalogues without banning each other. Uses real swarms, in both directions (`protocol/SPEC.md`, "How this may
-//! change").
+//! Tests members that have another protocol number (`protocol/SPEC.md`, "Compatibility").
 
 use std::time::Duration;
 
-use bytes::Bytes;
-use futures::{AsyncReadExt as _, AsyncWriteExt as _};
-use libp2p::{PeerId, identity::Keypair};
-use p2p_node::{
-    cluster::{copies::replicate::ReplicationOptions, names::catalogue::PublicationDraft},
-    net::{NetDriver, Network, protocol_name},
-    node::{ServiceConfig, Services},
-    store::Store,
+use p2p_node::settings::MachineRole;
+use p2p_protocol::wire::version::PROTOCOL;
+use p2p_tests::process::tree::incompressible_text;
+use serde_json::json;
+use tokio::time::sleep;
+
+use crate::{
+    household::{DESK, Household, NAS, PI, until},
+    machines::{LAPTOP, Machine, REPAIR_DELAY},
 };
-use p2p_protocol::{
-    Chunk, ChunkRef, Cid, Codec,
-    catalogue::{ContentKind, Publication, SignedPublication},
-    manifest::ChunkListing,
-    wire::{
-        announce,
-        frame::{FrameHeader, HEADER_BYTES, UNSUPPORTED},
-        session::SessionFrame as _,
-        sync::CatalogueSyncFrame,
-        transfer::TransferMessage,
-        version::{Hello, ProtocolSupport, VersionRange},
-    },
-};
-use p2p_tests::swarm::{SWARM_TIMEOUT, SwarmOptions, wait_for_mesh};
-use tokio::time::{Instant, sleep};
 
-const NETWORK: &str = "test";
+const SETTLE: Duration = Duration::from_secs(30);
 
-/// Returns the protocol support of the next release, with unknown feature bits set.
-fn next_release() -> ProtocolSupport {
-    let now = ProtocolSupport::default();
-    let after = |versions: VersionRange| VersionRange::up_to(versions.newest() + 1);
-    ProtocolSupport {
-        transfer: after(now.transfer),
-        catalogue: after(now.catalogue),
-        audit: after(now.audit),
-        features: u64::MAX,
+#[tokio::test(start_paused = true)]
+async fn status_names_the_older_machine_and_calls_nobody_offline() {
+    let earlier = (PROTOCOL - 1, "0.5.3");
+    let later = (PROTOCOL + 1, "1.12.0");
+    // Each case has the changed machines, the machine that is asked, and what it says.
+    let cases: [(&[Machine], _, Machine, &[&str]); 5] = [
+        (&[PI], earlier, NAS, &["pi runs 0.5; upgrade it"]),
+        (&[LAPTOP], earlier, NAS, &["laptop runs 0.5; upgrade it"]),
+        (&[PI], earlier, LAPTOP, &["pi runs 0.5; upgrade it"]),
+        (&[PI], later, NAS, &["pi runs 1.12; upgrade nas"]),
+        (
+            &[DESK, PI, LAPTOP],
+            earlier,
+            NAS,
+            &["desk runs 0.5; upgrade it", "laptop runs 0.5; upgrade it", "pi runs 0.5; upgrade it"],
+        ),
+    ];
+    for (changed, (protocol, version), asked, expected) in cases {
+        let mut home = Household::found(4).await;
+        home.restart_with(LAPTOP, |settings| settings.role = MachineRole::Light).await;
+        home.save(NAS, "docs", "text").await;
+        changed.iter().for_each(|machine| home.machines.set_program(*machine, protocol, version));
+        sleep(SETTLE).await;
+        let status = home.on(asked).status().await;
+        let overview = status.overview.expect("an overview");
+        let mut said =
+            Vec::from_iter(overview.others.iter().chain([&overview.headline]).map(|of| of.trim_end_matches('.')));
+        assert!(overview.headline.contains("; upgrade") && !said.concat().contains("offline"), "{overview:?}");
+        said.retain(|sentence| sentence.contains("; upgrade"));
+        said.sort_unstable();
+        assert_eq!(said, expected);
+        let marked = status.machines.iter().filter(|machine| machine.incompatible);
+        assert_eq!(
+            Vec::from_iter(marked.map(|machine| machine.version.as_deref())),
+            vec![Some(version); changed.len()]
+        );
     }
 }
 
-struct VersionedNode {
-    services: Services,
-    network: Network,
-    keypair: Keypair,
-    _driver: NetDriver,
-}
-
-/// Starts two connected nodes. The second bootstraps from the first.
-async fn start_pair(first: ProtocolSupport, second: ProtocolSupport) -> [VersionedNode; 2] {
-    let options = SwarmOptions { network: NETWORK.to_owned(), ..SwarmOptions::default() };
-    let one = options.clone().start().await;
-    let other = options.bootstrap_from(&one).start().await;
-    let swarms = [one, other];
-    wait_for_mesh(&swarms).await;
-    let mut nodes = Vec::new();
-    for (swarm, support) in swarms.into_iter().zip([first, second]) {
-        let network = swarm.network.clone().with_protocol_support(support);
-        let config = ServiceConfig { replicas: 2, ..ServiceConfig::new(NETWORK, 1) };
-        let store = Store::in_memory(64 << 20);
-        let services =
-            Services::build(network.clone(), store, swarm.keypair(), config).await.expect("the services start");
-        nodes.push(VersionedNode { services, network, keypair: swarm.keypair(), _driver: swarm.driver });
+#[tokio::test(start_paused = true)]
+async fn machine_that_awaits_its_upgrade_keeps_its_places_unlike_one_that_is_off() {
+    for is_off in [false, true] {
+        let mut home = Household::found(4).await;
+        for name in (0..12).map(|number| format!("film{number}")) {
+            home.write(NAS, &name, &incompressible_text(&name, 10_000));
+            home.add(NAS, &name, json!({ "name": name, "replicas": 3 })).await;
+        }
+        sleep(2 * REPAIR_DELAY).await;
+        let chunks = |home: &Household| [NAS, DESK, LAPTOP].map(|machine| home.machines.store(machine).usage().chunks);
+        let before = chunks(&home);
+        if is_off {
+            home.machines.kill(PI).await;
+        } else {
+            home.machines.set_program(PI, PROTOCOL - 1, "0.5.0");
+        }
+        sleep(10 * REPAIR_DELAY).await;
+        assert_eq!(chunks(&home) != before, is_off, "{before:?}");
+        assert_eq!(home.on(NAS).status().await.alerts.len(), usize::from(is_off));
+        if !is_off {
+            home.machines.set_program(PI, PROTOCOL, "0.6.0");
+            until("it is safe again", async || home.on(NAS).is_safe().await).await;
+            assert_eq!(chunks(&home), before);
+        }
     }
-    nodes.try_into().unwrap_or_else(|_| panic!("there are two"))
-}
-
-impl VersionedNode {
-    fn id(&self) -> PeerId {
-        self.network.local()
-    }
-
-    fn has(&self, publication: &Publication) -> bool {
-        self.services.catalogue.current(&publication.publisher, &publication.key()).as_ref() == Some(publication)
-    }
-
-    /// Stores a chunk on both nodes and publishes it. Returns the chunk and its publication.
-    async fn add(&self, content: &str) -> (Chunk, Publication) {
-        let chunk = Chunk::new(Codec::Raw, content.repeat(5000).into_bytes()).expect("short");
-        let job = self
-            .services
-            .replicate
-            .begin(ReplicationOptions { wanted: 2, wait: None, local: false, leaves_slow: false })
-            .await;
-        job.submit(chunk.clone()).await.expect("it is kept");
-        let report = job.finish().await.expect("it is kept");
-        assert_eq!((report.min, &report.failures), (2, &Vec::new()), "{content}");
-        let published = self.services.publisher.publish(draft(content, &chunk)).await.expect("it is published");
-        (chunk, published)
-    }
-
-    fn epoch(&self, other: &Self) -> Option<u64> {
-        let peers = self.network.peers();
-        let table = peers.borrow();
-        table.peers.get(&other.id()).filter(|row| row.connected).map(|row| row.epoch)
-    }
-}
-
-fn draft(name: &str, chunk: &Chunk) -> PublicationDraft {
-    PublicationDraft {
-        attributes: None,
-        has_state: false,
-        name: Some(name.to_owned()),
-        label: name.to_owned(),
-        root: *chunk.cid(),
-        kind: ContentKind::File,
-        size: chunk.len() as u64,
-        replicas: 2,
-        chunks: 1,
-        listing: listing(*chunk.cid(), chunk.len() as u32),
-        keep: 10,
-        wrapped_key: None,
-        parent: Default::default(),
-    }
-}
-
-fn listing(cid: Cid, length: u32) -> ChunkListing {
-    ChunkListing::Inline(vec![ChunkRef { cid, length }])
-}
-
-async fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
-    let start = Instant::now();
-    while !condition() {
-        assert!(start.elapsed() < SWARM_TIMEOUT, "timed out waiting until {what}");
-        sleep(Duration::from_millis(20)).await;
-    }
-}
-
-/// Returns two publications from a later version: with an extension, and in an unknown format.
-fn future_publications(by: &VersionedNode) -> (SignedPublication, Vec<u8>) {
-    let publication = |name: &str| Publication {
-        publisher: by.id(),
-        name: Some(name.to_owned()),
-        label: name.to_owned(),
-        root: Cid::of(Codec::Raw, name.as_bytes()),
-        kind: ContentKind::File,
-        size: 1,
-        replicas: 2,
-        chunks: 1,
-        listing: listing(Cid::of(Codec::Raw, name.as_bytes()), 1),
-        version: 1,
-        floor: 1,
-        time_milliseconds: 1,
-        removed: false,
-        wrapped_key: None,
-        lineage: Default::default(),
-    };
-    let sign = |name| SignedPublication::sign_extended(&by.keypair, NETWORK, publication(name), b"from the future");
-    let mut unknown = sign("of another format").expect("it is valid").bytes().to_vec();
-    unknown[0] = 3;
-    unknown.resize(3000, 7);
-    (sign("with an extension").expect("it is valid"), unknown)
-}
-
-/// Sends `bytes` on a new stream of `protocol` and reads `length` bytes.
-async fn exchange(from: &VersionedNode, to: &VersionedNode, protocol: &str, bytes: &[u8], length: usize) -> Vec<u8> {
-    let name = protocol_name(NETWORK, protocol, 1);
-    let mut stream = from.network.open_stream(to.id(), name).await.expect("it accepts");
-    stream.write_all(bytes).await.expect("it is read");
-    stream.flush().await.expect("it is read");
-    let mut answer = vec![0; length];
-    tokio::time::timeout(SWARM_TIMEOUT, stream.read_exact(&mut answer)).await.expect("it answers").expect("all of it");
-    answer
-}
-
-fn frame(kind: u8, request: u32, body: &[u8]) -> Vec<u8> {
-    [&FrameHeader { kind, request, length: body.len() as u32 }.encode(), body].concat()
-}
-
-async fn check_interoperation(first: ProtocolSupport, second: ProtocolSupport) {
-    let [one, other] = start_pair(first, second).await;
-    let (newer, older) = if first == next_release() { (&one, &other) } else { (&other, &one) };
-    eventually("they greet each other", || {
-        newer.services.locate.reachable() == 1 && older.services.locate.reachable() == 1
-    })
-    .await;
-    let names = |newest: u8| ["transfer", "catalogue"].map(|protocol| protocol_name(NETWORK, protocol, newest));
-    // Identify also advertises protocols that were registered after connecting.
-    eventually("all versions are listed", || {
-        let peers = older.network.peers();
-        let advertised = &peers.borrow().peers[&newer.id()].protocols;
-        names(2).iter().chain(&names(1)).all(|name| advertised.contains(name))
-    })
-    .await;
-    let hello = older.services.transfer.handshake(newer.id()).await.expect("it greets").hello;
-    assert_eq!(hello, Hello { version: 2, features: u64::MAX });
-    let epochs = (newer.epoch(older), older.epoch(newer));
-
-    // Each node adds and publishes a file, and the other reads it.
-    for (from, to, content) in [(newer, older, "newer"), (older, newer, "older")] {
-        let (chunk, published) = from.add(content).await;
-        let read = to.services.transfer.fetch(from.id(), *chunk.cid()).await.expect("it answers");
-        assert_eq!(read, Some(chunk.clone()));
-        let reader = to.services.fetch.begin(*chunk.cid(), vec![from.id()], 2);
-        assert_eq!(reader.chunk(*chunk.cid()).await.expect("it is there").0, chunk);
-        eventually("the publication is there too", || to.has(&published)).await;
-    }
-
-    // A later version may send a longer handshake and unknown frame kinds.
-    let handshake = frame(1, 0, &[2; 200]);
-    let own = older.services.transfer.own_handshake();
-    let request = [handshake.clone(), frame(0x55, 1, &[9; 5000])].concat();
-    let mut greeted = Vec::new();
-    TransferMessage::PeerHandshake(own.clone()).encode(0, &mut greeted);
-    let answer = exchange(newer, older, "transfer", &request, greeted.len() + HEADER_BYTES).await;
-    assert_eq!((answer[0], answer[HEADER_BYTES], own.hello.version), (1, 1, 1));
-    assert_eq!(answer[greeted.len()..], frame(UNSUPPORTED, 1, &[]));
-
-    // Catalogue sync also tolerates a longer handshake and unknown frames. It skips an entry of unknown format and
-    // accepts the rest of the frame.
-    let (extended, unknown) = future_publications(newer);
-    let push = CatalogueSyncFrame::Push(vec![Bytes::from(unknown.clone()), Bytes::copy_from_slice(extended.bytes())]);
-    let request = [handshake, frame(0x55, 1, &[9; 5000]), push.encode(2)].concat();
-    let answer = exchange(newer, older, "catalogue", &request, 3 * HEADER_BYTES + 9 + 2).await;
-    let expected = [frame(UNSUPPORTED, 1, &[]), CatalogueSyncFrame::Taken(1).encode(2)].concat();
-    assert_eq!(answer[HEADER_BYTES + 9..], expected);
-    assert!(older.has(extended.publication()));
-    // The older node forwards the extended publication unchanged through catalogue sync.
-    eventually("the extension comes back", || newer.has(extended.publication())).await;
-
-    // The newer node gossips messages of an unknown format. It sends twice the number that would get a sender of
-    // invalid messages penalised.
-    let topic = protocol_name(NETWORK, "catalogue", 1);
-    for seed in 0..40_u8 {
-        let message = [&[1], &unknown[..], &[seed]].concat();
-        newer.network.publish(&topic, message.into()).await.expect("the message is published");
-    }
-    newer.network.publish(&topic, announce::encode(&extended).into()).await.expect("the message is published");
-    let (_, published) = newer.add("after all of it").await;
-    eventually("gossip still works", || older.has(&published)).await;
-
-    assert_eq!((newer.epoch(older), older.epoch(newer)), epochs, "the connection was never dropped");
-    for (from, to) in [(newer, older), (older, newer)] {
-        from.network.dial_peer(to.id()).await.expect("neither node is banned");
-        assert!(from.services.transfer.refresh(to.id()).await.is_ok());
-    }
-    for node in [newer, older] {
-        assert_eq!(node.services.catalogue.count_and_fingerprint().0, 4);
-        node.services.stop(Duration::from_secs(5)).await;
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn newer_node_joins_older_and_shares_files() {
-    check_interoperation(ProtocolSupport::default(), next_release()).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn older_node_joins_newer_and_shares_files() {
-    check_interoperation(next_release(), ProtocolSupport::default()).await;
 }

@@ -3,4 +3,3 @@
 mod assertions;
 mod fuzz_seeds;
 mod records;
-mod root_types;

@@ -10,6 +10,8 @@ use p2p_node::{
 use serde_json::Value;
 
 const SAMPLES: &str = include_str!("../../fixtures/records.txt");
+/// The fields of samples that the conversion drops.
+const RETIRED_FIELDS: [(&str, &str); 1] = [("state.json", "has_indexed_all")];
 const PINS: RecordTable<u64> = RecordTable::json(RecordKind::Pin);
 const FILE: LocalStateFile<u64> = LocalStateFile::json("count", RecordPurpose { what: "a count", loss: "loses it" });
 
@@ -55,8 +57,11 @@ fn every_sample_is_read_and_written_with_the_same_bytes() {
     for GoldenSample { format, key, value } in samples() {
         let written = format.rewrite(&key, &value);
         let json = |bytes: &[u8]| serde_json::from_slice::<Value>(bytes).ok();
-        let is_kept = match written.as_deref().and_then(json).zip(json(&value)) {
-            // An older program skips a new field.
+        let mut old = json(&value);
+        if let Some(Value::Object(fields)) = &mut old {
+            fields.retain(|field, _| !RETIRED_FIELDS.contains(&(format.name(), field)));
+        }
+        let is_kept = match written.as_deref().and_then(json).zip(old) {
             Some((new, old)) if new != old => has_all_of(&new, &old),
             _ => written.as_ref() == Some(&value),
         };

@@ -121,12 +121,6 @@ impl BackupService {
     }
 }
 
-impl BackupSettings {
-    pub(super) fn has_own_warn_after(&self) -> bool {
-        self.is_warn_after_given || self.warn_after != DEFAULT_WARN_AFTER.max(self.every.saturating_mul(2))
-    }
-}
-
 impl OwnBackup {
     fn exists(&self) -> BackupError {
         BackupError::Exists { name: self.name.clone(), target: self.settings.target.to_string() }
@@ -176,7 +170,7 @@ fn open(
         shares_disk: deps.shares_disk(&target),
         every: Duration::from_secs(every),
     };
-    let is_warn_after_given = warn_after.is_some() || before.as_ref().is_some_and(|before| before.has_own_warn_after());
+    let is_warn_after_given = warn_after.is_some() || before.as_ref().is_some_and(|before| before.is_warn_after_given);
     let warn_after = warn_after.map_or(usual.max(every.saturating_mul(2)), seconds);
     let added_at = before.map_or_else(now, |before| before.added_at);
     Ok((

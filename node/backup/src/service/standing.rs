@@ -86,7 +86,7 @@ impl OwnBackup {
     fn behind_at(&self, partners: &[&Self]) -> u64 {
         let own = self.complete_at().unwrap_or(self.settings.added_at);
         let alone = own.saturating_add(self.settings.warn_after);
-        if self.settings.has_own_warn_after() {
+        if self.settings.is_warn_after_given {
             return alone;
         }
         let latest = partners.iter().filter_map(|partner| partner.complete_at()).max().unwrap_or(0);

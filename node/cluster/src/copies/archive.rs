@@ -105,9 +105,6 @@ pub async fn resolve_setting(store: &Store, setting: Option<bool>) -> Result<boo
     let remembered = IS_ARCHIVE.get_readable(store, IS_ARCHIVE.prefix())?.is_some();
     match setting {
         Some(true) if !remembered => {
-            // Raising the format stops older releases from opening the store. They would delete the chunks that only
-            // the archive references.
-            store.raise_format().await?;
             IS_ARCHIVE.put(store, IS_ARCHIVE.prefix(), &()).await?;
         }
         Some(false) if remembered => {

@@ -27,10 +27,7 @@ use p2p_protocol::{
     ranking::Ranking,
     reconcile::Fingerprint,
     replication::{AuditOutcome, peer_rank::PeerRank},
-    wire::{
-        audit::AuditFrame,
-        version::{Hello, ProtocolNames},
-    },
+    wire::{audit::AuditFrame, version::protocol_name},
 };
 use tokio::{sync::Semaphore, time::timeout};
 
@@ -109,7 +106,7 @@ pub struct AuditService {
 struct AuditState {
     network: Network,
     deps: AuditDeps,
-    protocol: ProtocolNames,
+    protocol: String,
     view: Mutex<Option<Arc<ViewSnapshot>>>,
     /// Number of assigned chunks that this node lacks.
     missing: AtomicU32,
@@ -139,8 +136,8 @@ impl AuditService {
     /// Fails if the protocol's streams cannot be accepted.
     #[boxed]
     pub async fn start(network: Network, deps: AuditDeps, name: &str, workers: &TaskGroup) -> Result<Self, NetError> {
-        let protocol = ProtocolNames::new(name, "audit", network.protocol_support().audit);
-        let inbound = network.accept_versioned(&protocol, sessions::serve::ACCEPT_BACKLOG).await?;
+        let protocol = protocol_name(name, "audit");
+        let inbound = network.accept_streams(&protocol, sessions::serve::ACCEPT_BACKLOG).await?;
         let shared = Arc::new(AuditState {
             network,
             deps,
@@ -226,11 +223,6 @@ impl AuditService {
 }
 
 impl AuditState {
-    fn hello(&self) -> Hello {
-        let dialect = self.network.protocol_support();
-        Hello { version: dialect.audit.newest(), features: dialect.features }
-    }
-
     fn view(&self) -> Option<Arc<ViewSnapshot>> {
         lock(&self.view).clone()
     }
@@ -269,9 +261,9 @@ impl AuditState {
     }
 
     async fn open(&self, peer: PeerId) -> Result<AuditSession, SessionError> {
-        let opening = timeout(OPEN_TIMEOUT, self.network.open_versioned(peer, &self.protocol));
-        let (_version, stream) = opening.await.map_err(|_| SessionError::Timeout)??;
-        AuditSession::begin(stream, self.hello(), FRAME_TIMEOUT).await
+        let opening = timeout(OPEN_TIMEOUT, self.network.open_stream(peer, &self.protocol));
+        let stream = opening.await.map_err(|_| SessionError::Timeout)??;
+        Ok(AuditSession::new(stream, FRAME_TIMEOUT))
     }
 
     /// Unwraps the result of an outbound session. Logs failures and bans a peer that violated the protocol.

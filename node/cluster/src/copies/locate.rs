@@ -10,10 +10,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
-    sync::{
-        Arc, Mutex,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -35,7 +32,6 @@ use p2p_protocol::{
         handshake_scheduler::{HandshakeInput, HandshakeRequest, HandshakeScheduler},
     },
     replication::PeerFlags,
-    wire::version::{ALL_KEYS, COPY_SETTINGS, PREFIX_TREES},
 };
 use tokio::{
     sync::{mpsc, watch},
@@ -62,20 +58,6 @@ const CONCURRENT_DIALS: usize = 8;
 const MAX_EARLY_HANDSHAKES: usize = 128;
 /// How long a handshake from an unidentified peer stays buffered. This is longer than setting up a connection takes.
 const EARLY_HANDSHAKE_TTL: Duration = Duration::from_secs(10);
-/// Size of the abilities map at which the entries of disconnected peers are removed: four times the maximum number of
-/// members.
-const MAX_ABILITIES: usize = 4096;
-
-/// The capabilities that a peer advertised in its last handshake.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct PeerAbilities {
-    pub(crate) storing: bool,
-    pub(crate) prefix_trees: bool,
-    pub(crate) copy_settings: bool,
-}
-
-/// The capabilities of each peer that sent a handshake, in this run or an earlier run.
-pub(crate) type AbilitiesByPeer = BTreeMap<PeerId, PeerAbilities>;
 
 /// Finds the storing peers closest to a chunk's key by XOR distance. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -97,10 +79,6 @@ struct LocateInner {
     /// earlier lookup's result.
     lookup_lock: tokio::sync::Mutex<()>,
     changes: watch::Sender<u64>,
-    /// Each peer's advertised capabilities. Lock order: `table` first, then this.
-    abilities: watch::Sender<AbilitiesByPeer>,
-    /// Whether peers that cannot read prefix trees count as draining. Accessed under the lock of `table`.
-    requires_trees: AtomicBool,
 }
 
 impl LocateInner {
@@ -113,31 +91,10 @@ impl LocateInner {
     /// Records a peer's handshake, received on the connection with this `epoch`.
     fn record_handshake(&self, peer: PeerId, epoch: u64, handshake: PeerHandshake) {
         let connected = self.network.peers().borrow().peers.get(&peer).is_some_and(|row| row.connected);
-        let PeerHandshake { hello, storing, full, failing, draining, label, .. } = handshake;
-        let abilities = PeerAbilities {
-            storing,
-            prefix_trees: hello.features & PREFIX_TREES != 0,
-            copy_settings: hello.features & COPY_SETTINGS != 0,
-        };
-        let mut table = lock(&self.table);
-        let stored_before = self.abilities.borrow().get(&peer).is_some_and(|known| known.storing);
-        self.abilities.send_if_modified(|known| {
-            if known.len() >= MAX_ABILITIES && !known.contains_key(&peer) {
-                known.retain(|other, _| table.is_connected(other));
-            }
-            known.insert(peer, abilities) != Some(abilities)
-        });
-        let outdated = !abilities.prefix_trees && self.requires_trees.load(Ordering::Relaxed);
-        let reported = PeerFlags {
-            storing,
-            full,
-            failing,
-            draining: draining || outdated,
-            indexes_all: hello.features & ALL_KEYS != 0,
-        };
-        let changed = table.on_handshake(now(), (peer, label), epoch, connected, reported);
-        drop(table);
-        self.notify_if(changed || stored_before && !storing);
+        let PeerHandshake { storing, full, failing, draining, indexes_all, label, .. } = handshake;
+        let reported = PeerFlags { storing, full, failing, draining, indexes_all };
+        let changed = lock(&self.table).on_handshake(now(), (peer, label), epoch, connected, reported);
+        self.notify_if(changed);
     }
 
     /// Returns the connection epoch of `peer`, or `None` unless it is connected and advertises this network's transfer
@@ -145,7 +102,7 @@ impl LocateInner {
     fn epoch(&self, peer: &PeerId) -> Option<u64> {
         let (table, protocol) = (self.network.peers(), self.transfer.protocol());
         let table = table.borrow();
-        let is_usable = |row: &&Arc<PeerInfo>| row.connected && protocol.is_supported_by(&row.protocols);
+        let is_usable = |row: &&Arc<PeerInfo>| row.connected && row.protocols.contains(protocol);
         table.peers.get(peer).filter(is_usable).map(|row| row.epoch)
     }
 
@@ -153,7 +110,7 @@ impl LocateInner {
     fn connected_peers(&self) -> Vec<PeerId> {
         let (table, protocol) = (self.network.peers(), self.transfer.protocol());
         let table = table.borrow();
-        let connected = table.peers.iter().filter(|(_, row)| row.connected && protocol.is_supported_by(&row.protocols));
+        let connected = table.peers.iter().filter(|(_, row)| row.connected && row.protocols.contains(protocol));
         connected.map(|(peer, _)| *peer).collect()
     }
 
@@ -249,7 +206,7 @@ impl HandshakeDriver {
         let changed = lock(&self.shared.table).update_connected(now(), is_connected);
         self.shared.notify_if(changed);
         let protocol = self.shared.transfer.protocol();
-        let connected = table.peers.iter().filter(|(_, row)| row.connected && protocol.is_supported_by(&row.protocols));
+        let connected = table.peers.iter().filter(|(_, row)| row.connected && row.protocols.contains(protocol));
         HandshakeInput::Peers {
             connected: connected.map(|(peer, row)| (*peer, row.epoch)).collect(),
             discovered: table.discovered,
@@ -343,8 +300,6 @@ impl LocateService {
             remembered_labels: Mutex::default(),
             lookup_lock,
             changes,
-            abilities: watch::Sender::default(),
-            requires_trees: AtomicBool::new(false),
         });
         let (world, announcer) = (shared.clone(), shared.clone());
         workers.spawn("greeting", |worker| {
@@ -434,56 +389,18 @@ impl LocateService {
         self.shared.notify_if(changed);
     }
 
-    /// Applies the current member list: forgets the machines that have left the network, and drops the labels and
-    /// capabilities of peers that the list does not know.
+    /// Applies the current member list: forgets the machines that have left the network, and drops the labels of
+    /// peers that the list does not know.
     pub(crate) fn follow_member_list(&self, member_list: &SharedMemberList) {
         let member_list = member_list.current().clone();
         let retired = member_list.retired();
         let changed = lock(&self.shared.table).forget(|peer| retired.contains(peer));
         self.shared.notify_if(changed);
-        {
-            let mut labels = lock(&self.shared.remembered_labels);
-            labels.retain(|peer, _| member_list.get(peer).is_some() || member_list.is_given_up(peer));
-            for note in member_list.notes().map(|signed| signed.note()).filter(|note| !note.label.is_empty()) {
-                labels.entry(note.machine).or_insert_with(|| note.label.clone());
-            }
+        let mut labels = lock(&self.shared.remembered_labels);
+        labels.retain(|peer, _| member_list.get(peer).is_some() || member_list.is_given_up(peer));
+        for note in member_list.notes().map(|signed| signed.note()).filter(|note| !note.label.is_empty()) {
+            labels.entry(note.machine).or_insert_with(|| note.label.clone());
         }
-        let connected = self.connected();
-        self.shared.abilities.send_if_modified(|known| {
-            let before = known.len();
-            // A storing peer's entry is kept until that peer leaves the network. It tells the network's founder that
-            // other members exist, however long the founder was offline.
-            known.retain(|peer, of| {
-                connected.contains(peer) || member_list.get(peer).is_some() || of.storing && !retired.contains(peer)
-            });
-            known.len() < before
-        });
-    }
-
-    /// Treats peers that cannot read prefix trees as draining from now on, which takes them out of all replica sets.
-    pub(crate) fn require_prefix_trees(&self) {
-        let mut table = lock(&self.shared.table);
-        if self.shared.requires_trees.swap(true, Ordering::Relaxed) {
-            return;
-        }
-        let abilities = &self.shared.abilities;
-        let changed = table.mark_draining(|peer| abilities.borrow().get(peer).is_some_and(|known| !known.prefix_trees));
-        drop(table);
-        self.shared.notify_if(changed);
-    }
-
-    /// Subscribes to the peers' capabilities. To avoid a deadlock, call no other method of this service while borrowing
-    /// the received value.
-    pub(crate) fn abilities(&self) -> watch::Receiver<AbilitiesByPeer> {
-        self.shared.abilities.subscribe()
-    }
-
-    /// Restores capabilities saved by earlier runs, for peers that have not sent a handshake in this run.
-    pub(crate) fn restore_abilities(&self, earlier: AbilitiesByPeer) {
-        self.shared.abilities.send_modify(|known| {
-            let greeted = std::mem::replace(known, earlier);
-            known.extend(greeted);
-        });
     }
 
     /// Returns the connected peers of this network, including peers that store no chunks or have not sent a handshake.

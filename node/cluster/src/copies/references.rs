@@ -58,12 +58,8 @@ pub(crate) use self::{
 
 /// Name of the metadata note that holds the local clock (this node's running time): eight bytes, in seconds.
 const CLOCK: &[u8] = b"clock";
-/// Name of the note that equals the `CLOCK` note as long as no reference has been dropped from the table. Earlier
-/// releases dropped a chunk's references beyond sixteen. They update only `CLOCK`, so a mismatch shows that one of them
-/// has run.
-const WHOLE: &[u8] = b"whole";
-/// Maximum number of row edits and notes per table change. Two slots are reserved for the `CLOCK` and `WHOLE` notes.
-const MAX_EDITS: usize = MAX_TABLE_CHANGES - 2;
+/// Maximum number of row edits and notes per table change. One slot is reserved for the `CLOCK` note.
+const MAX_EDITS: usize = MAX_TABLE_CHANGES - 1;
 /// Chunks listed per store scan during a rebuild.
 const PAGE: usize = 4096;
 
@@ -116,8 +112,6 @@ struct ReferenceTableState {
     promises: Mutex<PromiseCounts>,
     /// Held while references change, because updating a row and its overflow notes is a read-modify-write operation.
     spill_lock: Mutex<()>,
-    /// Whether the table is known to have lost no references to the per-row limit of earlier releases.
-    is_whole: AtomicBool,
 }
 
 impl ReferenceTable {
@@ -136,7 +130,6 @@ impl ReferenceTable {
     pub fn open_with(store: Store, grace: Duration) -> Result<Self, StoreError> {
         let keys = store.key_table();
         let note = keys.note(CLOCK)?;
-        let is_whole = AtomicBool::new(keys.note(WHOLE)? == note);
         let clock = note.and_then(|bytes| Some(u64::from_be_bytes(bytes.as_ref().try_into().ok()?)));
         let inner = ReferenceTableState {
             store,
@@ -158,7 +151,6 @@ impl ReferenceTable {
             writer: Mutex::default(),
             promises: Mutex::default(),
             spill_lock: Mutex::default(),
-            is_whole,
         };
         Ok(Self { inner: Arc::new(inner) })
     }
@@ -199,11 +191,10 @@ impl ReferenceTable {
             }
         }
         let clock = Bytes::copy_from_slice(&time.0.to_be_bytes());
-        let applied = rebuild.finish(&[CLOCK, WHOLE].map(|name| (name.into(), clock.clone())))?;
+        let applied = rebuild.finish(&[(CLOCK.into(), clock)])?;
         if applied {
             *lock(&self.inner.checkpoint) = CheckpointState::Absent;
             self.inner.generation.store(generation, Ordering::Release);
-            self.mark_whole();
         }
         Ok(applied)
     }
@@ -436,7 +427,7 @@ impl ReferenceTable {
         }
         // Nothing is deleted while a store converted from format 1 is being migrated, because its publications
         // reference no chunks until they are republished.
-        if !self.is_built() || self.inner.store.record(p2p_node_store::format_1::CONVERTED)?.is_some() {
+        if !self.is_built() || self.inner.store.record(p2p_node_store::convert::format_1::CONVERTED)?.is_some() {
             return Ok(Vec::new());
         }
         self.inner.store.remove(rows.iter().map(|row| row.entry.cid.hash).collect()).await?;
@@ -550,8 +541,7 @@ impl ReferenceTable {
         let due = (self.inner.saved_clock.load(Ordering::Acquire) != time.0).then_some(time);
         if due.is_some() {
             let clock = Bytes::copy_from_slice(&time.0.to_be_bytes());
-            let is_whole = self.inner.is_whole.load(Ordering::Acquire);
-            notes.extend([(WHOLE.into(), is_whole.then(|| clock.clone())), (CLOCK.into(), Some(clock))]);
+            notes.push((CLOCK.into(), Some(clock)));
         }
         (TableChange { generation: self.inner.generation.load(Ordering::Acquire), entries, notes }, due)
     }

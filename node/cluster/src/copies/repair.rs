@@ -297,7 +297,6 @@ async fn run_until_lost(
 ) -> Result<(), StoreError> {
     let (deps, settings) = (&service.deps, service.settings);
     let RepairDeps { references, locate, catalogue, .. } = deps;
-    deps.with_table(|table| table.discard_if_overflowed()).await?;
     if !references.is_built() {
         tracing::debug!("rebuilding the reference table");
         if !deps.with_table(|table| table.rebuild()).await? {

@@ -32,7 +32,7 @@ use std::{
 };
 
 use futures::future::join_all;
-use p2p_node_net::{BAN_DURATION, NetError, Network, StreamAcceptor};
+use p2p_node_net::{BAN_DURATION, InboundStream, NetError, Network};
 use p2p_node_store::{DiskState, Store};
 use p2p_node_util::{
     boxed, lock,
@@ -44,7 +44,7 @@ use p2p_protocol::{
     token_bucket::TokenBucket,
     wire::{
         transfer::{MAX_HAVES, MAX_RENEWALS},
-        version::{ALL_KEYS, Hello, PACKED_CHUNKS, ProtocolNames},
+        version::protocol_name,
     },
 };
 use tokio::{
@@ -111,8 +111,8 @@ pub enum TransferError {
         /// Description of the violation.
         reason: String,
     },
-    /// One side did not understand a message, because their versions differ.
-    #[error("{peer} runs an incompatible version")]
+    /// The peer does not know the request, or has responded with an unknown frame.
+    #[error("{peer} does not support the request")]
     Unsupported {
         /// The peer.
         peer: PeerId,
@@ -158,7 +158,7 @@ struct TransferInner {
     /// Serves requests for chunks that are not in the store. Cached chunks are never reported as held, because they do
     /// not count as replicas.
     read_cache: OnceLock<Arc<ReadCache>>,
-    protocol: ProtocolNames,
+    protocol: String,
     storing: bool,
     presence: Mutex<LocalPresence>,
     /// Notified when this node's label or draining flag is set.
@@ -216,22 +216,17 @@ impl TransferInner {
         self.network.peers().borrow().peers.get(peer).is_some_and(|row| row.relayed)
     }
 
-    fn packs_chunks_with(&self, peer: &PeerHandshake) -> bool {
-        self.network.protocol_support().features & peer.hello.features & PACKED_CHUNKS != 0
-    }
-
     fn own_handshake(&self) -> PeerHandshake {
         let usage = self.store.usage();
         let storing = self.storing && usage.capacity_bytes > 0;
-        let dialect = self.network.protocol_support();
         let mut presence = lock(&self.presence);
-        let features = dialect.features | if presence.indexes_all() { ALL_KEYS } else { 0 };
-        let hello = Hello { version: dialect.transfer.newest(), features };
+        let indexes_all = presence.indexes_all();
         let (label, draining) = (presence.label.clone(), presence.draining);
         let (capacity_bytes, free_bytes) = (usage.capacity_bytes, usage.free_bytes);
         let full = storing && usage.full;
         let failing = self.store.last_disk_status().state == DiskState::Failing;
-        let handshake = PeerHandshake { hello, storing, full, failing, draining, capacity_bytes, free_bytes, label };
+        let handshake =
+            PeerHandshake { storing, full, failing, draining, indexes_all, capacity_bytes, free_bytes, label };
         presence.record(&handshake);
         handshake
     }
@@ -323,14 +318,14 @@ impl TransferInner {
 }
 
 /// Serves inbound streams until the network stops.
-async fn accept(shared: Arc<TransferInner>, mut inbound: StreamAcceptor, _worker: WorkerHandle) {
+async fn accept(shared: Arc<TransferInner>, mut inbound: mpsc::Receiver<InboundStream>, _worker: WorkerHandle) {
     for id in 0.. {
-        let Some((version, peer, stream)) = inbound.recv().await else { return };
+        let Some((peer, stream)) = inbound.recv().await else { return };
         let Some(cancelled) = shared.admit(peer, id) else {
             tracing::debug!(%peer, "too many inbound transfer sessions");
             continue;
         };
-        tracing::debug!(%peer, version, "an inbound transfer session");
+        tracing::debug!(%peer, "an inbound transfer session");
         let serving = shared.clone();
         drop(shared.workers.task(async move {
             serve::serve(serving.clone(), peer, stream, cancelled).await;
@@ -350,8 +345,8 @@ impl TransferService {
         storing: bool,
         workers: &TaskGroup,
     ) -> Result<Self, NetError> {
-        let protocol = ProtocolNames::new(network_name, "transfer", network.protocol_support().transfer);
-        let inbound = network.accept_versioned(&protocol, ACCEPT_BACKLOG).await?;
+        let protocol = protocol_name(network_name, "transfer");
+        let inbound = network.accept_streams(&protocol, ACCEPT_BACKLOG).await?;
         let shared = Arc::new(TransferInner {
             network,
             store,
@@ -378,8 +373,8 @@ impl TransferService {
         Ok(Self { shared })
     }
 
-    /// Returns the transfer protocol's name in every version that this node accepts.
-    pub fn protocol(&self) -> &ProtocolNames {
+    /// Returns the transfer protocol's name.
+    pub fn protocol(&self) -> &String {
         &self.shared.protocol
     }
 
@@ -420,19 +415,15 @@ impl TransferService {
     ) -> Result<(), TransferError> {
         let session = self.scaled_session(peer).await?;
         if may_exist || is_offered_first(&chunk) {
-            let offer = session.offer_of(&chunk);
+            let offer = offer_of(&chunk);
             if session.offer(offer).await? == OfferReply::Kept {
                 return Ok(());
             }
             if is_offered_first(&chunk)
                 && let Some(source) = source.await
+                && session.take(source, offer).await?
             {
-                match session.take(source, offer).await {
-                    Ok(true) => return Ok(()),
-                    // Older versions do not support `Take`.
-                    Ok(false) | Err(TransferError::Unsupported { .. }) => {}
-                    Err(error) => return Err(error),
-                }
+                return Ok(());
             }
         }
         session.put(chunk).await
@@ -447,7 +438,7 @@ impl TransferService {
     ) -> Result<Vec<Result<(), TransferError>>, TransferError> {
         let session = self.scaled_session(peer).await?;
         let offered: Vec<_> = (0..chunks.len()).filter(|at| chunks[*at].1).collect();
-        let offers = join_all(offered.iter().map(|at| session.offer(session.offer_of(chunks[*at].0)))).await;
+        let offers = join_all(offered.iter().map(|at| session.offer(offer_of(chunks[*at].0)))).await;
         let mut replies = vec![Ok(OfferReply::Send); chunks.len()];
         for (at, reply) in offered.into_iter().zip(offers) {
             replies[at] = reply;
@@ -586,6 +577,11 @@ impl TransferService {
         }
         Ok(session)
     }
+}
+
+/// Builds the offer for a chunk. The offered length is the space that the chunk will occupy on the peer.
+fn offer_of(chunk: &Chunk) -> ChunkRef {
+    ChunkRef { cid: *chunk.cid(), length: chunk.payload().len() as u32 }
 }
 
 /// Returns whether a chunk is offered before it is uploaded. Small chunks cost less to send than the round trip.

@@ -233,9 +233,7 @@ impl DepartedVersionPruner {
         now: TrashClock,
     ) -> Result<(), Setback> {
         let member_list = self.catalogue.member_list();
-        // Nothing is signed while a machine runs a release that is too old to accept these removals. `status` lists
-        // those machines.
-        let Ok(longest) = member_list.current().longest_trash_seconds() else { return Ok(()) };
+        let Some(longest) = member_list.current().longest_trash_seconds() else { return Ok(()) };
         let longest = self.period.max(Duration::from_secs(longest));
         // The margin allows for other machines having found the version one check later, and for timers being rounded
         // to seconds.

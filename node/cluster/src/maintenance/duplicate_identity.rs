@@ -117,7 +117,7 @@ pub async fn start(
     tasks: &TaskGroup,
 ) -> Result<DuplicateDetector, DuplicateDetectorError> {
     let stopped = STOPPED.get_readable(&store, STOPPED.prefix())? == Some(network.local());
-    let protocol = protocol_name(network_name, "copies", 1);
+    let protocol = protocol_name(network_name, "copies");
     let inbound = network.accept_streams(&*protocol, ACCEPT_BACKLOG).await?;
     let shared = Arc::new(DuplicateDetectorState {
         network,

@@ -38,7 +38,7 @@ pub async fn start(
     catalogue_sync: CatalogueSyncService,
     tasks: &TaskGroup,
 ) -> Result<(), NetError> {
-    let protocol = protocol_name(keyring.current().id(), "keys", 1);
+    let protocol = protocol_name(keyring.current().id(), "keys");
     let inbound = network.accept_streams(&*protocol, INBOUND_QUEUE_LEN).await?;
     let service = RotationService {
         network,

@@ -20,7 +20,7 @@ use p2p_protocol::{
     reconcile::Fingerprint,
 };
 
-use super::{rollout::ManifestRollout, timers::SavedTimers};
+use super::timers::SavedTimers;
 use crate::{
     copies::repair::RepairService,
     names::catalogue::{Catalogue, excluded::SurplusVersion},
@@ -61,7 +61,6 @@ impl ExcludedSurplus {
 
 struct TrashEmptier {
     repair: RepairService,
-    rollout: ManifestRollout,
     period: Duration,
     surplus: ExcludedSurplus,
     starts: SavedTimers,
@@ -72,20 +71,19 @@ struct TrashEmptier {
 }
 
 /// Empties the trash until the node stops.
-pub fn start(repair: RepairService, rollout: ManifestRollout, period: Duration, tasks: &TaskGroup) {
+pub fn start(repair: RepairService, period: Duration, tasks: &TaskGroup) {
     let plan = WorkerPlan::periodic("trash", check_interval(period));
     let starts = SavedTimers::new(&repair, "");
     let ends = SavedTimers::new(&repair, "due/");
     let watched = SavedTimers::new(&repair, "watched/");
     let surplus = ExcludedSurplus::default();
-    tasks.drive(plan, TrashEmptier { repair, rollout, period, surplus, starts, ends, watched });
+    tasks.drive(plan, TrashEmptier { repair, period, surplus, starts, ends, watched });
 }
 
 impl Worker for TrashEmptier {
     async fn round(&mut self) -> RoundOutcome {
         self.repair.deps().locate.discovered().await;
         self.repair.deps().catalogue.caught_up().await;
-        self.rollout.check_readers();
         self.check().await?;
         Ok(NextRound::After(check_interval(self.period)))
     }

@@ -153,7 +153,7 @@ impl Catalogue {
         limits: CatalogueLimits,
         workers: &Workers,
     ) -> Result<CataloguePublisher, CatalogueStartError> {
-        let name = protocol_name(network_name, "catalogue", 1);
+        let name = protocol_name(network_name, "catalogue");
         let (done, progress) = watch::channel(writer::CatalogueWriteProgress::default());
         let ledger = Arc::new(
             Ledger::load(network.clone(), store, keypair, (network_name, keyring), &name, limits, progress).await?,

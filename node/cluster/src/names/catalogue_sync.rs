@@ -8,7 +8,6 @@ mod confirm;
 pub(crate) mod fresh;
 pub(crate) mod joining;
 mod leave;
-mod outdated;
 mod peer_limit;
 mod refused;
 mod session;
@@ -21,7 +20,6 @@ use std::{
 use fresh::MemberStore;
 use futures::{FutureExt as _, StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
 use libp2p::PeerId;
-use outdated::DeclinedComparisons;
 use p2p_node_net::{BAN_DURATION, NetError, Network, PeerTable, Stream};
 use p2p_node_util::{
     blocking::BlockingPool,
@@ -34,7 +32,7 @@ use p2p_protocol::{
     catalogue_sync::{CatalogueSyncInput, CatalogueSyncOutput, CatalogueSyncScheduler},
     rng::SeededRng,
     state_machine::StateMachine as _,
-    wire::version::{Hello, ProtocolNames},
+    wire::version::protocol_name,
 };
 use peer_limit::ExchangeLimiter;
 use refused::RefusalCache;
@@ -67,7 +65,7 @@ pub use joining::record_joining;
 pub struct CatalogueSyncService {
     ledger: Arc<Ledger>,
     network: Network,
-    protocol: ProtocolNames,
+    protocol: String,
     completed: broadcast::Sender<CompletedCatalogueSync>,
     requests: mpsc::Sender<PeerId>,
     member_store: Arc<MemberStore>,
@@ -124,12 +122,11 @@ pub async fn start(
 ) -> Result<CatalogueSyncService, CatalogueStartError> {
     let ledger = catalogue.ledger().clone();
     let member_store = Arc::new(MemberStore::load(ledger.clone(), network.clone())?);
-    let protocol = ProtocolNames::new(ledger.network_name(), "catalogue", network.protocol_support().catalogue);
-    let inbound =
-        network.accept_versioned(&protocol, serve::ACCEPT_BACKLOG).await.map_err(|why| CatalogueStartError::Join {
-            topic: protocol.names().next().map_or_else(String::new, |(_, name)| name.to_owned()),
-            why: Box::new(why),
-        })?;
+    let protocol = protocol_name(ledger.network_name(), "catalogue");
+    let inbound = network
+        .accept_streams(&protocol, serve::ACCEPT_BACKLOG)
+        .await
+        .map_err(|why| CatalogueStartError::Join { topic: protocol.clone(), why: Box::new(why) })?;
     let (served, served_rx) = mpsc::channel(SERVED_QUEUE_LEN);
     let (requests, requests_rx) = mpsc::channel(CHANNEL_CAPACITY);
     let mut peers = network.peers();
@@ -148,9 +145,7 @@ pub async fn start(
         timing: DurationHistogram::default(),
         limiter: ExchangeLimiter::default(),
     };
-    let declined = DeclinedComparisons::default();
-    let server =
-        CatalogueSyncServer { service: service.clone(), is_established, served, declined, has_asked_back: false };
+    let server = CatalogueSyncServer { service: service.clone(), is_established, served, has_asked_back: false };
     workers.spawn("catch-up, served", |work| serve::run(server, inbound, work));
     workers.spawn("introductions", |work| fresh::run(service.clone(), work));
     workers.spawn("catch-up", |work| {
@@ -197,13 +192,8 @@ impl StateMachineIo<CatalogueSyncScheduler> for CatalogueSyncDriver {
                 // There may be no subscribers.
                 let _ = service.completed.send(CompletedCatalogueSync { peer, started });
             }
-            let outdated = outcome.as_ref().is_ok_and(|summary| summary.outdated);
             let retry = service.handle_outcome(peer, outcome).await || returned;
-            if outdated && !retry {
-                CatalogueSyncInput::EndedOutdated(peer)
-            } else {
-                CatalogueSyncInput::Ended { peer, retry }
-            }
+            CatalogueSyncInput::Ended { peer, retry }
         };
         self.sessions.push(session.boxed());
     }
@@ -246,20 +236,14 @@ impl CatalogueSyncService {
     /// Opens a session and syncs the catalogue with `peer`, skipping the publications in `refused`.
     async fn run_session(&self, peer: PeerId, refused: &RefusalCache) -> Result<CatalogueSyncSummary, SessionError> {
         let timeout = |_| SessionError::Timeout;
-        let opening = tokio::time::timeout(OPEN_TIMEOUT, self.network.open_versioned(peer, &self.protocol));
-        let (version, stream) = opening.await.map_err(timeout)??;
-        tracing::debug!(%peer, version, "opened a catch-up session");
+        let opening = tokio::time::timeout(OPEN_TIMEOUT, self.network.open_stream(peer, &self.protocol));
+        let stream = opening.await.map_err(timeout)??;
+        tracing::debug!(%peer, "opened a catch-up session");
         let started = self.ledger.position();
         let session = session::catalogue_sync(self, peer, refused, stream);
         let summary = tokio::time::timeout(SESSION_TIMEOUT, session).await.map_err(timeout)??;
         self.ledger.on_compared(started).await;
         Ok(summary)
-    }
-
-    /// Returns this node's handshake message.
-    fn hello(&self) -> Hello {
-        let dialect = self.network.protocol_support();
-        Hello { version: dialect.catalogue.newest(), features: dialect.features }
     }
 
     /// Turns the error of an exchange with `peer` into text, and bans the peer if it violated the protocol.
@@ -309,7 +293,6 @@ struct CatalogueSyncServer {
     is_established: PeerPredicate,
     /// Reports to the scheduler each peer whose session completed.
     served: mpsc::Sender<PeerId>,
-    declined: DeclinedComparisons,
     /// Whether this node has already requested an outbound session to confirm its first sync, which was inbound. It
     /// does so only once, because two peers whose sessions keep failing would otherwise trigger each other without
     /// pause.
@@ -347,12 +330,6 @@ impl SessionHandler for CatalogueSyncServer {
 
     async fn on_ended(&mut self, peer: PeerId, started: Instant, outcome: Result<CatalogueSyncSummary, SessionError>) {
         let CatalogueSyncService { ledger, requests, completed, .. } = &self.service;
-        if let Ok(CatalogueSyncSummary { declined: Some(message), .. }) = outcome
-            && let Ok(request) = requests.try_reserve()
-            && self.declined.record(peer, message)
-        {
-            request.send(peer);
-        }
         // A session that only pushed a publication or queried a name is not a catalogue sync.
         let reconciled = outcome.as_ref().is_ok_and(|summary| summary.compared);
         // The acceptor cannot tell a broken stream from a closed one, so it knows that no difference remains only if
@@ -375,12 +352,12 @@ impl SessionHandler for CatalogueSyncServer {
     }
 }
 
-/// Returns the connected peers that support an accepted protocol version, with their connection epochs.
-fn capable_peers(table: &PeerTable, protocol: &ProtocolNames) -> Vec<(PeerId, u64)> {
+/// Returns the connected peers that serve the protocol, with their connection epochs.
+fn capable_peers(table: &PeerTable, protocol: &String) -> Vec<(PeerId, u64)> {
     table
         .peers
         .iter()
-        .filter(|(_, peer)| peer.connected && protocol.is_supported_by(&peer.protocols))
+        .filter(|(_, peer)| peer.connected && peer.protocols.contains(protocol))
         .map(|(id, peer)| (*id, peer.epoch))
         .collect()
 }

@@ -53,7 +53,7 @@ pub async fn start(
     private: bool,
     tasks: &TaskGroup,
 ) -> Result<watch::Receiver<Option<WrongClock>>, NetError> {
-    let protocol = protocol_name(network_id, "clock", 1);
+    let protocol = protocol_name(network_id, "clock");
     let inbound = network.accept_streams(&*protocol, MAX_INBOUND).await?;
     let (finding, receiver) = watch::channel(detect_wrong_clock(unix_seconds(), &[]));
     let sample = if private { SAMPLE_SIZE } else { 0 };

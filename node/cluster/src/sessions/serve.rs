@@ -11,9 +11,10 @@ use std::{
 
 use futures::future::BoxFuture;
 use libp2p::PeerId;
-use p2p_node_net::{Stream, StreamAcceptor};
+use p2p_node_net::{InboundStream, Stream};
 use p2p_node_util::{runner::now, worker::WorkerHandle};
 use tokio::{
+    sync::mpsc,
     task::{Id, JoinSet},
     time::{sleep, timeout},
 };
@@ -22,7 +23,7 @@ use super::SessionError;
 
 /// Maximum number of inbound streams waiting to be accepted.
 pub(crate) const ACCEPT_BACKLOG: usize = 16;
-/// Maximum number of sessions queued before their handshake. Unknown peers are queued too, so that a burst of honest
+/// Maximum number of sessions that wait to be served. Unknown peers are queued too, so that a burst of honest
 /// newcomers is not rejected.
 const MAX_QUEUED: usize = 64;
 /// Number of sessions served concurrently. Each holds its handler's state and at most two 64 KiB frames: 3 MiB in total
@@ -85,7 +86,11 @@ pub(crate) async fn wait_for_tokens(time: Duration) {
 }
 
 /// Serves inbound sessions until the network stops.
-pub(crate) async fn run<S: SessionHandler>(mut service: S, mut inbound: StreamAcceptor, work: WorkerHandle) {
+pub(crate) async fn run<S: SessionHandler>(
+    mut service: S,
+    mut inbound: mpsc::Receiver<InboundStream>,
+    work: WorkerHandle,
+) {
     let mut sessions: JoinSet<(PeerId, Instant, Result<S::Done, SessionError>)> = JoinSet::new();
     let mut running: HashMap<Id, PeerId> = HashMap::new();
     let mut waiting: VecDeque<(PeerId, Stream, Arc<S::Budget>)> = VecDeque::new();
@@ -109,7 +114,7 @@ pub(crate) async fn run<S: SessionHandler>(mut service: S, mut inbound: StreamAc
         }
         tokio::select! {
             arrived = inbound.recv() => {
-                let Some((_version, peer, stream)) = arrived else { return };
+                let Some((peer, stream)) = arrived else { return };
                 let Some(budget) = budget_of(&mut budgets, peer) else { continue };
                 let all = running.values().chain(waiting.iter().map(|(peer, ..)| peer));
                 // Dropping the stream closes it; the peer tries again later.

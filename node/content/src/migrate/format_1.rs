@@ -24,7 +24,7 @@ use p2p_node_cluster::{
 };
 use p2p_node_store::{
     RecordKind, RecordTable, Store, StoreError, StoredFormats,
-    format_1::{CONVERTED, PUBLICATIONS, publication_key},
+    convert::format_1::{CONVERTED, PUBLICATIONS, publication_key},
 };
 use p2p_node_util::{blocking::BlockingPool, boxed, worker::WorkerHandle};
 use p2p_protocol::{

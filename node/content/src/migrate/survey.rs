@@ -159,10 +159,10 @@ pub async fn survey(
             }
         }
     }
-    if store.record(store::format_1::UNSTARTED)?.is_some() {
+    if store.record(store::convert::format_1::UNSTARTED)?.is_some() {
         // The first start publishes these records in the new network. They are sorted by entry.
         let mut last = None;
-        for record in super::format_1::OLD_PUBLICATIONS.each_readable(store, store::format_1::PUBLICATIONS) {
+        for record in super::format_1::OLD_PUBLICATIONS.each_readable(store, store::convert::format_1::PUBLICATIONS) {
             let (_, (old, _)) = record?;
             if old.publisher != local {
                 continue;

@@ -175,7 +175,7 @@ impl Monitor {
         Arc::new(Self {
             path,
             unreadable,
-            protocol: membership.is_private().then(|| protocol_name(membership.id(), "cards", 1)),
+            protocol: membership.is_private().then(|| protocol_name(membership.id(), "cards")),
             repair_delay: settings.duty.repair_delay,
             max_absence: settings.duty.grace.saturating_mul(ABSENCE_GRACES).max(Duration::from_secs(HOUR)),
             member_list,
@@ -234,15 +234,6 @@ impl Monitor {
             .filter_map(|peer_report| Some((peer_report.sleeps, peer_report.nearby_origin.clone()?)))
             .min()?;
         Some(origin.parse::<HttpOrigin>().ok()?.to_string())
-    }
-
-    /// Returns the machine that serves links at `origin`, if its release is older than 0.4.
-    pub(crate) fn older_server(&self, origin: &str) -> Option<libp2p::PeerId> {
-        let record = self.record();
-        let (peer, _) = record.others.peer_reports().find(|(_, peer_report)| {
-            peer_report.trash_seconds.is_none() && peer_report.share_origin.as_deref() == Some(origin)
-        })?;
-        Some(peer)
     }
 
     pub(crate) fn review_soon(&self) {

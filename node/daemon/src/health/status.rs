@@ -36,7 +36,6 @@ use crate::{
         monitor,
         verdict::{Facts, Finding, Voice, judge},
     },
-    messages::listed,
     node::{LocalNode, Services},
     report::{
         DiskStatus, IdentityFault, LabelledPeer, NoticeLine, ReplicationStatus, SafetyReport, StatusOverview,
@@ -167,13 +166,8 @@ impl NodeStatus<'_> {
     pub async fn judged_report(self) -> JudgedStatus {
         let facts = self.all_facts().await;
         let verdict = judge(&facts, Voice::ThisMachine);
-        let mut safety = verdict.summary();
-        let mut overview = verdict.overview(&facts);
-        let upgrades = upgrade_notes(self.services);
-        if !overview.is_routine {
-            overview.others.extend(upgrades.clone());
-        }
-        safety.notes.extend(upgrades);
+        let safety = verdict.summary();
+        let overview = verdict.overview(&facts);
         let for_devices = verdict.for_devices();
         let offers_archive = facts.offers_archive();
         JudgedStatus {
@@ -245,34 +239,6 @@ pub struct JudgedStatus {
     pub overview_for_devices: StatusOverview,
     /// The findings on which the verdict is based.
     pub findings: Vec<Finding>,
-}
-
-/// Returns notes that list the connected machines that need an upgrade, and the unreachable machines that may need one.
-fn upgrade_notes(services: &Services) -> Vec<String> {
-    let table = services.network.peers().borrow().clone();
-    let mut older = Vec::new();
-    let mut unreached = Vec::new();
-    for peer in services.rollout.peers_to_upgrade() {
-        let name = services.locate.display_name(&peer);
-        if table.peers.get(&peer).is_some_and(|row| row.connected) {
-            older.push(name);
-        } else {
-            unreached.push(name);
-        }
-    }
-    let mut notes = Vec::new();
-    if !older.is_empty() {
-        let names = listed(older);
-        notes.push(if services.rollout.has_begun() {
-            format!("Upgrade p2p-node on {names}: that version cannot see new files, so its copies do not count.")
-        } else {
-            format!("Adding a folder again gets faster once p2p-node is upgraded on {names}.")
-        });
-    }
-    if !unreached.is_empty() {
-        notes.push(format!("{} cannot be reached from here.", listed(unreached)));
-    }
-    notes
 }
 
 fn identity_fault(node: &LocalNode) -> Option<IdentityFault> {

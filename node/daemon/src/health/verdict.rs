@@ -24,6 +24,7 @@ mod remedy;
 mod tests;
 pub(crate) mod trash;
 mod unreadable;
+mod versions;
 mod what_if;
 pub(crate) mod workers;
 
@@ -34,6 +35,7 @@ use std::{
 
 use jiff::Timestamp;
 use p2p_node_cluster::copies::copy_check::CopyFindings;
+use p2p_node_net::IncompatiblePeer;
 use p2p_node_util::worker::{Stall, WorkerSnapshot};
 use p2p_node_vfs::{ReplicaCountOutcome, SaveGap};
 use p2p_protocol::placement::PairPolicy;
@@ -102,6 +104,8 @@ pub(crate) struct Facts {
     pub(crate) pair_policy: PairPolicy,
     /// Whether a known machine has refused this one's network key since the last connection.
     pub(crate) is_refused: bool,
+    /// The machines that have another protocol number, by peer id.
+    pub(crate) incompatible: BTreeMap<String, IncompatiblePeer>,
     /// The configured listen addresses that this machine does not have yet.
     pub(crate) awaited_listen: Vec<String>,
 }
@@ -153,8 +157,14 @@ pub(crate) fn judge(facts: &Facts, voice: Voice) -> Verdict {
             unreadable::findings(facts),
         ]
         .concat(),
-        others: [machines::findings(facts), backups::others(facts), limits::findings(facts), trash::findings(facts)]
-            .concat(),
+        others: [
+            versions::findings(facts),
+            machines::findings(facts),
+            backups::others(facts),
+            limits::findings(facts),
+            trash::findings(facts),
+        ]
+        .concat(),
         merged: Vec::new(),
         undecided: undecided(facts),
     };
@@ -196,6 +206,13 @@ impl Facts {
 
     fn in_state(&self, states: &[MachineState]) -> Vec<&MachineReport> {
         self.status.machines.iter().filter(|machine| states.contains(&machine.state)).collect()
+    }
+
+    /// Returns the machines that store copies and do not answer. An incompatible machine is away, but answers.
+    fn offline(&self) -> Vec<&MachineReport> {
+        let mut away = self.in_state(&[MachineState::Away]);
+        away.retain(|machine| !machine.incompatible);
+        away
     }
 
     /// Returns the connected machines whose copies count.

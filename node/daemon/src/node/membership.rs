@@ -10,7 +10,7 @@ use std::{
 
 use p2p_node_cluster::{maintenance::peer_cache, names::catalogue_sync};
 use p2p_node_content::ingest;
-use p2p_node_store::{Store, format_1};
+use p2p_node_store::{Store, convert::format_1};
 use p2p_node_util::{boxed, wording::first_few};
 use p2p_protocol::admission::{Admission, Membership};
 

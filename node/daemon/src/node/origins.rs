@@ -35,6 +35,6 @@ impl LocalNode {
     }
 
     fn configured_origins(&self, web: &DashboardAccess) -> impl Iterator<Item = String> {
-        self.inner.options.outside_address.iter().map(ToString::to_string).chain(web.origins.iter().cloned())
+        self.inner.settings.outside_address.iter().map(ToString::to_string).chain(web.origins.iter().cloned())
     }
 }

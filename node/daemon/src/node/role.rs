@@ -68,7 +68,7 @@ impl LocalNode {
         if self.inner.requested_change.borrow().is_some() {
             return Err(Error::refused("Another setting is being changed").hint("try again in a moment"));
         }
-        save_changes(&change, &self.inner.settings, &self.inner.options)?;
+        save_changes(&change, &self.inner.settings)?;
         self.inner.requested_change.send_replace(Some(change));
         Ok(())
     }

@@ -26,7 +26,7 @@ use p2p_node_cluster::{
         scrub::ScrubService,
         transfer::TransferService,
     },
-    maintenance::{copy_settings, departed_versions, leaving::LeavingService, rollout::ManifestRollout, trash},
+    maintenance::{copy_settings, departed_versions, leaving::LeavingService, trash},
     names::{catalogue::Catalogue, catalogue_sync, catalogue_sync::CatalogueSyncService},
 };
 use p2p_node_content::{
@@ -128,8 +128,6 @@ pub struct Services {
     pub publisher: p2p_node_cluster::names::catalogue::CataloguePublisher,
     /// Reconciles the catalogue with peers and confirms publications.
     pub catalogue_sync: CatalogueSyncService,
-    /// Decides when new manifests switch to the prefix tree format, which older releases cannot read.
-    pub rollout: ManifestRollout,
     /// Compares the stored chunks with those of neighbouring peers.
     pub audit: AuditService,
     /// Repairs this node's assigned replicas.
@@ -235,7 +233,6 @@ impl Services {
             &workers.group(),
         )
         .await?;
-        let rollout = ManifestRollout::start(&catalogue, locate.clone(), catalogue_sync.clone(), &workers.group())?;
         let audit_deps = audit::AuditDeps {
             store: store.clone(),
             references: references.clone(),
@@ -304,7 +301,6 @@ impl Services {
             repair: repair.clone(),
             catalogue: publisher.clone(),
             catalogue_sync: catalogue_sync.clone(),
-            rollout: rollout.clone(),
             inspect: inspect.clone(),
             ingest: ingest.clone(),
             import,
@@ -333,7 +329,7 @@ impl Services {
         let sync = SyncService::start(sync_deps, workers.group())?;
         let top_tasks = workers.group();
         if catalogue.shares_names() {
-            trash::start(repair.clone(), rollout.clone(), trash_period, &top_tasks);
+            trash::start(repair.clone(), trash_period, &top_tasks);
             departed_versions::start(repair.clone(), trash_period, &top_tasks);
         }
         copy_settings::start(repair.clone(), trash_period, &top_tasks);
@@ -351,7 +347,6 @@ impl Services {
             #[cfg(feature = "simulated")]
             publisher,
             catalogue_sync,
-            rollout,
             audit,
             copy_check: CopyCheck::new(repair.clone(), top_tasks.clone()),
             repair,

@@ -2,23 +2,56 @@
 
 use std::path::Path;
 
-use libp2p::identity::Keypair;
+use libp2p::{identity::Keypair, multiaddr::Protocol};
 use p2p_node_cluster::{copies::fetch::FetchPurpose, maintenance::peer_cache};
 use p2p_node_content::{
     ingest,
     migrate::format_1::{ADOPT_AFTER, PassReport, Republisher},
 };
+use p2p_node_net::{self as net, Listen, NetConfig, TransportKind};
 use p2p_node_store::{
     Store,
-    format_1::{CONVERTED, PEERS, PUBLICATIONS, UNSTARTED},
+    convert::{
+        ConversionCopy,
+        format_1::{CONVERTED, PEERS, PUBLICATIONS, UNSTARTED},
+    },
 };
 use p2p_node_util::blocking::BlockingPool;
 use p2p_protocol::{admission::Admission, catalogue::format_1::is_signed_for};
 
-use super::{Result, Services};
+use super::{LocalNode, NodeError, Result, Services, network_move};
+use crate::settings::Settings;
 
 /// The default network of format 1.
 pub(super) const DEFAULT_NETWORK: &str = "main";
+
+/// Converts a temporary copy of a format 1 directory whose disk is read-only, and opens it read-only. Sets the network
+/// in `settings`, because the directory cannot record it.
+pub(super) async fn open_converted_copy(settings: &mut Settings) -> Result<Store> {
+    let root = settings.data_dir.clone();
+    let copy =
+        tokio::task::spawn_blocking(move || ConversionCopy::new(&root)).await.map_err(|_| NodeError::Opening)??;
+    tracing::warn!(
+        "The data directory has format 1 and its disk is read-only, so a temporary copy in {} is converted. Nothing \
+         can be stored until the daemon is restarted on a writable disk.",
+        copy.path().display()
+    );
+    // Only a node can republish. This one reaches no peer, which would otherwise count on copies stored here.
+    let isolated = |config| {
+        let listen = Listen::Exact(vec![Protocol::Memory(0).into()]);
+        let transport = TransportKind::Memory;
+        let config = NetConfig { listen, transport, bootstrap: Vec::new(), known: Vec::new(), mdns: false, ..config };
+        net::start_tuned(config, net::NetTuning::default())
+    };
+    let store = network_move::open_store(&copy.path(), None).await?;
+    let in_copy = Settings { data_dir: copy.path(), ..settings.clone() };
+    let node = LocalNode::start_on(in_copy, store, rand::random(), net::BandwidthLimiter::default(), isolated).await?;
+    settings.network = Some(node.inner.admission.clone());
+    node.stop().await?;
+    let capacity_bytes = settings.capacity_bytes;
+    let opened = tokio::task::spawn_blocking(move || copy.open_read_only(capacity_bytes)).await;
+    Ok(opened.map_err(|_| NodeError::Opening)??)
+}
 
 /// Returns whether the store was converted and no node has started on it since.
 pub(super) fn is_unstarted(store: &Store) -> Result<bool> {

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use super::{AlertUrl, HttpOrigin, ListenSetting, MachineRole, NodeOptions, Settings, save_setting};
+use super::{AlertUrl, HttpOrigin, ListenSetting, MachineRole, Settings, save_setting};
 use crate::error::{Error, Result};
 
 /// A new value for one setting. It takes effect when the daemon restarts its node.
@@ -22,15 +22,15 @@ pub enum SettingChange {
 
 /// Writes the changes to the settings file. Writes nothing if a flag or an environment variable overrides any of them.
 /// Performs blocking I/O.
-pub(crate) fn save_changes(changes: &[SettingChange], settings: &Settings, options: &NodeOptions) -> Result<()> {
+pub(crate) fn save_changes(changes: &[SettingChange], settings: &Settings) -> Result<()> {
     let mut lines = Vec::new();
     for change in changes {
         let (key, file, value) = match change {
             SettingChange::Role(role) => ("role", &settings.role_file, Some(role.to_string())),
             SettingChange::Http(address) => ("http", &settings.http_file, Some(address.to_string())),
-            SettingChange::Https(is_on) => ("https", &options.https_decided_in, Some(is_on.to_string())),
+            SettingChange::Https(is_on) => ("https", &settings.https_decided_in, Some(is_on.to_string())),
             SettingChange::OutsideAddress(origin) => {
-                ("outside-address", &options.outside_address_decided_in, origin.as_ref().map(ToString::to_string))
+                ("outside-address", &settings.outside_address_decided_in, origin.as_ref().map(ToString::to_string))
             }
             SettingChange::AlertUrl(url) => {
                 ("alert-url", &settings.alert_url_file, url.as_ref().map(|url| url.0.to_string()))
@@ -48,12 +48,12 @@ pub(crate) fn save_changes(changes: &[SettingChange], settings: &Settings, optio
 
 impl SettingChange {
     /// Applies the change to the settings that the next start will use.
-    pub fn apply(self, settings: &mut Settings, options: &mut NodeOptions) {
+    pub fn apply(self, settings: &mut Settings) {
         match self {
             Self::Role(role) => settings.role = role,
             Self::Http(address) => settings.http = Some(ListenSetting::At(address)),
-            Self::Https(is_on) => options.https = is_on,
-            Self::OutsideAddress(origin) => options.outside_address = origin,
+            Self::Https(is_on) => settings.https = is_on,
+            Self::OutsideAddress(origin) => settings.outside_address = origin,
             Self::AlertUrl(url) => settings.alert_url = url,
         }
     }

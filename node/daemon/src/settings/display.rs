@@ -62,6 +62,11 @@ impl Settings {
             ("log-format", text(self.log_format)),
             ("group", self.group.clone()),
             ("mount-check", self.mount_check.as_ref().map(|path| path.display().to_string())),
+            ("ephemeral", text(self.ephemeral)),
+            ("https", text(self.https)),
+            ("https-cert", self.https_files.as_ref().map(|(chain, _)| chain.display().to_string())),
+            ("https-key", self.https_files.as_ref().map(|(_, key)| key.display().to_string())),
+            ("outside-address", self.outside_address.as_ref().and_then(text)),
         ]
     }
 }

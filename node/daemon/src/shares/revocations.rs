@@ -1,7 +1,7 @@
 //! Revokes logins and tokens permanently. Restoring the data directory from a backup would bring them back, so each
 //! revocation is also stored on the other machines.
 //!
-//! A revocation is a revoked row in the table of share links, because even release 0.3 forwards that table.
+//! A revocation is a revoked row in the table of share links, so it reaches every machine that serves the link.
 
 use p2p_node_cluster::peers::clock_check::unix_seconds;
 use p2p_node_util::{

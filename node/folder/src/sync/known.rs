@@ -3,7 +3,7 @@
 //!
 //! A [`KnownFolder`] holds all options of one folder, and [`recall`] is the only way to look it up.
 
-mod legacy;
+mod hashed;
 
 use std::{
     io,
@@ -26,7 +26,7 @@ use super::{
 
 /// The stopped folders, keyed by the hash of the path followed by the time of the stop.
 const STOPPED: RecordTable<KnownFolder> = RecordTable::json(RecordKind::KnownFolder);
-pub(crate) const FORMATS: StoredFormats = &[&STOPPED, &legacy::STOPPED];
+pub(crate) const FORMATS: StoredFormats = &[&STOPPED, &hashed::STOPPED];
 
 /// Maximum number of records kept per path. A path that is a symbolic link may point to a different directory every
 /// day.
@@ -105,7 +105,7 @@ pub(super) async fn recall(deps: &SyncDeps, running: &[SyncRecord], new: &SyncRe
     follow_renames(deps).await?;
     STOPPED.list(&deps.store, &new.key_in(&STOPPED))?;
     let own = KnownFolder::of(new);
-    let mut known = legacy::find(&deps.store, &own)?;
+    let mut known = hashed::find(&deps.store, &own)?;
     known.extend(STOPPED.list_readable(&deps.store, STOPPED.prefix())?.into_iter().map(|(_, folder)| folder));
     known.extend(running.iter().map(KnownFolder::of));
     let latest = |is_match: &dyn Fn(&KnownFolder) -> bool| {
@@ -115,8 +115,8 @@ pub(super) async fn recall(deps: &SyncDeps, running: &[SyncRecord], new: &SyncRe
     let by_name = latest(&|folder| !own.name.is_empty() && folder.name == own.name);
     let by_path = latest(&|folder| folder.path == own.path);
     let mut found: Vec<_> = [by_identity, by_name, by_path].into_iter().flatten().collect();
-    // A legacy record has only some of the options, so it must not be the closest match.
-    found.sort_by_key(|folder| folder.stopped_at == legacy::STOPPED_AT);
+    // A hashed record has only some of the options, so it must not be the closest match.
+    found.sort_by_key(|folder| folder.stopped_at == hashed::STOPPED_AT);
 
     let matches: Vec<_> = found.iter().map(|folder| folder.options_at(&new.path())).collect();
     let files: Vec<_> = found.iter().map(|folder| PatternMemoryFile::named(deps, &folder.held)).collect();
@@ -125,7 +125,7 @@ pub(super) async fn recall(deps: &SyncDeps, running: &[SyncRecord], new: &SyncRe
     let held = match memories.into_iter().flatten().reduce(PatternMemory::joined) {
         Some(held) => held,
         None if has_patterns => PatternMemory::default(),
-        None => legacy::unplaced_patterns(deps, &new.name)?,
+        None => hashed::unplaced_patterns(deps, &new.name)?,
     };
     let has_new_copy_count = by_name.is_some_and(|folder| folder.has_new_copy_count);
     Ok(RecalledOptions { matches, held, has_new_copy_count })
@@ -152,7 +152,6 @@ pub(super) async fn remember(deps: &SyncDeps, record: &SyncRecord) -> Result<()>
     unblock(move || source.copy_to(&target)).await?;
 
     let mut changes = vec![(key, Some(STOPPED.encode(&new)))];
-    changes.extend(legacy::copies(&deps.store, &new)?);
     let mut outdated_files = Vec::new();
     let newest_first = all.into_iter().rev().filter(|(_, old)| old.path == new.path);
     for (place, (key, old)) in newest_first.enumerate() {
@@ -178,8 +177,8 @@ async fn follow_renames(deps: &SyncDeps) -> Result<()> {
         if let Some(line) = renamed.min_by_key(|line| line.current().time_milliseconds)
             && let Some(current) = deps.fs.renamed_to(line).await
         {
-            // The legacy copy under the old name would otherwise apply to the next folder of that name.
-            deps.store.remove_record(legacy::key(folder.name.as_bytes())).await?;
+            // A hashed record under the old name would otherwise apply to the next folder of that name.
+            deps.store.remove_record(hashed::key(folder.name.as_bytes())).await?;
             let name = composed(&current.name.unwrap_or_default()).into_owned();
             super::verify::follow_rename(&deps.store, &folder.name, &name).await?;
             folder.name = name;

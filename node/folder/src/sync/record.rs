@@ -15,7 +15,7 @@ use super::SyncOptions;
 /// The records of one-way folders. This table and the next two are keyed by the hash of the path, and survive a move to
 /// another network.
 const ONE_WAY: RecordTable<SyncRecord> = RecordTable::json(RecordKind::OneWayFolder).decoded_by(SyncRecord::decode);
-/// The records of two-way folders. They have their own table, because an older release would sync them one way.
+/// The records of two-way folders.
 const TWO_WAY: RecordTable<SyncRecord> = RecordTable::json(RecordKind::TwoWayFolder).decoded_by(SyncRecord::decode);
 /// Marks the folders whose user has been told about the `preserve` option.
 const TOLD: RecordTable<()> = RecordTable::new(RecordKind::Told, |()| Bytes::from_static(b"preserve"), |_, _| Some(()));

@@ -146,9 +146,7 @@ impl ApiClient {
 }
 
 fn post(path: &str) -> hyper::http::request::Builder {
-    Request::post([wire::PREFIX, path].concat())
-        .header(header::HOST, "localhost")
-        .header(wire::VERSION_HEADER, wire::VERSION)
+    Request::post(wire::socket_path(path)).header(header::HOST, "localhost").header(wire::VERSION_HEADER, wire::VERSION)
 }
 
 /// Serialises `value` as JSON for an HTTP header, escaping everything but printable ASCII.
@@ -191,6 +189,11 @@ impl ApiResponse {
 
     /// Reads the error from a response whose status is not OK.
     async fn into_error(mut self) -> Error {
+        if self.body.status() == StatusCode::NOT_FOUND && self.version != wire::VERSION {
+            let daemon = self.version.escape_debug();
+            return Error::refused(format!("The daemon is version {daemon}, and this command needs {}", wire::VERSION))
+                .hint("restart the daemon with the new program, or upgrade this program if it is the older one");
+        }
         let mut text = BytesMut::new();
         while let Ok(Some(piece)) = self.next_bytes().await {
             text.extend_from_slice(&piece);
@@ -200,8 +203,7 @@ impl ApiResponse {
         }
         let reported = match serde_json::from_slice::<ApiEvent<()>>(&text) {
             Ok(ApiEvent::Error(error)) => error,
-            _ => Error::failed(format!("The daemon does not support this request ({})", self.body.status().as_u16()))
-                .hint("it may be an older version: restart it"),
+            _ => Error::failed(format!("The daemon does not support this request ({})", self.body.status().as_u16())),
         };
         self.with_version_hint(reported)
     }

@@ -1,9 +1,9 @@
 //! The local API, through which the command line and other local programs talk to the daemon.
 //!
 //! It is HTTP/1.1 over a local socket that by default only its owner can open. Every [command](crate::commands) is
-//! `POST /v1/<command>` with a small JSON body. The response is a stream of JSON lines ([`wire::ApiEvent`]) that
-//! finishes with `end` or `error`, so that truncation is detected. `cat` responds in [`frames`] for the same reason.
-//! Dropping the connection cancels the command.
+//! `POST /v<protocol number>/<command>` with a small JSON body. The response is a stream of JSON lines
+//! ([`wire::ApiEvent`]) that finishes with `end` or `error`, so that truncation is detected. `cat` responds in
+//! [`frames`] for the same reason. Dropping the connection cancels the command.
 //!
 //! [`socket`] locates and binds the socket, [`server`] serves it, and [`client`] sends requests.
 

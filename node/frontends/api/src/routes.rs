@@ -77,7 +77,7 @@ struct SocketRoutes<N>(Router<ApiState<N>>);
 
 impl<N: CommandHandler> CommandRegistry for SocketRoutes<N> {
     fn register<V: ApiCommand>(&mut self) {
-        let path = [wire::PREFIX, V::PATH].concat();
+        let path = wire::socket_path(V::PATH);
         self.0 = std::mem::take(&mut self.0).route(&path, post(serve::<V, N>));
     }
 }

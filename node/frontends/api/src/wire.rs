@@ -3,7 +3,14 @@
 use std::path::PathBuf;
 
 use p2p_node_daemon::{error::Error, report::ProgressReport};
+use p2p_protocol::wire::version::PROTOCOL;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use crate::commands::{
+    ApiCommand as _,
+    machine::{CommandLineRequest, StopRequest},
+    status::StatusRequest,
+};
 
 /// This program's version, which both sides send in [`VERSION_HEADER`].
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -12,8 +19,16 @@ pub const VERSION_HEADER: &str = "p2p-node-version";
 /// Header that carries the request as ASCII JSON when the body is
 /// [content](crate::commands::ApiCommand::SENDS_CONTENT).
 pub const OPTIONS_HEADER: &str = "p2p-node-options";
-/// Prefix of every command's path. It changes when clients and daemons of different versions become incompatible.
-pub const PREFIX: &str = "/v1/";
+/// The commands that work whatever the daemon's protocol number is. Their JSON must stay readable for all releases.
+/// `service install` asks for the command line, to restart the daemon with the same options.
+const ANY_PROTOCOL: [&str; 3] = [StopRequest::PATH, StatusRequest::PATH, CommandLineRequest::PATH];
+
+/// Returns the path of a command on the local socket. It contains the protocol number, so that a daemon with another
+/// number executes nothing. Only the commands that an upgrade needs keep the first number for ever.
+pub(super) fn socket_path(command: &str) -> String {
+    let number = if ANY_PROTOCOL.contains(&command) { 1 } else { PROTOCOL };
+    format!("/v{number}/{command}")
+}
 
 /// One line of a response. The last line is [`ApiEvent::End`] or [`ApiEvent::Error`].
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]

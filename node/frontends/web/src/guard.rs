@@ -140,7 +140,7 @@ impl DashboardGuard {
     }
 
     pub(super) fn serving(self, node: &LocalNode, has_other_users: bool) -> Self {
-        let outside = node.options().outside_address;
+        let outside = node.settings().outside_address.clone();
         Self {
             logins: Some(node.logins().clone()),
             browser_codes: BrowserCodes::new(node.uptime()),

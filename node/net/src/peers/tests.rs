@@ -6,6 +6,7 @@ use libp2p::{
 };
 
 use super::*;
+use crate::protocol_name;
 
 pub(super) fn endpoint() -> ConnectedPoint {
     ConnectedPoint::Dialer {
@@ -18,7 +19,7 @@ pub(super) fn endpoint() -> ConnectedPoint {
 pub(super) fn identify_info(network: &str) -> identify::Info {
     identify::Info {
         public_key: Keypair::generate_ed25519().public(),
-        protocol_version: protocol_name(network, "id", 1),
+        protocol_version: protocol_name(network, "id"),
         agent_version: "p2p-node/\u{7}test".to_owned(),
         listen_addrs: vec!["/ip4/127.0.0.1/tcp/1".parse().expect("a multiaddr")],
         protocols: Vec::new(),
@@ -60,6 +61,38 @@ fn a_peer_that_comes_back_has_a_new_epoch_and_keeps_its_source() {
     }
     peers.forget_old(now + DISCONNECTED_TTL + TICK);
     assert_eq!(peers.len(), 0);
+}
+
+#[test]
+fn member_with_another_protocol_number_is_listed_until_it_is_upgraded_or_long_gone() {
+    let earlier = identify::Info {
+        protocol_version: "/p2p-node/a/id/1".to_owned(),
+        agent_version: "p2p-node/0.5.0".to_owned(),
+        ..identify_info("a")
+    };
+    for is_upgraded in [true, false] {
+        let (mut peers, watch) = table();
+        let (peer, mut now) = (PeerId::random(), Instant::now());
+        let connection = ConnectionId::new_unchecked(1);
+        peers.on_established(peer, connection, &endpoint(), now);
+        let listed = IncompatiblePeer { protocol: 1, version: "0.5.0".to_owned(), ip: Some([10, 0, 0, 2].into()) };
+        let outcome = peers.on_identify(peer, &earlier, None, now);
+        assert!(matches!(outcome, Some(IdentifyOutcome::Incompatible(found)) if found == listed));
+        assert_eq!(next_actions(&mut peers, &mut now).1, 1, "it is disconnected at the next tick");
+        peers.on_closed(peer, connection, now);
+        peers.publish(false, true);
+        assert_eq!(watch.borrow().incompatible, [(peer, listed)].into());
+        assert!(watch.borrow().peers.is_empty() && watch.borrow().foreign_peers == 0);
+
+        if is_upgraded {
+            peers.on_established(peer, connection, &endpoint(), now);
+            peers.on_identify(peer, &identify_info("a"), None, now);
+        } else {
+            peers.forget_old(now + DISCONNECTED_TTL + TICK);
+        }
+        peers.publish(false, true);
+        assert!(watch.borrow().incompatible.is_empty());
+    }
 }
 
 const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(10);

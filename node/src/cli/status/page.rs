@@ -26,7 +26,7 @@ const NOTABLE_MACHINES: usize = 4;
 const MAX_ABSENCES: usize = 2;
 
 /// Returns the brief page: the headline, the next step, the machines and this machine's folders. Returns `None` if the
-/// daemon is too old to send an overview.
+/// status was requested without a check.
 pub(super) fn brief_page(status: &StatusReport) -> Option<String> {
     let overview = status.overview.as_ref()?;
     let tone = if overview.is_routine { Tone::Neutral } else { tone_of(status.safety.as_ref()?.level) };
@@ -176,13 +176,12 @@ fn archive_line(archive: &ArchiveReport) -> String {
 /// Formats the daemon's health verdict, the times since which machines have been offline, and the advice.
 fn verdict(status: &StatusReport) -> String {
     let machines = &status.machines;
-    let Some(safety) = &status.safety else {
-        return "The daemon is an older version: restart it to see whether the files are safe.\n".to_owned();
-    };
+    let Some(safety) = &status.safety else { return String::new() };
     let absence = |machine: &MachineReport| {
         let repair = machine.repair_at.as_deref().map(local_time::format);
         let since = format!("{} has been offline since {}", machine.name(), local_time::format(&machine.last_seen));
         match (machine.state, repair) {
+            _ if machine.incompatible => None,
             (MachineState::Away, Some(at)) => {
                 Some(format!("{since}; if it stays offline, new copies will be made from {at}."))
             }
@@ -203,6 +202,7 @@ fn verdict(status: &StatusReport) -> String {
 
 fn state_name(machine: &MachineReport) -> &'static str {
     match machine.state {
+        _ if machine.incompatible => "other version",
         MachineState::Online => "online",
         MachineState::Copying => "copying",
         MachineState::Full if machine.disk.as_ref().is_some_and(|disk| disk.state == DiskState::ReadOnly) => {
@@ -258,13 +258,8 @@ fn details(status: &StatusReport, usage: Option<&DiskUsageReport>) -> Vec<(&'sta
     let mut rows = Vec::new();
     rows.extend(status.alone.as_deref().map(|why| ("Alone", text::escape(why))));
     rows.extend(status.wrong_clock.as_deref().map(|why| ("Clock", text::escape(why))));
-    if status.identity.is_some() && status.safety.is_none() {
-        rows.push(("Identity", "copied or locked out: see `p2p-node network new-identity --help`".to_owned()));
-    }
     rows.push(("Network", network_line(status)));
-    // A daemon of an earlier release does not compress, and lacks the field.
-    let disk_bytes = if status.disk_bytes == 0 { status.bytes } else { status.disk_bytes };
-    let (bytes, capacity) = (human_size(disk_bytes), human_size(status.capacity));
+    let (bytes, capacity) = (human_size(status.disk_bytes), human_size(status.capacity));
     rows.push(("Stored", format!("{bytes} of {capacity}, in {}", text::chunks(status.chunks))));
     rows.extend(usage.into_iter().flat_map(space::disk_rows));
     rows.extend(status.cache_bytes.map(|bytes| ("Cache", human_size(bytes))));
@@ -423,7 +418,7 @@ mod tests {
     }
 
     #[test]
-    fn older_daemon_gets_details_but_no_verdict() {
+    fn work_is_shown_with_its_progress() {
         let (name, state) = ("scrub".to_owned(), "working".to_owned());
         let scrub = TaskReport {
             name,
@@ -435,7 +430,6 @@ mod tests {
             ..TaskReport::default()
         };
         let page = full_page(&StatusReport { work: vec![scrub], ..StatusReport::default() }, None);
-        assert!(page.starts_with("The daemon is an older version"), "{page}");
         assert!(page.contains("scrub: working, 3.0 MiB of 12.0 MiB, 1.0 KiB per second"), "{page}");
     }
 

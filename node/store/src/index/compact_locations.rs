@@ -64,7 +64,7 @@ struct LocationRows {
 }
 
 impl CompactLocations {
-    /// Loads the rows, and moves the individual entries written by earlier versions into rows.
+    /// Loads the rows. Fails if a location is stored outside them, so that the index is rebuilt.
     pub(crate) fn open(index: Arc<dyn Index>) -> Result<Self, StoreError> {
         let (mut locations, mut rows, mut first) = (BlockMap::default(), LocationRows::default(), None);
         let (mut from, end) = (vec![ROW], [ROW + 1]);
@@ -82,17 +82,11 @@ impl CompactLocations {
             from = [&key[..], &[0]].concat();
         }
         rows.first = first.unwrap_or_default();
-        let layer = Self { index, locations: RwLock::new(locations), rows: Mutex::new(rows) };
-        let [mut start, end] = prefix_bounds();
-        loop {
-            let page = layer.index.range(&start, &end, super::MAX_BATCH)?;
-            let Some((last, _)) = page.last() else { return Ok(layer) };
-            start = [&last[..], &[0]].concat();
-            let moved = || page.iter().filter_map(|(key, value)| Some((pack_key(key)?, key, value)));
-            let changes: Result<_, _> =
-                moved().map(|(short, _, value)| pack(value).map(|place| (short, place))).collect();
-            layer.change(changes?, moved().map(|(_, key, _)| (key.to_vec(), None)).collect())?;
+        let [start, end] = prefix_bounds();
+        if index.range(&start, &end, super::MAX_BATCH)?.iter().any(|(key, _)| pack_key(key).is_some()) {
+            return Err(StoreError::Index("it has record locations outside their rows".into()));
         }
+        Ok(Self { index, locations: RwLock::new(locations), rows: Mutex::new(rows) })
     }
 
     /// Applies `changes` and the unrelated `writes` in one batch.
@@ -339,18 +333,11 @@ mod tests {
     }
 
     #[test]
-    fn legacy_entries_are_moved_into_rows() {
-        let inner = Arc::new(MemoryIndex::default());
-        for place in 0..300 {
-            inner.apply(vec![(key(place, 7), Some(value(place.into())))]).expect("it is in memory");
+    fn location_outside_the_rows_fails_the_index_unless_it_cannot_be_packed() {
+        for (version, opens) in [(7, false), (u64::MAX, true)] {
+            let inner = Arc::new(MemoryIndex::default());
+            inner.apply(vec![(key(1, version), Some(value(5)))]).expect("it is in memory");
+            assert_eq!(CompactLocations::open(inner).is_ok(), opens);
         }
-        inner.apply(vec![(key(1, u64::MAX), Some(value(5)))]).expect("it is in memory");
-        let before = inner.range(&[], &[u8::MAX], usize::MAX).expect("it reads");
-        for _ in 0..2 {
-            let layer = CompactLocations::open(inner.clone()).expect("it reads");
-            assert_eq!(layer.range(&[RECORD], &[RECORD + 1], usize::MAX).expect("it reads"), before);
-        }
-        let left = inner.range(&[RECORD], &[RECORD + 1], usize::MAX).expect("it reads");
-        assert_eq!(left.len(), 1, "only the oversized version stays unpacked");
     }
 }

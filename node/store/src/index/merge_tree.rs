@@ -36,7 +36,7 @@ use self::{
 };
 use super::{Index, IndexPair, IndexVisitor, IndexWrite, MAX_BATCH, PredecessorIndex, StoreError};
 
-/// The first byte of the keys of blocks. Lower values belong to the unpacked entries written by earlier releases.
+/// The first byte of the keys of blocks.
 const BLOCK: u8 = 10;
 /// The first byte of the keys of write-ahead log rows.
 const ROW: u8 = 11;
@@ -114,13 +114,16 @@ struct BlockRun {
 }
 
 impl MergeTree {
-    /// Replays the rows into the memtable, and packs the unpacked entries of earlier versions.
+    /// Replays the rows into the memtable. Fails on any other layout, so that the index is rebuilt.
     pub(crate) fn open(index: Arc<dyn PredecessorIndex>) -> Result<Self, StoreError> {
         Self::open_with(index, MEMTABLE_BYTES)
     }
 
     /// Like `open`, with a custom limit instead of [`MEMTABLE_BYTES`].
     pub(crate) fn open_with(index: Arc<dyn PredecessorIndex>, memtable_limit: usize) -> Result<Self, StoreError> {
+        if !index.range(&[], &[BLOCK], 1)?.is_empty() {
+            return Err(StoreError::Index("it has entries outside its blocks".into()));
+        }
         let (mut memtable, mut progress, mut checkpoints) =
             (Memtable::new(), MergeProgress::default(), MergeCheckpoints::default());
         let mut first = None;
@@ -153,25 +156,13 @@ impl MergeTree {
         })?;
         let known = BloomFilter::default();
         add_to_bloom(&known, &memtable);
-        let tree = Self {
+        Ok(Self {
             index,
             memtable_limit,
             memtable: RwLock::new(memtable),
             bloom: RwLock::new(Arc::new(known)),
             progress: Mutex::new(progress),
-        };
-        loop {
-            let page = tree.index.range(&[], &[BLOCK], MAX_BATCH)?;
-            if page.is_empty() {
-                return Ok(tree);
-            }
-            let removals = page.iter().map(|(key, _)| (key.to_vec(), None)).collect();
-            tree.change(
-                page.iter().map(|(key, value)| (key.to_vec(), Some(value.to_vec()))).collect(),
-                removals,
-                false,
-            )?;
-        }
+        })
     }
 
     fn memtable(&self) -> RwLockReadGuard<'_, Memtable> {
@@ -219,9 +210,9 @@ impl MergeTree {
         Ok(())
     }
 
-    /// Applies `changes`, together with raw `writes` to the underlying index. If `trims` is set, also performs one step
-    /// of a trim.
-    fn change(&self, changes: Vec<IndexWrite>, mut writes: Vec<IndexWrite>, trims: bool) -> Result<(), StoreError> {
+    /// Applies `changes`. If `trims` is set, also performs one step of a trim.
+    fn change(&self, changes: Vec<IndexWrite>, trims: bool) -> Result<(), StoreError> {
+        let mut writes = Vec::new();
         let mut progress = self.progress.lock().unwrap_or_else(PoisonError::into_inner);
         let mut next = progress.clone();
         // The filter is replaced under the lock, while no keys are moving into blocks.
@@ -458,7 +449,7 @@ impl Index for MergeTree {
     }
 
     fn apply(&self, writes: Vec<IndexWrite>) -> Result<(), StoreError> {
-        if writes.is_empty() { Ok(()) } else { self.change(writes, Vec::new(), false) }
+        if writes.is_empty() { Ok(()) } else { self.change(writes, false) }
     }
 
     fn sync(&self) -> Result<(), StoreError> {
@@ -483,7 +474,7 @@ impl Index for MergeTree {
         if self.is_busy(&progress) {
             Ok(false)
         } else if progress.is_trimming() || self.lacks_room(&progress, SPACE_FRACTION) {
-            self.change(Vec::new(), Vec::new(), true).map(|()| true)
+            self.change(Vec::new(), true).map(|()| true)
         } else {
             self.index.trim()
         }

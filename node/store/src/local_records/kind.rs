@@ -64,7 +64,6 @@ record_kinds! {
     Conflict: "catalogue/conflict/", Choice, "a version whose number was used twice", VERSION_LOSS;
     CopyRule: "copies/", Chunks, "a number of copies", "may lower it to what another machine has set";
     TrashTimer: "trash/", Nothing, "when an item was moved to the trash", "restarts that item's trash period";
-    Abilities: "abilities/", Nothing, "whether another machine is upgraded", NO_LOSS;
     Member: "fresh/member/", Nothing, "another machine", NO_LOSS;
     MembershipNote: "roster/", Nothing, "a machine that has left", NO_LOSS;
     LogOrigin: "fresh/born", Nothing, "how it joined the network", NO_LOSS;

@@ -12,6 +12,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use zeroize::Zeroizing;
 
 use super::{RecordPurpose, StoredFormat, UnreadableRecords};
+use crate::convert::state_files;
 
 /// A kind of state file, which holds one `T` and is readable only by its owner. A crash leaves either the old or the
 /// new file.
@@ -107,6 +108,8 @@ impl<T> LocalStateFile<T> {
 
     /// Decodes the bytes of a file, or fails with [`ErrorKind::InvalidData`].
     pub fn decode(&self, bytes: &[u8]) -> io::Result<T> {
+        let converted = state_files::convert(self.name, bytes);
+        let bytes = converted.as_ref().map_or(bytes, |converted| converted);
         // Use a fixed message, because the parser's own could quote a secret.
         (self.decode)(bytes).ok_or_else(|| io::Error::new(ErrorKind::InvalidData, "it is damaged"))
     }
@@ -125,7 +128,7 @@ impl<T> StoredFormat for LocalStateFile<T> {
     }
 
     fn rewrite(&self, _: &[u8], value: &[u8]) -> Option<Vec<u8>> {
-        (self.encode)(&(self.decode)(value)?)
+        (self.encode)(&self.decode(value).ok()?)
     }
 }
 

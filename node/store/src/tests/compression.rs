@@ -10,12 +10,8 @@ fn without_frame(chunk: &Chunk) -> Chunk {
     Chunk::verify(*chunk.cid(), chunk.bytes().clone()).expect("the same bytes")
 }
 
-fn format_of(path: &Path) -> String {
-    fs::read_to_string(path.join("format")).expect("it is there")
-}
-
 /// Returns the segment and the offset at which the log has a chunk's payload.
-fn find_payload(path: &Path, chunk: &Chunk) -> Option<(PathBuf, usize)> {
+fn find_payload(path: &Path, chunk: &Chunk) -> Option<(std::path::PathBuf, usize)> {
     segment_files(path).into_iter().find_map(|file| {
         let at = fs::read(&file).ok()?.windows(64).position(|bytes| chunk.payload().starts_with(bytes))?;
         Some((file, at))
@@ -33,11 +29,9 @@ fn capacity_bounds_the_compressed_bytes_however_the_store_is_opened() {
         let path = directory.path();
         let mut store = Store::open(path, Some(150_000)).expect("it opens");
         store.put(chunk(0, 1000)).await.expect("it fits");
-        assert_eq!(format_of(path), "2\n");
         let text = compressed_chunk(1, 100_000);
         let hash = &text.cid().hash;
         store.put(without_frame(&text)).await.expect("it fits once it is compressed");
-        assert_eq!(format_of(path), "4\n");
         assert!(matches!(store.put(compressed_chunk(2, 100_000)).await, Err(StoreError::NoSpace { .. })));
         let lose_index = |path: &Path| fs::remove_dir_all(path.join("index")).expect("it is there");
         for accident in [|_: &Path| {}, mark_unclean, lose_index] {
@@ -73,11 +67,11 @@ fn every_reader_finds_a_damaged_frame_and_a_removed_one_is_erased() {
         }
         let hash = |number: usize| chunks[number].cid().hash;
         assert_eq!(store.get(&hash(0)).await.expect("it reads"), None);
-        assert_eq!(store.get_bounded(&hash(1), 2000, true).await.expect("it reads"), None);
+        assert_eq!(store.get_bounded(&hash(1), 2000).await.expect("it reads"), None);
         store.remove(vec![hash(3)]).await.expect("it is removed");
         assert_eq!(scrub(&store).await.damaged, [chunks[2].to_ref()]);
         assert_eq!(find_payload(directory.path(), &chunks[3]), None);
-        let frame = store.get_bounded(&hash(4), 2000, true).await.expect("it reads");
+        let frame = store.get_bounded(&hash(4), 2000).await.expect("it reads");
         assert_eq!(frame, Some(BoundedRead::Frame(chunks[4].payload().clone())));
         store.close().await.expect("it closes");
 
@@ -120,11 +114,10 @@ fn compaction_and_the_scrub_compress_plain_records() {
         for chunk in &chunks {
             store.submit(WriteRequest::Put(without_frame(chunk)), 0).await.expect("it fits");
         }
-        assert_eq!((store.usage().disk_bytes, format_of(directory.path())), (40_000, "2\n".to_owned()));
+        assert_eq!(store.usage().disk_bytes, 40_000);
         let (removed, kept) = chunks.split_at(4);
         store.remove(removed.iter().map(|chunk| chunk.cid().hash).collect()).await.expect("they are removed");
         until("compaction compresses", || store.usage().disk_bytes < 32_000).await;
-        assert_eq!(format_of(directory.path()), "4\n");
         scrub(&store).await;
         let compressed: usize = kept.iter().map(|chunk| chunk.payload().len()).sum();
         assert_eq!((store.usage().bytes, store.usage().disk_bytes), (32_000, compressed as u64));

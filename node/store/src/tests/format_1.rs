@@ -17,8 +17,8 @@ use super::{
 };
 use crate::{
     Store, StoreError,
+    convert::format_1::{PEERS, PUBLICATIONS, convert_segments},
     disk::Disk as _,
-    format_1::{PEERS, PUBLICATIONS, convert_segments},
     index::{Index as _, sled::SledIndex},
 };
 
@@ -141,6 +141,6 @@ fn peers_and_their_publications_are_taken_from_the_old_index() {
     let store = open(root.path());
     assert_eq!(store.record(&[PEERS, b"ID"].concat()).expect("it reads").as_deref(), Some(&b"row"[..]));
     assert_eq!(store.records(PUBLICATIONS, None, 9).expect("it reads")[0].1, publication);
-    assert_eq!(fs::read_to_string(root.path().join("format")).expect("it is there"), "2\n");
+    assert_eq!(fs::read_to_string(root.path().join("format")).expect("it is there"), "5\n");
     run(assert_golden(store));
 }

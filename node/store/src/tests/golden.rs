@@ -94,8 +94,8 @@ fn newer_or_invalid_format_is_refused() {
         std::fs::write(directory.path().join("format"), format).expect("it can be written");
         Store::open(directory.path(), None)
     };
-    let opened = open_as("5\n");
-    assert!(matches!(opened, Err(StoreError::TooNew { found: 5, known: 4 })), "{opened:?}");
+    let opened = open_as("6\n");
+    assert!(matches!(opened, Err(StoreError::TooNew { found: 6, known: 5 })), "{opened:?}");
     for invalid in ["", "0\n", "one\n"] {
         let opened = open_as(invalid);
         assert!(matches!(&opened, Err(StoreError::Io { doing, .. }) if doing.contains("format")), "{opened:?}");

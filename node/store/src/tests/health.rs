@@ -168,8 +168,6 @@ fn the_capacity_follows_the_disk_unless_it_was_set() {
             let mut state = disk.state();
             (state.free_bytes, state.total_bytes) = (free_bytes, total_bytes);
         };
-        // A capacity file from an earlier version is ignored.
-        std::fs::write(directory.path().join("capacity"), "123456\n").expect("it is ours");
         resize(100 << 20, 200 << 20);
         let store = open_on(&disk, directory.path(), None);
         let capacity = |store: &Store| store.usage().capacity_bytes;

@@ -72,11 +72,11 @@ fn bounded_get_does_not_read_an_oversized_chunk() {
     run(async {
         store.put(found.clone()).await.expect("enough space");
         let before = disk.state().read_bytes;
-        let within = async |max| store.get_bounded(&found.cid().hash, max, true).await.expect("it reads");
+        let within = async |max| store.get_bounded(&found.cid().hash, max).await.expect("it reads");
         assert_eq!(within(999).await, Some(BoundedRead::TooLarge(1000)));
         assert_eq!(disk.state().read_bytes, before);
         assert_eq!(within(1000).await, Some(BoundedRead::Chunk(found.clone())));
-        assert_eq!(store.get_bounded(&chunk(4, 1000).cid().hash, 1000, true).await.expect("it reads"), None);
+        assert_eq!(store.get_bounded(&chunk(4, 1000).cid().hash, 1000).await.expect("it reads"), None);
         store.close().await.expect("it closes");
     });
 }

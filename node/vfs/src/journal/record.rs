@@ -60,7 +60,7 @@ pub struct JournalRecord {
     edits: Vec<RecordedEdit>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     expects: Vec<(TreePath, Option<String>)>,
-    /// The directories that must be empty before the edits. Older releases ignore this field and `directories`.
+    /// The directories that must be empty before the edits.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     empty: Vec<TreePath>,
     /// The modes and times that directories get after the edits.

@@ -115,7 +115,7 @@ impl Past<'_> {
             return Ok(());
         }
         let listed = self.list_as_dropped(name, &dropped).await;
-        if self.fs.shares_names() && self.fs.has_snapshots().await {
+        if self.fs.shares_names() {
             catalogue.announce_drop(name, &dropped).await?;
         }
         Ok(listed?)

@@ -46,7 +46,7 @@ impl Past<'_> {
     /// that were deleted before then. Heads are kept.
     ///
     /// # Errors
-    /// Fails if the reference is not a whole name that this machine may change, or if a machine runs too old a release.
+    /// Fails if the reference is not a whole name that this machine may change.
     #[boxed]
     pub async fn forget(&self, reference: &str, milliseconds: u64, mode: ForgetMode) -> Result<Forgotten> {
         self.fs.refresh(&[reference.to_owned()]).await;
@@ -64,9 +64,6 @@ impl Past<'_> {
         }
         if !self.fs.may_change(&asked) {
             self.fs.check_claim(&asked, None)?;
-        }
-        if !self.fs.has_snapshots().await {
-            return Err(FsError::NotUpgraded(name));
         }
         let catalogue = &self.fs.deps.catalogue;
         let volume = self.fs.volume(&name);

@@ -3,8 +3,8 @@
 //! Edits, drives and synced folders keep every version for a day, then daily and monthly snapshots. An add of a whole
 //! tree keeps a fixed number of versions. This module carries out the decisions of [`periods`](super::rules::periods).
 //!
-//! Older releases ignore the stored policy. A machine makes snapshots only of its own versions. The snapshots of a
-//! removed name are kept if the name is reused before it expires from the trash.
+//! A machine makes snapshots only of its own versions. The snapshots of a removed name are kept if the name is reused
+//! before it expires from the trash.
 //!
 //! A snapshot does not record which of two unrelated timelines with the same name it belongs to. If one machine has
 //! written both timelines, its snapshots appear in the history, the trash and the `du` output of both.
@@ -107,9 +107,7 @@ impl Past<'_> {
     ) -> Result<u64> {
         // A name that keeps all versions needs snapshots only in case it later outgrows its catalogue entry.
         let first = if keep == u64::MAX { timed.len().saturating_sub(1) } else { 0 };
-        if self.fs.has_snapshots().await {
-            self.fs.deps.catalogue.take_snapshots(name, &timed[first..], time).await?;
-        }
+        self.fs.deps.catalogue.take_snapshots(name, &timed[first..], time).await?;
         // `keep` includes the new version, which is not in `line` yet.
         let keep = self.keep_deleted(line, keep - 1, wait).await? + 1;
         Ok(if keep == u64::MAX { 0 } else { keep })
@@ -141,7 +139,7 @@ impl Past<'_> {
     /// Keeps a snapshot of `tree` for the trash period, because a command is about to delete or replace the entries in
     /// `gone`. The previous such snapshot is reused if it contains them all. The caller holds the name's lock.
     pub(crate) async fn keep_before_deletion(&self, tree: &EditableTree, gone: &[(TreePath, Cid)]) -> Result<()> {
-        if gone.is_empty() || self.fs.deps.trash_period.is_zero() || !self.fs.has_snapshots().await {
+        if gone.is_empty() || self.fs.deps.trash_period.is_zero() {
             return Ok(());
         }
         let mut snapshot = self.fs.deps.catalogue.snapshot_before_deletion(&tree.name);
@@ -153,7 +151,7 @@ impl Past<'_> {
 
     /// Keeps `version` under its own number for the trash period. The caller holds the name's lock.
     pub(crate) async fn keep_for_trash_period(&self, name: &str, version: &Publication) -> Result<()> {
-        if self.fs.deps.trash_period.is_zero() || !self.fs.has_snapshots().await {
+        if self.fs.deps.trash_period.is_zero() {
             return Ok(());
         }
         let snapshot = self.fs.deps.catalogue.keep_before_deletion(name, version).await?;
@@ -277,7 +275,6 @@ impl Past<'_> {
         let shared = self.fs.deps.catalogue.writable(name);
         if let Some(line) = shared.timeline_by(&self.fs.local())
             && let Some(newest) = line.newest_by(&self.fs.local()).filter(|newest| is_timed(newest))
-            && self.fs.has_snapshots().await
         {
             let older: Vec<_> =
                 line.by(self.fs.local()).rev().filter(|own| own.is_content() && *own != newest).collect();

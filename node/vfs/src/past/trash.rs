@@ -21,7 +21,7 @@ use super::rules::{
     periods::RetentionRule,
     trash::{TrashFailure, TrashRecord, TrashSource, deletes_into_trash, is_scratch},
 };
-use crate::{CopyWait, FsError, Past, Result, View, records::KeyedByName as _};
+use crate::{CopyWait, Past, Result, View, records::KeyedByName as _};
 
 const DELETED: RecordTable<TrashRecord> = RecordTable::json(RecordKind::Deleted);
 pub(crate) const FORMATS: StoredFormats = &[&DELETED];
@@ -95,9 +95,6 @@ impl Past<'_> {
             examined = old.version;
         }
         if !entries.is_empty() {
-            if !self.fs.has_snapshots().await {
-                return Err(FsError::NotUpgraded(record.name.clone()));
-            }
             record.oldest = self.change_trash(line.current(), entries, &|_| false, wait).await?;
         }
         record.examined = examined;
@@ -221,9 +218,6 @@ impl Past<'_> {
         let _publisher = volume.publisher.lock().await;
         let shared = self.fs.writable(name);
         let Some((line, newest)) = self.last_add(&shared) else { return Ok(()) };
-        if !self.fs.has_snapshots().await {
-            return Err(FsError::NotUpgraded(name.to_owned()));
-        }
         let policy = newest.terms().policy.stronger(self.policy_of(line));
         // The count includes a new version, but none is published here, so one more version stays than after an add.
         let keep = self

@@ -109,7 +109,7 @@ impl Transaction {
         }
         let baseline =
             self.whole().map(|whole| deps.baselines.query(whole.request.name.as_deref(), label, replication));
-        let plan = AddPlan { replication, form: deps.rollout.form().await, baseline };
+        let plan = AddPlan { replication, baseline };
         let previous = self.previous_version();
         let content = match source {
             AddSource::Path(path) => deps.ingest.add_path(path, shown, plan, read, previous, progress).await?,

@@ -56,7 +56,7 @@ impl Fs {
         root: TreeRoots,
         (job, is_sent): (&ReplicationJob, bool),
     ) -> Result<StoredTree> {
-        let FsDeps { scratch, blocking, rollout, .. } = &*self.deps;
+        let FsDeps { scratch, blocking, .. } = &*self.deps;
         if let Some(EditableTree { head, .. }) = old.filter(|old| old.roots() == root) {
             confirm_root(nodes, root.content, job).await?;
             return Ok(StoredTree { listing: head.listing.clone(), chunks: head.chunks, size: head.size });
@@ -91,7 +91,7 @@ impl Fs {
             (uses, sorted) = self.on_disk(uses, |uses| uses.chunks.snapshot()).await?;
             let scratch_error = |why| ReadError::scratch(scratch, &why).into();
             let (submit, too_large) = (|_, made| submit_all(made, job), |_| FsError::TooLarge(nodes.name.clone()));
-            sorted.list_in_steps(rollout.form().await, blocking, submit, scratch_error, too_large).await?
+            sorted.list_in_steps(ManifestForm::PrefixTree, blocking, submit, scratch_error, too_large).await?
         };
         self.keep_uses(&nodes.name, uses, chunks).await?;
         Ok(StoredTree { listing, chunks, size })

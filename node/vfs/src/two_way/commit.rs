@@ -310,7 +310,7 @@ impl<'a> TwoWayCommit<'a> {
         // Do not mark the version provisional if a head cannot be merged, because it could never become current over
         // that head.
         let has_rival = self.versions.iter().flat_map(TwoWayVersions::heads).any(|head| state.refuses(head));
-        // Marking the version as written by a synced folder makes older releases refuse to edit it.
+        // The mark carries the journal's sequence number, and makes the version's retention go by time.
         let writer = SoleWriter { kind: WriterKind::Sync, sequence: self.sequence };
         let new = commit.finish(draft, Some(writer), !is_alone || has_rival)?;
         let TwoWayWishes { keep, replicas: copies, .. } = self.wishes;

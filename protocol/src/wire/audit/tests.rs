@@ -16,11 +16,7 @@ fn frames_match_spec() {
     let hash = Multihash { code: HashCode::Blake3, digest: [0x22; 32] };
     let fingerprints = [[0x33; 16], [0x44; 16]].concat();
     let head = |kind: u8, length: u8| vec![kind, 0, 0, 0, 7, 0, 0, 0, length];
-    let cases: [(AuditFrame, Vec<u8>); 7] = [
-        (
-            AuditFrame::PeerHandshake(Hello { version: 1, features: 2 }),
-            [head(1, 9), vec![1, 0, 0, 0, 0, 0, 0, 0, 2]].concat(),
-        ),
+    let cases: [(AuditFrame, Vec<u8>); 6] = [
         (
             AuditFrame::Compare {
                 catalogue: Fingerprint([0x33; 16]),
@@ -53,9 +49,7 @@ fn frames_match_spec() {
 #[test]
 fn oversized_frame_is_rejected_by_its_header() {
     // The last case is an unknown kind.
-    for (kind, max) in
-        [(0x10, 8_224), (0x11, 8_197), (0x20, 34_848), (0x21, 17_408), (0x01, 256), (0x7f, 256), (9, 65_536)]
-    {
+    for (kind, max) in [(0x10, 8_224), (0x11, 8_197), (0x20, 34_848), (0x21, 17_408), (0x7f, 256), (9, 65_536)] {
         let header =
             |length| FrameHeader::decode(&FrameHeader { kind, request: 1, length }.encode(), AuditFrame::limit);
         assert_eq!(header(max), Ok(FrameHeader { kind, request: 1, length: max }));
@@ -74,8 +68,7 @@ fn unknown_kind_is_unsupported_and_malformed_payload_is_rejected() {
         );
     }
     assert_eq!(AuditFrame::decode(0x7f, Bytes::from_static(b"why")), Ok(AuditFrame::Unsupported));
-    let cases: [(u8, Vec<u8>); 12] = [
-        (1, vec![0; 9]),
+    let cases: [(u8, Vec<u8>); 11] = [
         (0x10, vec![0; 31]),
         (0x11, vec![0; 4]),
         (0x11, vec![1, 0, 0, 0, 0, 9]),

@@ -10,11 +10,9 @@ use crate::wire::{
 
 #[test]
 fn frames_match_spec() {
-    let hello = Hello { version: 1, features: 2 };
-    let cases: [(CatalogueSyncFrame, &[u8]); 10] = [
+    let cases: [(CatalogueSyncFrame, &[u8]); 9] = [
         (CatalogueSyncFrame::ReconcileNotes(Bytes::from_static(&[0xff, 0])), &[0x18, 0, 0, 0, 7, 0, 0, 0, 2, 0xff, 0]),
         (CatalogueSyncFrame::MembersDiffer, &[0x49, 0, 0, 0, 7, 0, 0, 0, 0]),
-        (CatalogueSyncFrame::PeerHandshake(hello), &[1, 0, 0, 0, 7, 0, 0, 0, 9, 1, 0, 0, 0, 0, 0, 0, 0, 2]),
         (
             CatalogueSyncFrame::Reconcile(Bytes::from_static(&[0xff, 2, 0, 0])),
             &[0x10, 0, 0, 0, 7, 0, 0, 0, 4, 0xff, 2, 0, 0],
@@ -51,7 +49,7 @@ fn brief_question_is_two_digests_before_an_ask() {
 #[test]
 fn oversized_frame_is_rejected_by_its_header() {
     let limits =
-        [(0x10, 65_536), (0x11, 65_536), (0x20, 16_384), (0x21, 65_536), (0x30, 65_536), (0x31, 2), (0x01, 256)];
+        [(0x10, 65_536), (0x11, 65_536), (0x20, 16_384), (0x21, 65_536), (0x30, 65_536), (0x31, 2), (0x7f, 256)];
     // Kinds 0, 7 and 255 are unknown, and get the default limit.
     for (kind, max) in limits.into_iter().chain([(0, 65_536), (7, 65_536), (255, 65_536)]) {
         let header =
@@ -64,25 +62,20 @@ fn oversized_frame_is_rejected_by_its_header() {
 }
 
 #[test]
-fn unknown_kind_is_unsupported_and_newer_handshake_is_accepted() {
+fn unknown_kind_is_unsupported() {
     for kind in [0, 7, 0x50, 255] {
         assert_eq!(
             CatalogueSyncFrame::decode(kind, Bytes::from_static(b"whatever")),
             Err(SessionFrameError::Unsupported(kind))
         );
     }
-    let mut newer = vec![9; 256];
-    newer[1..9].fill(0xff);
-    let hello = Hello { version: 9, features: u64::MAX };
-    assert_eq!(CatalogueSyncFrame::decode(1, newer.into()), Ok(CatalogueSyncFrame::PeerHandshake(hello)));
     assert_eq!(CatalogueSyncFrame::decode(0x7f, Bytes::from_static(b"why")), Ok(CatalogueSyncFrame::Unsupported));
-    assert_eq!(CatalogueSyncFrame::decode(1, vec![0; 9].into()), Err(SessionFrameError::Malformed("no greeting")));
 }
 
 #[test]
 fn malformed_payloads_are_refused() {
-    let cases: [(u8, &[u8]); 7] =
-        [(1, &[1]), (0x20, &[0]), (0x21, &[0]), (0x30, &[0]), (0x30, &[0, 0]), (0x30, &[0, 2, 9]), (0x31, &[0])];
+    let cases: [(u8, &[u8]); 6] =
+        [(0x20, &[0]), (0x21, &[0]), (0x30, &[0]), (0x30, &[0, 0]), (0x30, &[0, 2, 9]), (0x31, &[0])];
     for (kind, payload) in cases {
         let read = CatalogueSyncFrame::decode(kind, Bytes::copy_from_slice(payload));
         assert!(matches!(read, Err(SessionFrameError::Malformed(_))), "{kind} {payload:?}");

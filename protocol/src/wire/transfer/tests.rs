@@ -39,9 +39,8 @@ fn golden_vectors() {
     let hash = "1e20dc5a4edb8240b018124052c330270696f96771a63b45250a5c17d3000e823355";
     let root = Cid::of(Codec::DagPb, b"");
     let empty = "1e20af1349b9f5f9a1a6a0404dea36dcc9499bcb25c9adc112b7cc9a93cae41f3262";
-    let hello = Hello { version: 1, features: 0xf0 };
     let handshake = PeerHandshake {
-        hello,
+        indexes_all: false,
         storing: true,
         full: false,
         failing: false,
@@ -50,18 +49,23 @@ fn golden_vectors() {
         free_bytes: 1,
         label: Label::default(),
     };
-    let draining = PeerHandshake { full: true, draining: true, label: Label::new("nas ü"), ..handshake.clone() };
+    let draining = PeerHandshake {
+        full: true,
+        draining: true,
+        indexes_all: true,
+        label: Label::new("nas ü"),
+        ..handshake.clone()
+    };
     let held = Some(HeldChunk { length: 12 });
     let longest = Some(HeldChunk { length: 2 << 20 });
     let vectors: Vec<(TransferMessage, String)> = vec![
         (
             TransferMessage::PeerHandshake(handshake),
-            "01000000070000001b 01 00000000000000f0 01 0102030405060708 0000000000000001 00".replace(' ', ""),
+            "010000000700000012 01 0102030405060708 0000000000000001 00".replace(' ', ""),
         ),
         (
             TransferMessage::PeerHandshake(draining),
-            "010000000700000021 01 00000000000000f0 07 0102030405060708 0000000000000001 06 6e617320c3bc"
-                .replace(' ', ""),
+            "010000000700000018 17 0102030405060708 0000000000000001 06 6e617320c3bc".replace(' ', ""),
         ),
         (TransferMessage::Greet, "020000000700000000".into()),
         (TransferMessage::Want(vec![cid.hash, root.hash]), format!("100000000700000044{hash}{empty}")),
@@ -182,11 +186,18 @@ fn invalid_messages_are_rejected() {
 
 #[test]
 fn unknown_handshake_fields_are_ignored() {
-    let hello = Hello { version: 9, features: u64::MAX };
     let label = Label::new("nas");
     let (storing, full, draining) = (true, false, false);
-    let handshake =
-        PeerHandshake { hello, storing, full, failing: false, draining, capacity_bytes: 2, free_bytes: 1, label };
+    let handshake = PeerHandshake {
+        storing,
+        full,
+        indexes_all: true,
+        failing: false,
+        draining,
+        capacity_bytes: 2,
+        free_bytes: 1,
+        label,
+    };
     let newer = TransferMessage::PeerHandshake(handshake.clone());
     let mut out = Vec::new();
     let _ = newer.encode(0, &mut out);
@@ -201,14 +212,11 @@ fn unknown_handshake_fields_are_ignored() {
     let decode = |body: &[u8]| TransferMessage::decode(HANDSHAKE, Bytes::copy_from_slice(body));
     let plain =
         |label| Ok(TransferMessage::PeerHandshake(PeerHandshake { label: Label::new(label), ..handshake.clone() }));
-    assert_eq!(decode(&body[..26]), plain(""));
-    assert_eq!(decode(&[&body[..26], b"\x05a\x1b\xff\n "].concat()), plain("a\u{fffd}"));
+    assert_eq!(decode(&body[..17]), Err(WireError::Truncated));
+    assert_eq!(decode(&[&body[..17], b"\x05a\x1b\xff\n "].concat()), plain("a\u{fffd}"));
     let long = Err(WireError::Value { field: "label length", value: 65 });
-    assert_eq!(decode(&[&body[..26], &[65; 66]].concat()), long);
-    assert_eq!(decode(&body[..29]), Err(WireError::Truncated));
-    body.truncate(26);
-    body[0] = 0;
-    assert_eq!(decode(&body), Err(WireError::Value { field: "version", value: 0 }));
+    assert_eq!(decode(&[&body[..17], &[65; 66]].concat()), long);
+    assert_eq!(decode(&body[..20]), Err(WireError::Truncated));
 }
 
 fn any_cid() -> impl Strategy<Value = Cid> {
@@ -227,12 +235,11 @@ fn any_message() -> impl Strategy<Value = TransferMessage> {
     let held = any_length().prop_map(|length| HeldChunk { length });
     let offer = || (any_cid(), any_length()).prop_map(|(cid, length)| ChunkRef { cid, length });
     prop_oneof![
-        (1..=u8::MAX, any::<[u64; 3]>(), any::<[bool; 3]>(), "[a-z é]{0,40}").prop_map(
-            |(version, numbers, [storing, full, draining], label)| {
-                let [features, capacity_bytes, free_bytes] = numbers;
-                let (hello, label) = (Hello { version, features }, Label::new(&label));
+        (any::<[u64; 2]>(), any::<[bool; 4]>(), "[a-z é]{0,40}").prop_map(
+            |([capacity_bytes, free_bytes], [storing, full, draining, indexes_all], label)| {
+                let label = Label::new(&label);
                 TransferMessage::PeerHandshake(PeerHandshake {
-                    hello,
+                    indexes_all,
                     storing,
                     full,
                     failing: full != draining,

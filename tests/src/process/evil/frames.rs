@@ -24,22 +24,19 @@ pub fn oversized_header(kind: u8, request: u32) -> Vec<u8> {
     out
 }
 
-/// Encodes the transfer handshake of an up-to-date storing peer with 1 TiB of free space.
+/// Encodes the transfer handshake of a storing peer with 1 TiB of free space.
 pub fn handshake() -> Vec<u8> {
     handshake_reply(0)
 }
 
 /// Encodes the transfer handshake as the reply to `request`.
 pub fn handshake_reply(request: u32) -> Vec<u8> {
-    let mut bytes = vec![1, 0, 0, 0, 0, 0, 0, 0, 1, 1];
+    let mut bytes = vec![1];
     bytes.extend_from_slice(&(1_u64 << 40).to_be_bytes());
     bytes.extend_from_slice(&(1_u64 << 40).to_be_bytes());
+    // The label is empty.
+    bytes.push(0);
     frame(HANDSHAKE, request, &bytes)
-}
-
-/// Encodes the catalogue sync handshake: version and features.
-pub fn hello() -> Vec<u8> {
-    frame(HANDSHAKE, 0, &[1, 0, 0, 0, 0, 0, 0, 0, 1])
 }
 
 /// First byte that the acceptor of a stream sends, in every protocol.
@@ -146,10 +143,9 @@ async fn respond_with_tactic(stream: &mut Stream, tactic: Tactic, request: u32) 
 
 /// Serves one catalogue sync stream, never with a valid response.
 pub(super) async fn serve_catalogue_sync(mut stream: Stream, tactic: Tactic) -> io::Result<()> {
-    // The buffer holds the daemon's handshake and the header of its first request.
-    let mut opening = [0; 9 + 9 + 9];
+    // The buffer holds the header of the daemon's first request.
+    let mut opening = [0; 9];
     stream.read_exact(&mut opening).await?;
-    stream.write_all(&hello()).await?;
     match tactic {
         Tactic::CatalogueSilence => std::future::pending::<()>().await,
         Tactic::CatalogueHuge => {

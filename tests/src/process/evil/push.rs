@@ -6,7 +6,6 @@ use bytes::Bytes;
 use p2p_protocol::wire::{
     session::SessionFrame as _,
     sync::{CatalogueSyncFrame, try_pack},
-    version::Hello,
 };
 
 use super::{Daemon, EvilPeer};
@@ -17,7 +16,7 @@ const PUSH_TIMEOUT: Duration = Duration::from_secs(300);
 impl EvilPeer {
     /// Pushes publications to a daemon over the catalogue sync protocol and returns how many it accepted.
     pub fn push_publications(&self, to: &Daemon, publications: impl IntoIterator<Item = Bytes>) -> u64 {
-        let mut requests = CatalogueSyncFrame::PeerHandshake(Hello { version: 1, features: 0 }).encode(0);
+        let mut requests = Vec::new();
         let (mut entries, mut packed, mut request) = (Vec::new(), 0, 0);
         let mut frame = |entries: &mut Vec<Bytes>| {
             request += 1;
@@ -32,8 +31,8 @@ impl EvilPeer {
             entries.push(publication);
         }
         frame(&mut entries);
-        // The response is the stream's accept byte, the handshake, and one count per frame.
-        const PREFIX_BYTES: usize = 1 + 18;
+        // The response is the stream's accept byte and one count per frame.
+        const PREFIX_BYTES: usize = 1;
         let responses = self.exchange(to, "catalogue", requests, PREFIX_BYTES + 11 * request as usize, PUSH_TIMEOUT);
         let kept = responses.get(PREFIX_BYTES..).unwrap_or_default().chunks_exact(11);
         let taken = |frame: &[u8]| match CatalogueSyncFrame::decode(frame[0], Bytes::copy_from_slice(&frame[9..])) {

@@ -22,6 +22,14 @@ async fn a_machine_that_is_off_or_gone() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_machine_with_an_earlier_release() {
+    let mut home = with_docs(3).await;
+    home.machines.set_program(PI, 1, "0.5.0");
+    user(&mut home, NAS).cure(FindingKind::VersionsDiffer).await;
+    ends_safe(&home, NAS).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_gone_machine_whose_successor_has_its_label() {
     let mut home = with_docs(3).await;
     home.machines.kill(PI).await;

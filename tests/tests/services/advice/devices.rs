@@ -75,7 +75,7 @@ async fn device_whose_folder_is_gone_is_reported() {
 fn own_certificate_changes_only_by_command() {
     with_date(async |date| {
         let mut home = with_docs(1).await;
-        home.machines.options.https = true;
+        home.machines.settings(NAS).https = true;
         let report = |home: &Household| home.on(NAS).library.https().expect("it is on").report().expect("it has one");
         home.restart_with(NAS, |_| {}).await;
         let first = report(&home);
@@ -97,8 +97,9 @@ async fn files_are_read_every_minute_and_taken_when_they_match() {
     let [old, new] =
         ["old.example", "new.example"].map(|name| rcgen::generate_simple_self_signed([name.into()]).unwrap());
     let key = home.write(NAS, "key.pem", &old.key_pair.serialize_pem());
-    home.machines.options.https = true;
-    home.machines.options.https_files = Some((home.write(NAS, "chain.pem", &old.cert.pem()), key.clone()));
+    home.machines.settings(NAS).https = true;
+    let chain = home.write(NAS, "chain.pem", &old.cert.pem());
+    home.machines.settings(NAS).https_files = Some((chain, key.clone()));
     home.restart_with(NAS, |_| {}).await;
     let https = home.on(NAS).library.https().expect("it is on").clone();
     home.write(NAS, "chain.pem", &new.cert.pem());

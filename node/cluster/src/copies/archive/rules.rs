@@ -33,8 +33,8 @@ pub(super) fn place(new: &mut ArchiveRecord, below: Option<&mut ArchiveRecord>, 
         highest.is_some_and(|highest| highest.day == new.day && highest.publication.version > new.publication.version);
 }
 
-/// Moves a record into the first ten of its day, so that release 0.3 retains it too. Returns whether the record
-/// changed.
+/// Moves a record into the first ten of its day, so that the version stays retained after a user has dropped it.
+/// Returns whether the record changed.
 pub(super) fn move_up(record: &mut ArchiveRecord) -> bool {
     let is_late = record.place > FIRST_OF_DAY;
     record.place = record.place.min(FIRST_OF_DAY);

@@ -115,9 +115,7 @@ async fn serve_session(
     budget: &AuditBudget,
     node: &Mutex<TokenBucket>,
 ) -> Result<(), SessionError> {
-    let Some(mut session) = SessionResponder::begin(stream, shared.hello(), FRAME_TIMEOUT, MAX_FRAMES).await? else {
-        return Ok(());
-    };
+    let mut session = SessionResponder::new(stream, FRAME_TIMEOUT, MAX_FRAMES);
     while let Some(request) = session.next().await? {
         let answer = match request {
             Ok(AuditFrame::Compare { catalogue, range, message }) => {

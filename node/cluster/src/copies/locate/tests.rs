@@ -192,8 +192,6 @@ async fn manual_driver(fabric: &SimulatedNetwork) -> (LocateService, HandshakeDr
         remembered_labels: Mutex::default(),
         lookup_lock,
         changes,
-        abilities: watch::Sender::default(),
-        requires_trees: AtomicBool::new(false),
     });
     let locate = LocateService { shared: shared.clone(), settled: settled_seen, changes: changes_seen };
     let (sender, incoming) = mpsc::channel(1);

@@ -7,8 +7,7 @@
 //! part of a version. It is still kept until free space runs low, so that an interrupted add can be resumed.
 //!
 //! The counts are kept only in memory. A chunk without a count, for example after a restart, keeps its full grace
-//! period. So do the chunks of a failed write if the writer restarts, or if the writer or the holder runs an older
-//! release.
+//! period. So do the chunks of a failed write if the writer restarts.
 
 use std::{collections::HashMap, sync::MutexGuard, time::Duration};
 

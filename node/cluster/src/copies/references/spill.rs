@@ -8,10 +8,7 @@
 //! Changing a spilled reference costs a few extra index reads. All versions of a name share one reference if they have
 //! prefix-tree manifests, whereas each unnamed add has its own reference and is indexed in full.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::atomic::Ordering,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use p2p_node_store::{StoreError, TableEdit};
@@ -97,29 +94,6 @@ impl ReferenceTable {
         Ok(rows)
     }
 
-    /// Discards the table if an earlier release has dropped references from it, so that it is rebuilt. Such a release
-    /// set the overflow flags but wrote no overflow notes. All rows are scanned once after such a release has run.
-    /// Blocks.
-    pub(crate) fn discard_if_overflowed(&self) -> Result<(), StoreError> {
-        let mut next = Some(KeyRange::ALL).filter(|_| self.is_built() && !self.inner.is_whole.load(Ordering::Acquire));
-        while let Some(range) = next {
-            let page = self.rows(&range)?;
-            if page.rows.iter().any(|scanned| scanned.row.has_more()) {
-                self.inner.generation.store(0, Ordering::Release);
-                return Ok(());
-            }
-            next = page.rest;
-        }
-        self.mark_whole();
-        Ok(())
-    }
-
-    /// Marks the table as having lost no references. The mark is persisted with the next change.
-    pub(super) fn mark_whole(&self) {
-        self.inner.is_whole.store(true, Ordering::Release);
-        self.inner.saved_clock.store(u64::MAX, Ordering::Release);
-    }
-
     /// Removes all references of `publications` by scanning every row. Blocks.
     ///
     /// # Errors
@@ -167,14 +141,14 @@ fn note_name(key: &Key, place: &[u8]) -> Bytes {
 
 #[cfg(test)]
 mod tests {
-    use p2p_node_store::{Store, TableChange};
+    use p2p_node_store::Store;
     use p2p_protocol::{
         ChunkRef, Cid, Codec,
         replication::{KeyRangeSet, LocalTime, PIN, Referrer, SpanReference, history::VersionSpan},
         rng::SeededRng,
     };
 
-    use super::{super::CLOCK, *};
+    use super::*;
 
     const NOW: LocalTime = LocalTime(0);
 
@@ -239,21 +213,5 @@ mod tests {
         assert_eq!(notes(&table), 4);
         table.narrow(&KeyRangeSet::new()).expect("it writes");
         assert_eq!((notes(&table), table.row(&entry.key()).expect("it reads")), (0, None));
-    }
-
-    #[test]
-    fn a_table_is_rebuilt_if_an_earlier_release_may_have_dropped_references() {
-        for (references, has_earlier_run, stays) in [(17, false, true), (16, true, true), (17, true, false)] {
-            let (table, entry) = table();
-            add(&table, entry, 0..references);
-            if has_earlier_run {
-                let generation = table.inner.generation.load(Ordering::Acquire);
-                let notes = vec![(CLOCK.into(), Some(Bytes::copy_from_slice(&99_u64.to_be_bytes())))];
-                table.inner.keys.apply(&TableChange { generation, entries: Vec::new(), notes }).expect("it writes");
-            }
-            let table = ReferenceTable::open(table.inner.store.clone()).expect("it opens");
-            table.discard_if_overflowed().expect("it reads");
-            assert_eq!(table.is_built(), stays, "{references} references");
-        }
     }
 }

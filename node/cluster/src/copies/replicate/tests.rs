@@ -7,10 +7,7 @@ use p2p_node_net::simulated::SimulatedNetwork;
 use p2p_node_store::PutOutcome;
 use p2p_protocol::{
     Key, Label, Multihash,
-    wire::{
-        transfer::{PeerHandshake, TransferMessage},
-        version::Hello,
-    },
+    wire::transfer::{PeerHandshake, TransferMessage},
 };
 
 use super::*;
@@ -220,10 +217,9 @@ async fn spawn_silent_peer(fabric: &SimulatedNetwork, seed: u8) {
     tokio::spawn(async move {
         let mut open = Vec::new();
         while let Some((_, mut stream)) = inbound.recv().await {
-            let hello = Hello { version: 1, features: 0 };
             let (storing, full, draining, label) = (true, false, false, Label::new("silent"));
             let handshake = PeerHandshake {
-                hello,
+                indexes_all: false,
                 storing,
                 full,
                 failing: false,

@@ -101,8 +101,6 @@ struct QueuedReply {
 struct InboundSession {
     shared: Arc<TransferInner>,
     peer: PeerId,
-    /// Whether the peer accepts compressed chunks.
-    takes_frames: bool,
     replies: mpsc::Sender<QueuedReply>,
     reservations: SpaceReservations,
     /// The session's own budgets for chunk bytes being sent and received.
@@ -130,7 +128,6 @@ async fn run(shared: &Arc<TransferInner>, peer: PeerId, stream: Stream) -> Resul
     let mut writer = FrameWriter::new(write, activity);
     let handshake = timeout(OPEN_TIMEOUT, greet(shared.own_handshake(), &mut reader, &mut writer)).await;
     let handshake = handshake.unwrap_or(Err(FrameStreamError::Stalled))?;
-    let takes_frames = shared.packs_chunks_with(&handshake);
     shared.on_handshake(peer, handshake).await;
 
     let (replies, reply_rx) = mpsc::channel(REPLY_QUEUE);
@@ -139,7 +136,6 @@ async fn run(shared: &Arc<TransferInner>, peer: PeerId, stream: Stream) -> Resul
     let session = Arc::new(InboundSession {
         shared: shared.clone(),
         peer,
-        takes_frames,
         replies,
         reservations: SpaceReservations::default(),
         send_budget: Arc::new(Semaphore::new(SESSION_UNITS)),
@@ -519,7 +515,7 @@ async fn read_one(session: &InboundSession, request: u32, hash: Multihash) {
     let mut bytes = SMALL_BYTES;
     let (message, permits) = loop {
         let permits = permits(session, &session.send_budget, &shared.send_budget, u64::from(bytes)).await;
-        match shared.store.get_bounded(&hash, bytes, session.takes_frames).await {
+        match shared.store.get_bounded(&hash, bytes).await {
             Ok(Some(BoundedRead::Frame(frame))) => break (TransferMessage::Compressed(frame), Some(permits)),
             Ok(Some(BoundedRead::Chunk(chunk))) => break (TransferMessage::Chunk(chunk.into_bytes()), Some(permits)),
             // The read is retried with enough permits for the chunk.

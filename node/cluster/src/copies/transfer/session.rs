@@ -9,7 +9,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures::{AsyncRead, AsyncReadExt as _, AsyncWrite, future::join_all};
+use futures::{AsyncRead, AsyncReadExt as _, AsyncWrite};
 use p2p_node_util::lock;
 use p2p_protocol::{
     Chunk, ChunkRef, Cid, Multihash, PeerId,
@@ -88,8 +88,6 @@ pub(super) struct TransferSession {
     /// Current window size as a multiple of [`WINDOW_UNITS`].
     window_scale: Mutex<u32>,
     throughput: ThroughputMeter,
-    /// Whether the peer accepts compressed chunks and batched puts.
-    packs_chunks: bool,
 }
 
 impl TransferSession {
@@ -108,7 +106,7 @@ impl TransferSession {
     }
 
     async fn try_open(shared: &Arc<TransferInner>, peer: PeerId) -> Result<Arc<Self>, TransferError> {
-        let (version, stream) = shared.network.open_versioned(peer, &shared.protocol).await?;
+        let stream = shared.network.open_stream(peer, &shared.protocol).await?;
         let (read, write) = stream.split();
         let activity = StreamActivity::new(shared.traffic_with(&peer));
         let mut reader = FrameReader::new(read, activity.clone());
@@ -118,20 +116,12 @@ impl TransferSession {
             Err(FrameStreamError::Violation(reason)) => return Err(shared.ban(peer, reason).await),
             Err(error) => return Err(stream_error(peer, &error)),
         };
-        tracing::debug!(%peer, version, hello = ?handshake.hello, "a transfer session is open");
-        let packs_chunks = shared.packs_chunks_with(&handshake);
+        tracing::debug!(%peer, "a transfer session is open");
         let state = Arc::new(TransferSessionState::new(peer, activity, handshake));
         let (queue, calls) = mpsc::channel(QUEUE);
         drop(shared.workers.task(run(shared.clone(), state.clone(), reader, writer, calls)));
         let epoch = Mutex::new(shared.epoch(peer));
-        Ok(Arc::new(Self {
-            state,
-            queue,
-            epoch,
-            window_scale: Mutex::new(1),
-            throughput: ThroughputMeter::default(),
-            packs_chunks,
-        }))
+        Ok(Arc::new(Self { state, queue, epoch, window_scale: Mutex::new(1), throughput: ThroughputMeter::default() }))
     }
 
     /// Returns whether the session is alive and matches the peer's current `epoch`.
@@ -211,7 +201,7 @@ impl TransferSession {
         // Uploads of small chunks are excluded from the throughput measurement, because their rate is limited by the
         // disk and not by the link.
         let upload = is_large.then(|| self.throughput.start_upload());
-        let message = match self.packs_chunks && chunk.is_compressed() {
+        let message = match chunk.is_compressed() {
             true => TransferMessage::PutAll(vec![(chunk.to_ref(), chunk.payload().clone())]),
             false => TransferMessage::Put(cid, chunk.into_bytes()),
         };
@@ -222,16 +212,10 @@ impl TransferSession {
         kept
     }
 
-    /// Builds the offer for a chunk. The offered length is the space that the chunk will occupy on the peer.
-    pub(super) fn offer_of(&self, chunk: &Chunk) -> ChunkRef {
-        let sent = if self.packs_chunks { chunk.payload() } else { chunk.bytes() };
-        ChunkRef { cid: *chunk.cid(), length: sent.len() as u32 }
-    }
-
     /// Uploads small chunks that fit one [`TransferMessage::PutAll`], and returns the outcome of each.
     pub(super) async fn put_all(&self, chunks: &[&Chunk]) -> Result<Vec<Result<(), TransferError>>, TransferError> {
-        if !self.packs_chunks || chunks.is_empty() {
-            return Ok(join_all(chunks.iter().map(|chunk| self.put(Chunk::clone(chunk)))).await);
+        if chunks.is_empty() {
+            return Ok(Vec::new());
         }
         let permit = self.permit(&self.state.puts, chunks.len() as u32 * BATCHED_UNITS).await?;
         let message =

@@ -15,13 +15,12 @@ use p2p_protocol::{
     wire::{
         frame::{FrameHeader, HEADER_BYTES},
         transfer::{PeerHandshake, TransferMessage, limit},
-        version::{Hello, ProtocolSupport, VersionRange},
     },
 };
 use tokio::time::timeout;
 
 use super::*;
-use crate::fixture::{AMPLE_CAPACITY, NETWORK, ServeChunks as _, eventually, peer, transfer_protocol};
+use crate::fixture::{AMPLE_CAPACITY, ServeChunks as _, eventually, peer, transfer_protocol};
 
 fn chunk(seed: u32, length: usize) -> Chunk {
     let mut bytes = vec![0; length];
@@ -57,11 +56,10 @@ async fn read(stream: &mut Stream) -> Option<(u32, TransferMessage)> {
 }
 
 fn handshake() -> TransferMessage {
-    let hello = Hello { version: 1, features: 0 };
     let (storing, full, draining) = (true, false, false);
     let label = Label::new("played by a test");
     TransferMessage::PeerHandshake(PeerHandshake {
-        hello,
+        indexes_all: false,
         storing,
         full,
         failing: false,
@@ -474,12 +472,7 @@ async fn unknown_frame_kind_is_answered_unsupported_without_a_ban() {
     let (_, store, _a) = fabric.serve(1, AMPLE_CAPACITY).await;
     let network = fabric.join(peer(2));
     let mut stream = network.open_stream(peer(1), transfer_protocol()).await.expect("it accepts");
-    // The handshake imitates a later version, with all feature bits and unknown trailing bytes.
-    let mut newer = FrameHeader { kind: 1, request: 0, length: 200 }.encode().to_vec();
-    newer.resize(HEADER_BYTES + 26, 0xff);
-    newer.push(0);
-    newer.resize(HEADER_BYTES + 200, 0xff);
-    stream.write_all(&newer).await.expect("it is read");
+    write(&mut stream, 0, &handshake()).await;
     assert!(matches!(read(&mut stream).await, Some((0, TransferMessage::PeerHandshake(_)))));
 
     let other = chunk(2, 10);
@@ -603,35 +596,4 @@ async fn take_fetches_from_the_source_or_falls_back_to_upload() {
         .await;
     assert_eq!(fabric.bans().len(), 1);
     drop((lying.await, b));
-}
-
-/// Starts a simulated node whose newest protocol version is `newest`.
-async fn node_with_version(fabric: &SimulatedNetwork, seed: u8, newest: u8) -> TransferService {
-    let dialect =
-        ProtocolSupport { transfer: VersionRange::up_to(newest), features: u64::MAX, ..ProtocolSupport::default() };
-    let (network, store) = (fabric.join(peer(seed)).with_protocol_support(dialect), Store::in_memory(AMPLE_CAPACITY));
-    let wanted = ReferenceTable::open(store.clone()).expect("it opens");
-    TransferService::start(network, store, wanted, NETWORK, true, &TaskGroup::detached())
-        .await
-        .expect("the fabric accepts")
-}
-
-#[tokio::test(start_paused = true)]
-async fn only_adjacent_versions_interoperate() {
-    let fabric = SimulatedNetwork::default();
-    let [one, two, three] = [1, 2, 3].map(|newest| node_with_version(&fabric, newest, newest));
-    let nodes = [one.await, two.await, three.await];
-    for (from, to) in [(1, 2), (2, 1), (2, 3), (3, 2)] {
-        let chunk = chunk(from * 16 + to, 50_000);
-        let node = &nodes[from as usize - 1];
-        node.store_unless_held(peer(to as u8), chunk.clone(), false, ready(None)).await.expect("it is kept");
-        assert_eq!(node.fetch(peer(to as u8), *chunk.cid()).await, Ok(Some(chunk)));
-        let hello = node.handshake(peer(to as u8)).await.expect("it greets").hello;
-        assert_eq!(hello, Hello { version: to as u8, features: u64::MAX });
-    }
-    for (from, to) in [(1, 3), (3, 1)] {
-        let refused = nodes[from - 1].handshake(peer(to)).await;
-        assert!(matches!(refused, Err(TransferError::Net(NetError::Unsupported { .. }))), "{refused:?}");
-    }
-    assert!(fabric.bans().is_empty());
 }

@@ -10,8 +10,7 @@
 //!
 //! The single floor also means that `--keep` drops nothing above a version of this machine that is in the trash, or
 //! above a head that the add does not continue. Such a version is finally dropped after 1,024 further versions, which
-//! undoes its removal if that is still waiting for another machine. While any machine runs a release without format 3,
-//! a name that was removed and added again keeps its trash.
+//! undoes its removal if that is still waiting for another machine.
 
 use std::collections::HashSet;
 

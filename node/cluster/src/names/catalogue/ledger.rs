@@ -19,7 +19,6 @@ use p2p_protocol::{
         Publication, PublicationId, PublisherClass, SignedBytesSource as _, SignedPublication, VersionKey,
     },
     reconcile::{Fingerprint, IdBound, IdRanges as _},
-    wire::version::PREFIX_TREES,
 };
 use tokio::sync::{Notify, broadcast, oneshot, watch};
 
@@ -81,10 +80,6 @@ pub struct Ledger {
     /// Whether the catalogue has been synced with all connected peers.
     pub(crate) caught_up: watch::Sender<bool>,
     pub(crate) first_catalogue_sync: watch::Sender<FirstCatalogueSync>,
-    /// Whether a publication with a prefix-tree manifest was retained at startup or since.
-    pub(crate) prefix_trees: watch::Sender<bool>,
-    /// Whether every known machine can read prefix-tree manifests, even if none was published yet.
-    pub(crate) all_read_trees: watch::Sender<bool>,
 }
 
 /// The retained publications and their pending writes.
@@ -126,7 +121,7 @@ impl Ledger {
         let mut map = CatalogueMap::with_limits(limits);
         map.set_class(&local, PublisherClass::Own);
         let network_tag = records::network_tag(network_name);
-        let LoadedLog { position, last_own, prefix_trees, marked, with_copies } =
+        let LoadedLog { position, last_own, marked, with_copies } =
             load_map(&store, network_tag, (&local, &mut map)).await?;
         let own = OwnPublications::load(&store, network_tag, (position, last_own)).await?;
         let conflicts = VersionConflicts::load(&store, network_tag)?;
@@ -163,8 +158,6 @@ impl Ledger {
             new_publications: Notify::new(),
             caught_up: watch::Sender::new(false),
             first_catalogue_sync: watch::Sender::new(FirstCatalogueSync::NoPeer),
-            prefix_trees: watch::Sender::new(prefix_trees),
-            all_read_trees: watch::Sender::new(false),
         })
     }
 
@@ -191,16 +184,6 @@ impl Ledger {
     /// Records whether the catalogue has been synced with all connected peers.
     pub(crate) fn set_caught_up(&self, caught_up: bool) {
         self.caught_up.send_if_modified(|before| std::mem::replace(before, caught_up) != caught_up);
-    }
-
-    /// Returns `false` if this node simulates a release without prefix trees.
-    pub(crate) fn reads_prefix_trees(&self) -> bool {
-        self.network.protocol_support().features & PREFIX_TREES != 0
-    }
-
-    /// Returns whether a peer that offers `features` cannot read all of this catalogue.
-    pub(crate) fn is_outdated(&self, features: u64) -> bool {
-        features & PREFIX_TREES == 0 && *self.prefix_trees.borrow()
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, LedgerState> {
@@ -314,9 +297,6 @@ impl Ledger {
     /// disk a few milliseconds later: see [`flushed`](Self::flushed). Cancel-safe.
     pub(crate) async fn receive(&self, signed: SignedPublication) -> MergeOutcome {
         writer::wait_for_capacity(self).await;
-        if signed.publication().has_prefix_tree() && !self.reads_prefix_trees() {
-            return MergeOutcome::Refused;
-        }
         if self.is_spent(signed.publication()) {
             return MergeOutcome::Refused;
         }
@@ -596,9 +576,6 @@ impl Ledger {
             );
         }
         let publication = signed.publication();
-        if outcome.is_accepted() && publication.has_prefix_tree() {
-            self.prefix_trees.send_if_modified(|retained| !std::mem::replace(retained, true));
-        }
         if outcome.is_accepted() && self.shares_names() && map.is_shared(publication) {
             maybe_trashed.insert(publication.subject());
         }

@@ -22,8 +22,6 @@ pub(super) struct LoadedLog {
     pub(super) position: u64,
     /// The last position of a publication of this node.
     pub(super) last_own: u64,
-    /// Whether any publication has a prefix tree.
-    pub(super) prefix_trees: bool,
     /// The names and unnamed roots that have a trash marker.
     pub(super) marked: HashSet<EntrySubject>,
     /// The names that have a replica-count setting.
@@ -36,7 +34,8 @@ pub(super) async fn load_map(
     network: NetworkTag,
     (local, map): (&PeerId, &mut CatalogueMap),
 ) -> Result<LoadedLog, StoreError> {
-    let (mut last_own, mut prefix_trees, mut marked) = (0, false, HashSet::new());
+    let mut last_own = 0;
+    let mut marked = HashSet::new();
     let mut with_copies = BTreeSet::new();
     let mut position = records::LAST_POSITION.get_readable(store, records::POSITION)?.unwrap_or(0);
     let pending = UnwrittenPublications::default();
@@ -61,7 +60,6 @@ pub(super) async fn load_map(
             if signed.publication().publisher == *local {
                 last_own = last_own.max(value.position);
             }
-            prefix_trees |= signed.publication().has_prefix_tree();
             marked.extend(signed.publication().lineage.trash.then(|| signed.publication().subject()));
             with_copies.extend(name_of_setting(signed.publication()));
             let MergeReport { outcome, dropped } = map.merge(&signed, &lookup);
@@ -78,5 +76,5 @@ pub(super) async fn load_map(
         deleted.dedup();
         store.tidy_records(deleted.into_iter().map(|key| (key, None)).collect()).await?;
     }
-    Ok(LoadedLog { position, last_own, prefix_trees, marked, with_copies })
+    Ok(LoadedLog { position, last_own, marked, with_copies })
 }

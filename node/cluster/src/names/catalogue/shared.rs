@@ -2,7 +2,7 @@
 //!
 //! [`SharedName`] defines the rules. In an open network, the entries of different publishers stay independent.
 
-use std::{collections::HashSet, sync::atomic::Ordering};
+use std::sync::atomic::Ordering;
 
 use futures::TryStreamExt as _;
 use p2p_node_util::{boxed, lock};
@@ -132,17 +132,14 @@ impl Catalogue {
                 unless_gone(self.remove_on_behalf(keeper, subject.key(&keeper)).await)?;
             }
         }
-        // A version may be signed again with a higher floor only if all machines read prefix trees. Older releases
-        // would stop referencing its chunks.
-        let may_trim = *self.ledger.prefix_trees.borrow() || *self.ledger.all_read_trees.borrow();
-        let saved = if may_trim { self.save_buried(&subject, is_ended.clone()).await? } else { HashSet::new() };
+        let saved = self.save_buried(&subject, is_ended.clone()).await?;
         let withdrawing = self.publish_derived(subject.clone(), move |name, local| {
             let unburied = name.without_buried(local, &is_ended, |root| saved.contains(root));
             let name = unburied.as_ref().unwrap_or(name);
             let is_own = |line: &Timeline| is_ended(line) && line.by(local).next().is_some();
             let line = name.timelines().iter().find(|line| is_own(line) && line.keepers().contains(&local))?;
             let removal = name.withdraw(Publication { publisher: local, ..line.current().clone() }, is_own);
-            removal.or_else(|| name.trim(local, is_own).filter(|_| may_trim)).map(PublishDecision::Publish)
+            removal.or_else(|| name.trim(local, is_own)).map(PublishDecision::Publish)
         });
         unless_gone(withdrawing.await)?;
         self.drop_snapshots(&subject).await

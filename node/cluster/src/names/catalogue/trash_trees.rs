@@ -61,8 +61,7 @@ impl CataloguePublisher {
         for (number, tree) in (1..).zip(trees) {
             let keep = if number == count { count } else { 0 };
             let draft = PublicationDraft { name: Some(name.clone()), keep, parent: VersionParent::Unknown, ..tree };
-            // Marking the tree as a snapshot hides it from listings, including those of older releases. It is a
-            // snapshot of version 0, which never exists.
+            // Marking the tree as a snapshot hides it from listings. It is a snapshot of version 0, which never exists.
             let lineage = Lineage { snapshot_of: Some(0), ..Lineage::default() };
             self.publish_marked(draft, lineage, now_milliseconds()).await?;
         }

@@ -179,11 +179,7 @@ pub(super) async fn run(ledger: Arc<Ledger>, progress: watch::Sender<CatalogueWr
 /// too few.
 async fn write(ledger: &Ledger, items: &[(u64, QueuedChange)]) -> Result<(), StoreError> {
     let (mut writes, mut deleted) = (BTreeMap::new(), BTreeSet::new());
-    let mut prefix_trees = *ledger.prefix_trees.borrow();
     for (_, item) in items {
-        if let AfterWrite::Merge(own) = &item.after_write {
-            prefix_trees |= own.signed.publication().has_prefix_tree();
-        }
         for key in &item.deleted {
             let key = records::key(key);
             writes.remove(&key);
@@ -201,11 +197,6 @@ async fn write(ledger: &Ledger, items: &[(u64, QueuedChange)]) -> Result<(), Sto
         // The last position is saved separately, so that the position of a deleted record is never reused.
         let position = records::LAST_POSITION.encode(&last.position);
         writes.insert(Bytes::from_static(records::POSITION), Some(position));
-    }
-    if prefix_trees {
-        // The store's format version is raised first, because an older release would skip a record with a prefix tree
-        // and delete the chunks that it lists.
-        ledger.store().raise_format().await?;
     }
     ledger.store().change_records(writes.into_iter().collect()).await?;
     let deleted: Vec<_> = deleted.into_iter().map(|key| (key, None)).collect();

@@ -287,7 +287,7 @@ impl MemberStore {
         let mut response = {
             let members = self.members();
             // Departed members that the requester lists are echoed back. A requester that has not received their
-            // membership note, such as release 0.3, counts only responses that list all of its members.
+            // membership note counts only responses that list all of its members.
             let retired = request.members.iter().filter(|member| members.retired().contains(&member.peer));
             let mut listed = members.report(now, |peer| self.is_connected(peer));
             listed.extend(retired);
@@ -439,11 +439,6 @@ impl CatalogueSyncService {
         self.member_store.members().is_complete()
     }
 
-    /// Returns whether this node founded its network: its log was created without a network to join.
-    pub(crate) fn is_founder(&self) -> bool {
-        self.member_store.members().origin() == LogOrigin::Founding
-    }
-
     /// Returns the storing peers that any node saw within 30 days, as far as this node has learned.
     pub fn members(&self) -> Vec<PeerId> {
         self.member_store.members().others().collect()
@@ -502,7 +497,7 @@ impl CatalogueSyncService {
     }
 
     /// Introduces this node to a peer: exchanges member lists, then syncs catalogues. Returns whether the peer was
-    /// complete, or `None` if another attempt is useless because the peer does not store or runs an outdated release.
+    /// complete, or `None` if another attempt is useless because the peer does not store.
     async fn introduce(&self, peer: PeerId) -> Result<Option<bool>, String> {
         let response = self.query(peer, None).await?;
         let is_needless = {
@@ -518,9 +513,9 @@ impl CatalogueSyncService {
             return Ok(None);
         }
         let compared = self.run_session(peer, &self.refused).await;
-        let summary = self.ban_if_hostile(peer, compared).await?;
+        self.ban_if_hostile(peer, compared).await?;
         self.member_store.record_introduction(peer, &response).await.map_err(|error| error.to_string())?;
-        Ok((!summary.outdated).then_some(response.complete))
+        Ok(Some(response.complete))
     }
 }
 

@@ -59,7 +59,7 @@ impl CatalogueSyncService {
             let session = self.run_session(peer, &refused);
             // The peer is queried after the sync. If it still counts as a member then, any later drain of that peer
             // will hand these publications on.
-            if session.await.is_ok_and(|summary| !summary.outdated && !summary.was_refused)
+            if session.await.is_ok_and(|summary| !summary.was_refused)
                 && self.query(peer, None).await.is_ok_and(|response| response.complete && response.stores)
             {
                 quorum.on_ack(peer, true);
@@ -76,7 +76,7 @@ impl CatalogueSyncService {
         Err(awaited)
     }
 
-    /// Makes this node report that it stores nothing, which peers of every release understand as leaving the quorums.
+    /// Makes this node report that it stores nothing, which takes it out of the quorums.
     pub(crate) fn leave_quorums(&self) {
         self.member_store.members().leave();
     }

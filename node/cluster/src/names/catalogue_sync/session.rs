@@ -16,11 +16,10 @@ use p2p_protocol::{
         fresh_read::{FreshRequest, FreshResponse, NameQuery},
         session::SessionFrameError,
         sync::{CatalogueSyncFrame, MAX_PAYLOAD_BYTES, MAX_WANT_IDS, try_pack},
-        version::MEMBER_LIST,
     },
 };
 
-use super::{CatalogueSyncService, fresh::MemberQuestion, outdated, refused::RefusalCache};
+use super::{CatalogueSyncService, fresh::MemberQuestion, refused::RefusalCache};
 use crate::{
     names::catalogue::ledger::Ledger,
     sessions,
@@ -64,10 +63,6 @@ pub(super) struct CatalogueSyncSummary {
     pub(super) withheld: bool,
     /// Whether the peer accepted nothing from a push that included content, as happens when its disk is full.
     pub(super) was_refused: bool,
-    /// Whether this node opened the session and found the peer [`outdated`].
-    pub(super) outdated: bool,
-    /// Hash of the first message of a reconciliation that was declined because the peer is outdated.
-    pub(super) declined: Option<blake3::Hash>,
 }
 
 impl CatalogueSyncSummary {
@@ -80,8 +75,7 @@ impl CatalogueSyncSummary {
 
 type CatalogueSyncRequester = sessions::SessionRequester<CatalogueSyncFrame>;
 
-/// Runs the opener's side: finds the difference, pulls, then pushes. Publications pulled before a failure are kept, and
-/// if the peer supports only one direction, that direction still runs.
+/// Runs the opener's side: finds the difference, pulls, then pushes. Publications pulled before a failure are kept.
 ///
 /// The difference in each response is transferred before the next is requested, which bounds memory and limits the work
 /// lost to a broken session. Publications that either side recently `refused` are skipped.
@@ -94,7 +88,7 @@ pub(super) async fn catalogue_sync(
     let (ledger, blocking) = (&*service.ledger, &service.blocking);
     let mut summary = CatalogueSyncSummary { compared: true, ..CatalogueSyncSummary::default() };
     let held_back = ledger.holds_back();
-    let requester = CatalogueSyncRequester::begin(stream, service.hello(), FRAME_TIMEOUT).await?;
+    let requester = CatalogueSyncRequester::new(stream, FRAME_TIMEOUT);
     let mut sync = OutboundSync { ledger, blocking, peer, refused, requester };
     sync.reconcile(&mut summary).await?;
     if held_back {
@@ -103,7 +97,7 @@ pub(super) async fn catalogue_sync(
         ledger.release_held_back().await;
         sync.reconcile(&mut summary).await?;
     }
-    ignore_unsupported(sync.return_conflicts(&mut summary).await)?;
+    sync.return_conflicts(&mut summary).await?;
     sync.requester.close().await;
     Ok(summary)
 }
@@ -128,18 +122,17 @@ impl OutboundSync<'_> {
             let answer = self.requester.request(&CatalogueSyncFrame::Reconcile(message.into())).await?;
             let CatalogueSyncFrame::Difference(response) = answer else { return Err(unexpected_frame()) };
             let step = initiator.handle(ledger.map().ids(), &response)?;
-            summary.outdated = ledger.is_outdated(self.requester.features());
             // Membership notes are synced first, because a removal on behalf of a departed machine is refused until its
             // note has arrived.
-            if std::mem::take(&mut wants_notes) && self.requester.features() & MEMBER_LIST != 0 {
-                ignore_unsupported(self.reconcile_notes(summary).await)?;
+            if std::mem::take(&mut wants_notes) {
+                self.reconcile_notes(summary).await?;
             }
             let (mut need, mut have) = initiator.take_found();
             ledger.deferred.record_holder(self.peer, &need);
             self.refused.remove_refused(&ledger.local(), &mut need);
             self.refused.remove_refused(&self.peer, &mut have);
-            ignore_unsupported(self.pull(need, summary).await)?;
-            ignore_unsupported(self.push(&have, summary).await)?;
+            self.pull(need, summary).await?;
+            self.push(&have, summary).await?;
             match step {
                 ReconcileStep::Send(next) => message = next,
                 ReconcileStep::Done => return Ok(()),
@@ -203,8 +196,7 @@ impl OutboundSync<'_> {
         let (ledger, peer) = (self.ledger, self.peer);
         let mut have = have.iter().peekable();
         while have.peek().is_some() {
-            let entries =
-                pack_publications(ledger, &mut have, |bytes| !summary.outdated || outdated::may_send(&peer, bytes));
+            let entries = pack_publications(ledger, &mut have);
             if entries.is_empty() {
                 break;
             }
@@ -247,13 +239,11 @@ async fn push_entries(requester: &mut CatalogueSyncRequester, entries: Vec<Bytes
     }
 }
 
-/// Sends a fresh-read request. If the peer supports it, a digest replaces the member list, and the full list is sent
+/// Sends a fresh-read request. A digest replaces the member list, and the full list is sent
 /// only if the peer's digest differs.
 async fn ask(requester: &mut CatalogueSyncRequester, question: MemberQuestion) -> Result<FreshResponse, SessionError> {
     let MemberQuestion { request, digest, agreed } = question;
-    if let Some(digest) = digest
-        && requester.handshake().await? & MEMBER_LIST != 0
-    {
+    if let Some(digest) = digest {
         let brief = FreshRequest { stores: request.stores, members: Vec::new(), name: request.name.clone() };
         match requester.request(&CatalogueSyncFrame::AskBriefly(digest, brief)).await? {
             CatalogueSyncFrame::Told(response) => return Ok(FreshResponse { members: agreed, ..response }),
@@ -268,26 +258,22 @@ async fn ask(requester: &mut CatalogueSyncRequester, question: MemberQuestion) -
 }
 
 /// Pushes one publication, and then asks for the peer's members if `asks` is set. Returns whether the peer has the
-/// publication on disk, and its response to the question if it supports the request.
+/// publication on disk, and its response to the question.
 pub(super) async fn push_one(
     service: &CatalogueSyncService,
     peer: PeerId,
     signed_bytes: Bytes,
     asks: bool,
 ) -> Result<(bool, Option<FreshResponse>), SessionError> {
-    let (_, stream) = service.network.open_versioned(peer, &service.protocol).await?;
+    let stream = service.network.open_stream(peer, &service.protocol).await?;
     let question = asks.then(|| service.member_store.build_request(None));
-    let mut requester = CatalogueSyncRequester::begin(stream, service.hello(), FRAME_TIMEOUT).await?;
+    let mut requester = CatalogueSyncRequester::new(stream, FRAME_TIMEOUT);
     let count = push_entries(&mut requester, vec![signed_bytes]).await?;
     let mut answer = None;
     if count > 0
         && let Some(question) = question
     {
-        answer = match ask(&mut requester, question).await {
-            Ok(response) => Some(response),
-            Err(SessionError::Unsupported) => None,
-            Err(error) => return Err(error),
-        };
+        answer = Some(ask(&mut requester, question).await?);
     }
     requester.close().await;
     Ok((count > 0, answer))
@@ -300,24 +286,13 @@ pub(super) async fn query(
     name: Option<NameQuery>,
 ) -> Result<FreshResponse, SessionError> {
     let CatalogueSyncService { ledger, blocking, .. } = service;
-    let (_, stream) = service.network.open_versioned(peer, &service.protocol).await?;
+    let stream = service.network.open_stream(peer, &service.protocol).await?;
     let question = service.member_store.build_request(name);
-    let mut requester = CatalogueSyncRequester::begin(stream, service.hello(), FRAME_TIMEOUT).await?;
+    let mut requester = CatalogueSyncRequester::new(stream, FRAME_TIMEOUT);
     let mut response = ask(&mut requester, question).await?;
     verify_and_merge(ledger, blocking, std::mem::take(&mut response.entries), None).await?;
-    // An outdated peer's response does not count towards a quorum, because that peer does not know which versions it
-    // has skipped.
-    response.complete &= !ledger.is_outdated(requester.features());
     requester.close().await;
     Ok(response)
-}
-
-/// Treats an unsupported request as success, because the peer may support the rest of the session.
-fn ignore_unsupported(outcome: Result<(), SessionError>) -> Result<(), SessionError> {
-    match outcome {
-        Err(SessionError::Unsupported) => Ok(()),
-        other => other,
-    }
 }
 
 /// Runs the acceptor's side until the opener closes the stream. The summary counts received pushes as pulled.
@@ -329,18 +304,12 @@ pub(super) async fn serve_session(
 ) -> Result<CatalogueSyncSummary, SessionError> {
     let CatalogueSyncService { ledger, member_store, blocking, .. } = service;
     let mut summary = CatalogueSyncSummary::default();
-    let Some(mut responder) = SessionResponder::begin(stream, service.hello(), FRAME_TIMEOUT, MAX_FRAMES).await? else {
-        return Ok(summary);
-    };
+    let mut responder = SessionResponder::new(stream, FRAME_TIMEOUT, MAX_FRAMES);
     while let Some(asked) = responder.next().await? {
         // At most one task waits for the budget per session of the peer.
         let owed = lock(&budget.0).take(now(), 1);
         serve::wait_for_tokens(owed).await;
         let answer = match asked {
-            Ok(CatalogueSyncFrame::Reconcile(message)) if ledger.is_outdated(responder.features) => {
-                (summary.compared, summary.declined) = (false, Some(blake3::hash(&message)));
-                CatalogueSyncFrame::Unsupported
-            }
             Ok(CatalogueSyncFrame::Reconcile(message)) => {
                 summary.compared = true;
                 summary.was_equal = Initiator::new(ReconcileLimits::default()).initiate(ledger.map().ids()) == message;
@@ -357,7 +326,7 @@ pub(super) async fn serve_session(
             Ok(CatalogueSyncFrame::Want(ids)) => {
                 let mut ids = ids.iter().peekable();
                 let asked = ids.len();
-                let entries = pack_publications(ledger, &mut ids, |_| true);
+                let entries = pack_publications(ledger, &mut ids);
                 // The count is at most `MAX_WANT_IDS`, so the cast is lossless.
                 CatalogueSyncFrame::Entries { answered: (asked - ids.len()) as u16, entries }
             }
@@ -370,15 +339,7 @@ pub(super) async fn serve_session(
                 CatalogueSyncFrame::Taken(u16::try_from(kept).unwrap_or(u16::MAX))
             }
             Ok(CatalogueSyncFrame::Ask(ask)) => {
-                let mut response = member_store.handle_request(peer, &ask).await?;
-                // An outdated peer would skip the newest version and mistake an earlier one for fresh, so the response
-                // must not count. This is checked after the request is handled, because the first prefix tree may have
-                // arrived meanwhile.
-                if ask.name.is_some() && ledger.is_outdated(responder.features) {
-                    (response.complete, response.has_own_history) = (false, false);
-                    response.entries.retain(|bytes| outdated::may_send(&peer, bytes));
-                }
-                CatalogueSyncFrame::Told(response)
+                CatalogueSyncFrame::Told(member_store.handle_request(peer, &ask).await?)
             }
             Err(SessionFrameError::Unsupported(_)) => CatalogueSyncFrame::Unsupported,
             Ok(_) => return Err(unexpected_frame()),
@@ -397,11 +358,10 @@ fn fill_request(ledger: &Ledger, need: &mut impl Iterator<Item = ItemId>, asked:
 }
 
 /// Returns as many publications as fit in one frame, consuming their ids and skipping dropped or held-back
-/// publications and those that `may_send` rejects.
+/// publications.
 fn pack_publications<'a>(
     ledger: &Ledger,
     ids: &mut std::iter::Peekable<impl Iterator<Item = &'a ItemId>>,
-    may_send: impl Fn(&[u8]) -> bool,
 ) -> Vec<Bytes> {
     let mut packed = 0;
     let mut entries = Vec::new();
@@ -411,7 +371,7 @@ fn pack_publications<'a>(
             ids.next();
             continue;
         }
-        if let Some(bytes) = ledger.signed_bytes(id).or_else(|| ledger.note_bytes(id)).filter(|bytes| may_send(bytes)) {
+        if let Some(bytes) = ledger.signed_bytes(id).or_else(|| ledger.note_bytes(id)) {
             if !try_pack(&mut packed, bytes.len()) {
                 break;
             }

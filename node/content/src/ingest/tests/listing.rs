@@ -265,17 +265,11 @@ async fn a_manifest_is_placed_like_any_chunks() {
         .expect("enough space");
     assert_eq!((added.report.min, added.report.failures.len()), (3, 0));
     let expected = distinct(&tree.path(), SMALL);
-    let listed = manifest(&added.listing, added.chunks);
-    // The adding node keeps a copy of every chunk.
-    let mut kept = BTreeMap::new();
-    for entry in nodes[0].0.scan(None, usize::MAX).expect("it reads") {
-        let chunk = nodes[0].0.get(&entry.cid.hash).await.expect("it reads").expect("it is here");
-        kept.insert(entry.cid, chunk);
-    }
-    let source = |cid: &Cid| kept[cid].clone();
-    assert_eq!(read(&listed, START, None, source), expected);
-    let own = manifest_chunks(&listed, source);
-    assert_eq!(own.len(), expected.len().div_ceil(128) + 1);
+    let mut manifest = Vec::new();
+    let listing = ChunkListing::build(ManifestForm::PrefixTree, expected.clone(), &mut manifest);
+    assert_eq!(added.listing, listing.expect("the entries are sorted"));
+    let own = Vec::from_iter(manifest.iter().map(Chunk::to_ref));
+    assert!(own.len() > expected.len() / 128);
     for entry in own.iter().chain(&expected) {
         let mut nearest: Vec<u8> = (1..6).collect();
         nearest.sort_by_key(|seed| Key::from(&peer(*seed)).distance(&entry.key()));

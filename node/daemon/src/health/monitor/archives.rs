@@ -77,7 +77,7 @@ impl KnownArchive {
 
 impl PeerReport {
     pub(super) fn archive(&self) -> Option<SharedArchiveStatus> {
-        self.dates.as_ref()?.archive
+        self.dates.archive
     }
 }
 

@@ -98,7 +98,7 @@ pub(crate) fn backup_lines(node: &LocalNode) -> Vec<BackupLine> {
     let mut lines = Vec::from_iter(node.backups().service.standings().into_iter().map(|own| own_line(node, own)));
     let mut others = Vec::new();
     for (peer, peer_report) in node.monitor().record().others.peer_reports() {
-        let backups = peer_report.dates.iter().flat_map(|dates| &dates.backups);
+        let backups = peer_report.dates.backups.iter();
         others.extend(backups.map(|(name, backup)| (peer, name.clone(), backup.clone())));
     }
     others.sort_by_key(|(peer, ..)| node.services().catalogue.member_list().is_given_up(peer));

@@ -81,9 +81,8 @@ struct PeerReportMessage {
     check: Option<[u8; 16]>,
     #[serde(skip_serializing_if = "Option::is_none")]
     verdict: Option<SafetyReport>,
-    /// The digest of the sender's share links. Older releases do not send it.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    links_digest: Option<String>,
+    /// The digest of the sender's share links.
+    links_digest: String,
     /// The sender's share links. They are sent only once the sender knows that the two digests differ.
     #[serde(skip_serializing_if = "Option::is_none")]
     links: Option<ShareTable>,
@@ -108,7 +107,7 @@ impl PeerReportMessage {
             known = known.remove_entry(&peer.to_string()).into_iter().collect();
         }
         known.insert(local, (record.own.sequence, 0));
-        Self { known, peer_reports, pair, links_digest: Some(node.shares().table.borrow().digest()), ..Self::default() }
+        Self { known, peer_reports, pair, links_digest: node.shares().table.borrow().digest(), ..Self::default() }
     }
 
     /// Merges the sender's share links, and returns this node's links if the sender is missing any of them.
@@ -121,7 +120,7 @@ impl PeerReportMessage {
             tracing::debug!(%error, "cannot save the links");
         }
         let own = node.shares().table.borrow();
-        (*self.links_digest.as_ref()? != own.digest()).then(|| own.clone())
+        (self.links_digest != own.digest()).then(|| own.clone())
     }
 
     fn merge_into(&mut self, node: &LocalNode, sender: PeerId) {
@@ -208,10 +207,8 @@ async fn exchange(
     mut scope: PeerReportScope,
     check: Option<[u8; 16]>,
 ) -> io::Result<Option<SafetyReport>> {
-    // An older release does not support the pair scope, and would send every status report that the digest omits.
-    let is_older =
-        node.monitor().peer_report(&peer.to_string()).is_none_or(|peer_report| peer_report.trash_seconds.is_none());
-    if is_older || node.monitor().member_list.lock().entries().count() <= ALWAYS_LISTED {
+    let is_unknown = node.monitor().peer_report(&peer.to_string()).is_none();
+    if is_unknown || node.monitor().member_list.lock().entries().count() <= ALWAYS_LISTED {
         scope = PeerReportScope::All;
     }
     let mut response =

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::PeerReportDates;
 use crate::{
     health::verdict::Finding,
-    report::{DiskStatus, MachineFolder, SyncState},
+    report::{DiskStatus, MachineFolder},
     settings::MachineRole,
 };
 
@@ -43,35 +43,23 @@ pub(crate) struct PeerReport {
     pub(crate) problems: Vec<Finding>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) share_origin: Option<String>,
-    /// `None` if an older release wrote or forwarded the report. The same applies to the fields below.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) dates: Option<PeerReportDates>,
+    pub(crate) dates: PeerReportDates,
     /// An identifier that is the same for all daemons on one computer.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) computer: Option<String>,
-    /// The machine's trash period in seconds. Only releases that support membership notes send it.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) trash_seconds: Option<u64>,
+    /// The machine's trash period in seconds.
+    pub(crate) trash_seconds: u64,
     /// The address at which the machine serves share links to its local network.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) nearby_origin: Option<String>,
     /// The names with changes that no other machine is known to have.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) unsaved: Option<Vec<String>>,
+    pub(crate) unsaved: Vec<String>,
     /// The marks of the notices that the machine's user has [dismissed](super::dismissals), newest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) seen: Vec<String>,
 }
 
 impl PeerReport {
-    /// Returns the names with changes that may exist only on the reporting machine.
-    pub(crate) fn unsaved(&self) -> Vec<String> {
-        // Release 0.4 does not send `unsaved`, but it sends a timestamp for each incomplete folder, so fall back on
-        // those folders.
-        let dated = || self.dates.iter().flat_map(|dates| dates.folders.keys().cloned()).collect();
-        self.unsaved.clone().unwrap_or_else(dated)
-    }
-
     /// Returns the machine's capacity and free bytes, if it stores copies.
     pub(crate) fn space(&self) -> Option<(u64, u64)> {
         self.stores.then_some((self.capacity, self.free_bytes))
@@ -95,9 +83,7 @@ impl PeerReport {
     /// Removes folders, and then problems, until the report fits the size limit that peers enforce.
     pub(super) fn shorten(&mut self) {
         loop {
-            if let Some(dates) = &mut self.dates {
-                dates.folders.retain(|name, _| self.folders.iter().any(|folder| folder.name == *name));
-            }
+            self.dates.folders.retain(|name, _| self.folders.iter().any(|folder| folder.name == *name));
             if self.fits() || self.folders.pop().is_none() && self.problems.pop().is_none() {
                 return;
             }
@@ -105,27 +91,10 @@ impl PeerReport {
     }
 
     fn summary(&self) -> PeerReportSummary {
-        let has_pins = self.dates.as_ref().is_some_and(|dates| !dates.pins.is_empty());
-        let has_backups = self.dates.as_ref().is_some_and(|dates| !dates.backups.is_empty());
+        let has_pins = !self.dates.pins.is_empty();
+        let has_backups = !self.dates.backups.is_empty();
         let has_duties = has_pins || has_backups || !self.folders.is_empty() || !self.problems.is_empty();
         PeerReportSummary { stores: self.stores, has_duties, has_backups, trash_seconds: self.trash_seconds }
-    }
-
-    /// Restores the fields that an older release dropped when forwarding this report, using the `earlier` report of the
-    /// same machine.
-    fn inherit(&mut self, earlier: &KnownPeerReport) {
-        let Some(before) = &earlier.peer_report.dates else { return };
-        let mut dates = PeerReportDates { folders: BTreeMap::new(), ..before.clone() };
-        for folder in &self.folders {
-            let is_unchanged = earlier.peer_report.folders.contains(folder);
-            match before.folders.get(&folder.name) {
-                Some(since) if is_unchanged => dates.folders.insert(folder.name.clone(), *since),
-                _ if folder.state == SyncState::InStep => continue,
-                since => dates.folders.insert(folder.name.clone(), since.copied().unwrap_or(earlier.seen)),
-            };
-        }
-        self.dates = Some(dates);
-        self.computer.clone_from(&earlier.peer_report.computer);
     }
 }
 
@@ -202,21 +171,7 @@ impl PeerReports {
         now: u64,
     ) -> bool {
         let mut has_news = false;
-        for (peer, mut peer_report) in peer_reports {
-            if let Some(known) = self.0.get(&peer).filter(|_| peer_report.dates.is_none() && peer != sender) {
-                Arc::make_mut(&mut peer_report).inherit(known);
-            }
-            // Release 0.3 drops these fields when it forwards a report, so keep the known values.
-            if let Some(known) = self.0.get(&peer)
-                && peer_report.trash_seconds.is_none()
-                && peer_report.version == known.peer_report.version
-                && peer != sender
-            {
-                let peer_report = Arc::make_mut(&mut peer_report);
-                peer_report.trash_seconds = known.peer_report.trash_seconds;
-                peer_report.nearby_origin.clone_from(&known.peer_report.nearby_origin);
-                peer_report.seen.clone_from(&known.peer_report.seen);
-            }
+        for (peer, peer_report) in peer_reports {
             let is_new = match self.0.get(&peer) {
                 Some(known) if peer == sender => peer_report != known.peer_report,
                 Some(known) => peer_report.sequence > known.peer_report.sequence,
@@ -322,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn report_with_a_folder_outlasts_an_older_program_and_any_silence() {
+    fn report_with_a_folder_outlasts_any_silence() {
         let laptop = PeerId::random().to_string();
         let folder = serde_json::json!({ "name": "mail", "state": "paused", "summary": "paused" });
         let folders = vec![serde_json::from_value(folder).expect("a folder")];
@@ -333,15 +288,12 @@ mod tests {
             backups: [("usb".into(), Default::default())].into(),
         };
         let mut board = PeerReports::default();
-        for (sequence, dates) in [(1, Some(dates.clone())), (2, None)] {
-            let peer_report =
-                Arc::new(PeerReport { sequence, dates, folders: folders.clone(), ..PeerReport::default() });
-            board.merge("nas", &PeerReportDigest::new(), [(laptop.clone(), peer_report)].into(), DAY);
-            assert_eq!(board.peer_report(&laptop).expect("it is accepted").sequence, sequence);
-        }
+        let peer_report =
+            PeerReport { sequence: 1, dates: dates.clone(), folders: folders.clone(), ..PeerReport::default() };
+        board.merge("nas", &PeerReportDigest::new(), [(laptop.clone(), Arc::new(peer_report))].into(), DAY);
         let mut member_list = MemberList::new(true);
         board.follow(&mut member_list, 1000 * DAY);
-        assert_eq!(board.peer_report(&laptop).expect("it stays").dates, Some(dates));
+        assert_eq!(board.peer_report(&laptop).expect("it stays").dates, dates);
         member_list.set_excluded([laptop.parse().expect("an id")].into());
         board.follow(&mut member_list, 1000 * DAY);
         assert!(board.peer_report(&laptop).is_some(), "its backup is still missed");

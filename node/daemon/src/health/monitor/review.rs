@@ -186,10 +186,21 @@ async fn until_unwritable(node: &LocalNode) {
     }
 }
 
-/// Tells the repair loop which machines sleep, so that it waits longer before replacing their copies.
+/// Tells the repair loop which machines sleep or await an upgrade, so that it waits longer before replacing their
+/// copies.
 fn name_sleepers(node: &LocalNode) {
-    let mut sleepers = node.monitor().record().others.sleepers(node.monitor().now());
-    sleepers.retain(|peer, _| node.monitor().member_list.lock().stores(peer));
+    let monitor = node.monitor();
+    let now = monitor.now();
+    let table = node.services().network.peers().borrow().clone();
+    let mut sleepers = monitor.record().others.sleepers(now);
+    let member_list = monitor.member_list.lock();
+    for peer in table.incompatible.keys() {
+        if let Some(entry) = member_list.get(peer) {
+            sleepers.insert(*peer, Duration::from_secs(now.saturating_sub(entry.last_seen)));
+        }
+    }
+    sleepers.retain(|peer, _| member_list.stores(peer));
+    drop(member_list);
     node.services().repair.set_sleepers(sleepers);
 }
 
@@ -217,9 +228,9 @@ fn report_folders(facts: &Facts) -> Vec<MachineFolder> {
     facts.status.machines[0].folders.iter().take(MAX_REPORT_ROWS).map(undated).collect()
 }
 
-fn report_unsaved(facts: &Facts) -> Option<Vec<String>> {
+fn report_unsaved(facts: &Facts) -> Vec<String> {
     let names = BTreeSet::from_iter(facts.gaps.iter().map(|gap| &gap.name));
-    Some(names.into_iter().take(MAX_REPORT_ROWS).cloned().collect())
+    names.into_iter().take(MAX_REPORT_ROWS).cloned().collect()
 }
 
 /// Updates the folder states in this machine's status report without waiting for the next review. Returns whether the
@@ -396,9 +407,9 @@ impl Reviewer {
             folders: report_folders(facts),
             unsaved: report_unsaved(facts),
             problems: report_problems(facts, verdict, &record.own.problems),
-            dates: Some(PeerReportDates { backups, ..record.dates() }),
+            dates: PeerReportDates { backups, ..record.dates() },
             computer: self.computer.clone(),
-            trash_seconds: Some(node.services().trash_period.as_secs()),
+            trash_seconds: node.services().trash_period.as_secs(),
             share_origin: node.shares().origin(),
             nearby_origin,
             seen: record.own.seen.clone(),
@@ -473,7 +484,7 @@ fn differs(old: &PeerReport, new: &PeerReport) -> bool {
     new.disk.free_bytes = settle(old.disk.free_bytes, new.disk.free_bytes, new.disk.total_bytes);
     new.disk.total_bytes = settle(old.disk.total_bytes, new.disk.total_bytes, new.disk.total_bytes);
     if let Some(before) = old.archive()
-        && let Some(archive) = new.dates.as_mut().and_then(|dates| dates.archive.as_mut())
+        && let Some(archive) = &mut new.dates.archive
         && archive.catalogue.is_some()
         && (archive.catalogue, archive.complete_at.is_some()) == (before.catalogue, before.complete_at.is_some())
     {

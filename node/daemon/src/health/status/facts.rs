@@ -35,6 +35,7 @@ impl NodeStatus<'_> {
         facts.pair_policy = self.services.fs.pair_policy();
         let table = self.services.network.peers().borrow().clone();
         facts.is_refused = table.refused_by.is_some();
+        facts.incompatible = table.incompatible.iter().map(|(peer, row)| (peer.to_string(), row.clone())).collect();
         facts.awaited_listen = table.awaited_listen.iter().map(ToString::to_string).collect();
         facts.stalled = self.stalled_workers();
         facts.devices = self.node.device_facts();
@@ -78,13 +79,7 @@ impl NodeStatus<'_> {
         let now = catalogue.member_list().now();
         let member_list = catalogue.member_list().lock();
         let watched = member_list.entries().filter(|(peer, _)| member_list.is_watched(peer)).count();
-        let mut outdated = member_list.longest_trash_seconds().err().unwrap_or_default();
         drop(member_list);
-        // Ignore peers that have just connected and have not reported their release yet.
-        outdated.retain(|peer| self.node.monitor().peer_report(&peer.to_string()).is_some());
-        if !departed.iter().any(|note| catalogue.has_publisher(&note.machine)) {
-            outdated.clear();
-        }
         let recent = departed.iter().filter(|note| !note.departure.is_ephemeral() && now.abs_diff(note.time) < DAY);
         let forgotten = departed.iter().filter(|note| note.departure == Departure::Forgotten);
         MemberFacts {
@@ -96,7 +91,6 @@ impl NodeStatus<'_> {
             watched,
             former_labels: departed.iter().map(|note| note.label.to_string()).collect(),
             just_left: recent.map(|note| self.services.locate.display_name(&note.machine)).collect(),
-            outdated: outdated.iter().map(|peer| self.services.locate.display_name(peer)).collect(),
         }
     }
 

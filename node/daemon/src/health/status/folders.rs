@@ -55,7 +55,6 @@ pub fn sync_line(fs: &Fs, folder: SyncedFolder, max_skipped: usize) -> SyncLine 
                 HoldCause::Syncthing => ("only .stignore excludes", "copy its lines into .p2pignore"),
             };
             let question = format!("{what} {first}{more}: send {them} to all machines (if not, {otherwise})?");
-            // Reuse an existing state, because older releases reject a status report that contains an unknown one.
             (SyncState::Apart, question, Some(format!("Send {them}")))
         }
         FolderCondition::Apart(current) => {

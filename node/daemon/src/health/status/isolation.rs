@@ -4,6 +4,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use libp2p::{Multiaddr, multiaddr::Protocol};
 use p2p_node_cluster::peers::clock_check::WrongClock;
+use p2p_node_net::IncompatiblePeer;
 use p2p_node_platform::consent::NO_NETWORK_BLOCK;
 use p2p_node_util::wording::first_few;
 
@@ -40,6 +41,15 @@ pub(super) fn isolation_reason(node: &LocalNode) -> Option<String> {
             format!("the machine at {} refuses this one: {new_code}", host_and_port(address))
         }
         Some(address) => format!("the machine at {} belongs to another network", host_and_port(address)),
+        None if !table.incompatible.is_empty() => {
+            let describe = |(peer, other): (_, &IncompatiblePeer)| {
+                format!("{} runs p2p-node {}", services.locate.display_name(peer), other.version)
+            };
+            format!(
+                "{}; upgrade all machines to the same version",
+                format_list(table.incompatible.iter().map(describe))
+            )
+        }
         None if node.wrong_clock().borrow().is_some() => {
             "this machine's clock is wrong, which can make every connection fail".to_owned()
         }

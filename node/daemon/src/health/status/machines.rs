@@ -37,11 +37,20 @@ pub(super) fn list(node: &LocalNode, status: &StatusReport, findings: Option<&Co
     let mut seen = BTreeMap::new();
     let member_list = shared.current();
     for (peer, entry) in member_list.members(date) {
-        if storing.contains_key(peer) || !member_list.is_being_found(date, peer) {
+        if storing.contains_key(peer)
+            || table.incompatible.contains_key(peer)
+            || !member_list.is_being_found(date, peer)
+        {
             seen.insert(*peer, Duration::from_secs(date.saturating_sub(entry.last_seen)));
         }
     }
     drop(member_list);
+    // A machine with another protocol number never becomes a member. In a private network, it has shown the key.
+    if membership.is_private() {
+        for peer in table.incompatible.keys() {
+            seen.entry(*peer).or_default();
+        }
+    }
     seen.insert(local, Duration::ZERO);
 
     let is_copying = |peer: PeerId| {
@@ -91,6 +100,8 @@ pub(super) fn list(node: &LocalNode, status: &StatusReport, findings: Option<&Co
         let repair_in = repair_at.map(|at| Instant::from_std(*at).saturating_duration_since(Instant::now()));
         let space = handshake.map(|handshake| (handshake.capacity_bytes, handshake.free_bytes));
         let space = space.or_else(|| peer_report?.space());
+        let incompatible = table.incompatible.get(&peer);
+        let reported_version = peer_report.map(|peer_report| &peer_report.version);
         let mut machine = MachineReport {
             peer_id: peer.to_string(),
             label: services.fs.label(&peer),
@@ -102,18 +113,14 @@ pub(super) fn list(node: &LocalNode, status: &StatusReport, findings: Option<&Co
             free_bytes: space.map(|(_, free)| free),
             repair_at: repair_in.and_then(|wait| now.checked_add(wait).ok()).map(|at| format!("{at:.0}")),
             role: peer_report.map(|peer_report| peer_report.role),
-            version: peer_report.map(|peer_report| peer_report.version.clone()),
+            version: incompatible.map(|row| &row.version).or(reported_version).cloned(),
+            incompatible: incompatible.is_some(),
             disk,
             sleeps: peer_report.is_some_and(|peer_report| peer_report.sleeps),
             folders: peer_report.map(|peer_report| peer_report.folders.clone()).unwrap_or_default(),
             pins: Vec::new(),
         };
-        add_dates(
-            &mut machine,
-            peer_report.and_then(|peer_report| peer_report.dates.as_ref()),
-            ago,
-            node.monitor().now(),
-        );
+        add_dates(&mut machine, peer_report.map(|peer_report| &peer_report.dates), ago, node.monitor().now());
         if state == MachineState::Excluded {
             // A locked-out machine's last status report is kept, but its folders and pins are no longer synced.
             machine.folders.clear();
@@ -146,7 +153,8 @@ fn add_dates(machine: &mut MachineReport, dates: Option<&PeerReportDates>, silen
             folder.complete_as_of = Some(date(since));
         }
         if !machine.connected && matches!(folder.state, SyncState::InStep | SyncState::Saving) {
-            folder.summary = format!("offline; was {} when last seen", folder.summary);
+            let cause = if machine.incompatible { "other version" } else { "offline" };
+            folder.summary = format!("{cause}; was {} when last seen", folder.summary);
         }
     }
     let pins = dates.iter().flat_map(|dates| &dates.pins);

@@ -92,8 +92,7 @@ impl NodeStatus<'_> {
                 continue;
             }
             let name = machine.name();
-            warnings.extend(limits::old_release_warning(&machine));
-            if !machine.connected {
+            if !machine.connected && !machine.incompatible {
                 warnings.push(format!(
                     "{name} is offline: its old link and passwords work until it connects to another machine."
                 ));

@@ -86,7 +86,7 @@ impl NodeStatus<'_> {
             unsaved.doubt = Some(if is_connected { "is not responding" } else { "is offline" }.to_owned());
         }
         if let Some(peer_report) = self.node.monitor().peer_report(&peer.to_string()) {
-            unsaved.folders = peer_report.unsaved();
+            unsaved.folders = peer_report.unsaved.clone();
         }
         unsaved
     }

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, ops::RangeBounds};
 use p2p_node_cluster::copies::copy_check::CopyFindings;
 use p2p_protocol::replication::EXTRA;
 
-use super::{Act, Facts, Finding, FindingKind, Patience, Remedy, RunOn, date_of, labels};
+use super::{Act, Facts, Finding, FindingKind, Patience, Remedy, RunOn, date_of, labels, versions};
 use crate::{
     messages::{listed, machines},
     report::{
@@ -85,6 +85,10 @@ fn without_files(facts: &Facts) -> Vec<Finding> {
 }
 
 fn absence(facts: &Facts, machine: &MachineReport, level: SafetyLevel, effect: &str) -> Finding {
+    if let Some(mut mismatch) = versions::mismatch(facts, machine) {
+        mismatch.report.level = level.max(Warning);
+        return mismatch.note(format!("Without {}, {effect}.", machine.name()));
+    }
     let label = machine.name();
     let is_long = facts.is_week_old(&machine.last_seen);
     let summary = if is_long {

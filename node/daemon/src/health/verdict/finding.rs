@@ -8,8 +8,8 @@ use crate::report::{MachineReport, SafetyLevel, SafetyReport};
 
 /// A statement about the health of one name, folder or machine, and what to do about it.
 ///
-/// Only its text and its alarm are sent in a status report. Every release can therefore parse it, and a peer cannot
-/// inject a command that this machine would treat as a remedy.
+/// Only its text and its alarm are sent in a status report, so a peer cannot inject a command that this machine would
+/// treat as a remedy.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Finding {
     /// What the finding is about.
@@ -46,8 +46,8 @@ pub(crate) struct Alarm {
     pub(crate) patience: Patience,
 }
 
-/// How long a problem must last before its alert is raised. Do not add variants: older releases reject a status report
-/// with an unknown value.
+/// How long a problem must last before its alert is raised. It is sent in status reports, so a new variant needs a new
+/// protocol number.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Patience {

@@ -62,6 +62,8 @@ finding_kinds! {
         MachineOffline => "away",
         /// A machine no longer stores copies, and the other machines have not replaced its copies yet.
         MachineLeft => "away",
+        /// A machine has another protocol number.
+        VersionsDiffer => "away",
 
         /// Missing copies are being made.
         Copying => "copies",

@@ -4,10 +4,7 @@
 use p2p_protocol::{admission::MAX_ROTATIONS, member_list::MAX_MACHINES};
 
 use super::{Facts, Finding, FindingKind};
-use crate::{
-    messages::listed,
-    report::{MachineReport, SafetyLevel::Safe},
-};
+use crate::{messages::listed, report::SafetyLevel::Safe};
 
 /// The number of final key rotations that are reserved for locking machines out.
 pub(crate) const RESERVED_ROTATIONS: usize = 8;
@@ -33,8 +30,6 @@ pub(crate) struct MemberFacts {
     pub(crate) is_drained: bool,
     /// The labels of the machines that were drained or forgotten within the last day.
     pub(crate) just_left: Vec<String>,
-    /// The machines whose old release prevents the versions of departed machines from being pruned.
-    pub(crate) outdated: Vec<String>,
 }
 
 pub(crate) fn rotations_left(key_version: usize) -> usize {
@@ -51,22 +46,8 @@ pub(crate) fn rotation_warning(key_version: usize) -> Option<String> {
     })
 }
 
-fn replaces_its_token(version: &str) -> bool {
-    Vec::from_iter(version.split('.').map_while(|number| number.parse::<u32>().ok()))[..] >= [0, 4][..]
-}
-
-/// Returns a warning if `machine` may run a release that does not replace its token after a lock-out.
-pub(crate) fn old_release_warning(machine: &MachineReport) -> Option<String> {
-    (!machine.version.as_deref().is_some_and(replaces_its_token)).then(|| {
-        let name = machine.name();
-        format!(
-            "{name} may be too old to replace its dashboard link and passwords: run `p2p-node web --new-token` there."
-        )
-    })
-}
-
 pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
-    let MemberFacts { key_version, watched, just_left, outdated, .. } = &facts.member_list;
+    let MemberFacts { key_version, watched, just_left, .. } = &facts.member_list;
     let mut remarks = Vec::from_iter(rotation_warning(*key_version));
     if facts.member_list.has_old_token {
         remarks.push(format!(
@@ -82,22 +63,5 @@ pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
     if !just_left.is_empty() {
         remarks.push(format!("{} left the network", listed(just_left.clone())));
     }
-    if !outdated.is_empty() {
-        remarks.push(format!(
-            "Old versions from machines that have left are kept until you upgrade {}",
-            listed(outdated.clone())
-        ));
-    }
     remarks.into_iter().map(|summary| Finding::new(FindingKind::MemberList, Safe, summary)).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn machines_before_version_0_4_keep_their_token() {
-        let versions = ["", "0.3.9", "0.4.0-rc1", "0.10.0", "1.0.0"];
-        assert_eq!(versions.map(replaces_its_token), [false, false, true, true, true]);
-    }
 }

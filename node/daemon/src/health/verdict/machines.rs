@@ -14,7 +14,7 @@ pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
     let mut full = Vec::new();
     let has_counted = facts.whole_replica_count().is_some();
     for machine in facts.status.machines.iter().filter(|machine| machine.state != MachineState::Excluded) {
-        if !machine.connected && !machine.this {
+        if !machine.connected && !machine.this && !machine.incompatible {
             found.extend(silence(facts, machine));
             found.extend(absent_reporter(facts, machine).or_else(|| unfinished_drain(facts, machine)));
             found.extend(super::archives::behind(facts, machine));

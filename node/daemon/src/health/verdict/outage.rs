@@ -1,7 +1,7 @@
 //! Merges the findings about many offline machines into a single finding.
 
 use super::{Act, Facts, Finding, FindingKind, obstacles::named};
-use crate::{messages::listed, report::MachineState};
+use crate::messages::listed;
 
 /// The number of offline machines at which they are reported together instead of individually.
 pub(crate) const MANY_MACHINES: usize = 3;
@@ -16,7 +16,7 @@ pub(crate) fn many_are_offline(mut labels: Vec<String>) -> String {
 /// whose alarms stay separate so that an alert that is already open cannot hide the failure of a further machine.
 pub(super) fn merge(facts: &Facts, findings: &mut Vec<Finding>) -> Vec<Finding> {
     let is_absence = |finding: &Finding| finding.kind == FindingKind::MachineOffline;
-    let away = facts.in_state(&[MachineState::Away]);
+    let away = facts.offline();
     let Some(place) = findings.iter().position(is_absence) else { return Vec::new() };
     if away.len() < MANY_MACHINES {
         return Vec::new();

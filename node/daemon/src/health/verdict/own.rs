@@ -9,7 +9,6 @@ use super::{
     Patience::{self, Brief, Endless, RepairDelay},
     Remedy, RunOn,
     copies::UNTIL_COPIED,
-    limits::old_release_warning,
     obstacles::make_space,
 };
 use crate::{
@@ -396,11 +395,6 @@ impl FaultList<'_> {
                     "`p2p-node web` prints the new link; --password prints the drive's password, and --logins lists \
                      the devices.",
                 );
-                // Repeat the lock-out's warnings here, because the dashboard is logged out before its user can read the
-                // command's response.
-                let others =
-                    self.status.machines.iter().filter(|other| !other.this && other.state != MachineState::Excluded);
-                let replaced = others.filter_map(old_release_warning).fold(replaced, Finding::note);
                 self.raise(replaced.remedy(dismiss), &format!("token/{}", notice.name), Brief);
                 continue;
             }

@@ -22,6 +22,8 @@ pub enum Act {
     SwitchOff(NamedMachine),
     /// Stops a daemon and starts it again.
     Restart(NamedMachine),
+    /// Installs the newest release on a machine, and restarts its daemon.
+    Upgrade(NamedMachine),
     /// Restores the connection of a machine that cannot reach any other.
     Connect(NamedMachine),
     /// Starts a new machine in this network.
@@ -89,6 +91,7 @@ impl fmt::Display for Act {
             Self::SwitchOn(machines) => write!(f, "bring {} back online", labels(machines)),
             Self::SwitchOff(machine) => write!(f, "turn off {}", machine.label),
             Self::Restart(machine) => write!(f, "restart p2p-node on {}", machine.label),
+            Self::Upgrade(machine) => write!(f, "install the new p2p-node on {}, and restart it there", machine.label),
             Self::Connect(machine) => {
                 write!(f, "check that the other machines are on and that {} can reach them", machine.label)
             }

@@ -70,7 +70,7 @@ pub(super) struct FileNote {
     /// As [`DirectoryNote::is_hidden`].
     pub(super) is_hidden: bool,
     /// The earliest [modification time](super::dates) with which these bytes have been synced, in Unix seconds, if it
-    /// is known. It is saved after the note in the file's row, where release 0.4 ignores it.
+    /// is known. It is saved after the note in the file's row.
     #[serde(skip)]
     pub(super) earliest_date: Option<i64>,
 }

@@ -354,8 +354,8 @@ impl OpenFolder {
     }
 
     /// Returns whether the directory `name` is a git repository that is synced as one entry. A repository that is
-    /// already synced file by file stays that way: release 0.2 splits a bare repository into files, and the two
-    /// machines would otherwise undo each other's changes for ever.
+    /// already synced file by file stays that way, because the stored folder has it in that form. Release 0.2 stored
+    /// every bare repository so.
     fn is_repository(&self, name: &str, known: DirectoryAsKnown<'_>) -> io::Result<bool> {
         if is_repository_name(name) {
             return Ok(true);

@@ -88,8 +88,7 @@ impl ForgetRequest {
     }
 }
 
-/// Request for `forget --dry-run`. It has its own API path, because an older daemon would ignore an unknown dry-run
-/// field and delete the versions.
+/// Request for `forget --dry-run`. It has its own API path, because it changes nothing.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct ForgetPreviewRequest {

@@ -114,7 +114,7 @@ export function showBanner({ safety, overview, machines, alerts = [], alone, wro
   const sentences = [
     summary === overview.headline ? null : `${summary}.`,
     ...notes,
-    ...machines.filter(({ state }) => state === 'away').slice(0, MAX_ABSENCES).map(absenceText),
+    ...machines.filter(({ state, incompatible }) => state === 'away' && !incompatible).slice(0, MAX_ABSENCES).map(absenceText),
     ...(isWell ? alerts.map(({ message }) => message) : []),
     ...[alone, wrongClock].map((cause) => cause && `${capitalized(cause)}.`),
     overview.tip,

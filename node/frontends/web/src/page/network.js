@@ -40,7 +40,8 @@ function spaceCell({ capacity, free_bytes: free, disk }) {
   return [bar, `${formatSize(free)} free of ${formatSize(capacity)} for copies`];
 }
 
-function stateName({ state, role, disk }) {
+function stateName({ state, role, disk, incompatible }) {
+  if (incompatible) return 'other version';
   if (state === 'unreliable' && disk?.state === 'failing') return 'disk failing';
   if (state === 'full' && disk?.state === 'read-only') return 'read-only';
   if (state === 'not_storing' && role === 'light') return 'light';

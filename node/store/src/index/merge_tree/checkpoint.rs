@@ -60,8 +60,8 @@ impl MergeCheckpoints {
     pub(super) fn is_merged(&self, row: u64, key: &[u8]) -> bool {
         let Some(now) = self.0.last() else { return false };
         let passed = *key < now.cursor[..];
-        // `ahead` means that the key was ahead of the merge cursor when it was written. Rows from earlier releases have
-        // no checkpoint.
+        // `ahead` means that the key was ahead of the merge cursor when it was written. A row may precede the
+        // first checkpoint.
         let last = self.0[..self.0.partition_point(|checkpoint| checkpoint.row <= row)].last();
         let ahead = last.is_some_and(|checkpoint| checkpoint.row >= now.done && *key >= checkpoint.cursor[..]);
         // A change of this cycle is merged if it was ahead of the cursor and the cursor has passed it since. For the

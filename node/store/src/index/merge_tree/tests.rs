@@ -275,18 +275,8 @@ fn sequential_inserts_are_merged_in_small_steps() {
 }
 
 #[test]
-fn legacy_entries_are_packed_despite_repeated_interruptions() {
+fn entry_outside_the_blocks_fails_the_index() {
     let inner = Arc::new(MemoryIndex::default());
-    inner.apply((0..1200).map(|number| (key(number), Some(value(number)))).collect()).expect("it is in memory");
-    let before = all(&*inner, &[], &[9], usize::MAX);
-    let mut times = 0;
-    let tree = loop {
-        match MergeTree::open_with(FailingIndex::after(2, &inner), SMALL_LIMIT) {
-            Ok(tree) => break tree,
-            Err(_) => times += 1,
-        }
-    };
-    assert!(times > 1, "interrupted {times} times");
-    assert!(all(&tree, &[], &[9], usize::MAX) == before);
-    assert_eq!(all(&*inner, &[], &[BLOCK], 1), [], "no unpacked entry remains");
+    inner.apply(vec![(key(1), Some(value(1)))]).expect("it is in memory");
+    assert!(matches!(MergeTree::open(inner), Err(StoreError::Index(_))));
 }

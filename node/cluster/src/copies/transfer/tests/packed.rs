@@ -7,7 +7,7 @@ fn text(seed: u32, lines: usize) -> Chunk {
 }
 
 #[tokio::test(start_paused = true)]
-async fn frames_travel_as_they_are_and_an_older_peer_gets_plain_bytes() {
+async fn frames_travel_as_they_are_and_plain_bytes_are_compressed() {
     let fabric = SimulatedNetwork::default();
     let (_, _, a) = fabric.serve(1, AMPLE_CAPACITY).await;
     let (_, store, _b) = fabric.serve(2, 100_000).await;
@@ -16,18 +16,11 @@ async fn frames_travel_as_they_are_and_an_older_peer_gets_plain_bytes() {
     assert_eq!(a.fetch(peer(2), *large.cid()).await, Ok(Some(large.clone())));
     assert!(a.transferred().0 + a.transferred().1 < 2000, "{:?}", a.transferred());
 
-    let mut older = raw_stream(&fabric, 3, peer(2)).await;
-    write(&mut older, 1, &TransferMessage::Want(vec![large.cid().hash])).await;
-    assert!(read(&mut older).await == Some((1, TransferMessage::Chunk(large.bytes().clone()))));
+    let mut stream = raw_stream(&fabric, 3, peer(2)).await;
     let small = text(2, 1000);
-    let plain_put = TransferMessage::Put(*small.cid(), small.bytes().clone());
-    write(&mut older, 2, &plain_put).await;
-    assert_eq!(read(&mut older).await, Some((2, TransferMessage::Kept)));
+    write(&mut stream, 2, &TransferMessage::Put(*small.cid(), small.bytes().clone())).await;
+    assert_eq!(read(&mut stream).await, Some((2, TransferMessage::Kept)));
     assert!(store.usage().disk_bytes < 1000);
-
-    let accepted = mock_peer(&fabric, 4).await;
-    tokio::spawn(async move { a.store_all(peer(4), &[(&small, false)]).await });
-    assert_eq!(read(&mut accepted.await.expect("it connects")).await, Some((1, plain_put)));
 }
 
 #[tokio::test(start_paused = true)]

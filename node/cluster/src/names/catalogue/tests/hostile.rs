@@ -3,7 +3,7 @@
 use futures::{AsyncReadExt as _, AsyncWriteExt as _};
 use p2p_protocol::{
     reconcile::{IdSet, Initiator, ReconcileLimits, respond},
-    wire::{frame::HEADER_BYTES, session::SessionFrame as _, sync::CatalogueSyncFrame, version::Hello},
+    wire::{frame::HEADER_BYTES, session::SessionFrame as _, sync::CatalogueSyncFrame},
 };
 
 use super::*;
@@ -27,16 +27,12 @@ async fn stranger_with(fabric: &SimulatedNetwork, seed: u8, backlog: usize) -> R
     RawCatalogueSyncPeer { peer, network, inbound }
 }
 
-fn hello() -> Vec<u8> {
-    CatalogueSyncFrame::PeerHandshake(Hello { version: 1, features: 0 }).encode(0)
-}
-
 /// Opens a session and sends `frames` with request ids 1, 2, …
 async fn send_frames(stranger: &RawCatalogueSyncPeer, to: &CatalogueFixture, frames: &[CatalogueSyncFrame]) -> Stream {
     let mut stream = stranger.network.open_stream(to.peer, TOPIC).await.expect("it opens");
     let bytes: Vec<u8> = (1..).zip(frames).flat_map(|(request, frame)| frame.encode(request)).collect();
     // The node may refuse the session.
-    let _ = stream.write_all(&[hello(), bytes].concat()).await;
+    let _ = stream.write_all(&bytes).await;
     stream
 }
 
@@ -50,14 +46,12 @@ pub(super) async fn read_frame(stream: &mut Stream) -> (u8, u32, Vec<u8>) {
     (kind, u32::from_be_bytes([a, b, c, d]), payload)
 }
 
-/// Accepts the next reconciliation session and returns it with its first frame after the handshake. Other sessions that
+/// Accepts the next reconciliation session and returns it with its first frame. Other sessions that
 /// arrive first are answered as unsupported.
 pub(super) async fn accept_reconciliation(inbound: &mut mpsc::Receiver<InboundStream>) -> (Stream, (u8, u32, Vec<u8>)) {
     loop {
         let (_, mut stream) =
             timeout(TIMEOUT, inbound.recv()).await.expect("the node opens a session").expect("it is there");
-        stream.write_all(&hello()).await.expect("it is sent");
-        assert_eq!(read_frame(&mut stream).await.0, 1);
         let first = read_frame(&mut stream).await;
         if first.0 == 0x10 {
             return (stream, first);
@@ -66,9 +60,8 @@ pub(super) async fn accept_reconciliation(inbound: &mut mpsc::Receiver<InboundSt
     }
 }
 
-/// Reads the handshake and then the response to request 1.
+/// Reads the response to request 1.
 async fn read_first_response(stream: &mut Stream) -> (u8, Vec<u8>) {
-    assert_eq!(read_frame(stream).await, (1, 0, vec![1, 0, 0, 0, 0, 0, 0, 0, 15]));
     let (kind, request, payload) = read_frame(stream).await;
     assert_eq!(request, 1);
     (kind, payload)
@@ -91,7 +84,6 @@ async fn peer_sending_hostile_requests_is_banned() {
         vec![9, 0, 0, 0, 1, 0, 1, 0, 1],
         vec![0x10, 0, 0, 0, 1, 0xff, 0xff, 0xff, 0xff],
         vec![0x20, 0, 0, 0, 1, 0, 0, 0, 1, 0],
-        hello(),
         CatalogueSyncFrame::Reconcile(Bytes::from_static(&[0xff, 7])).encode(1),
         CatalogueSyncFrame::Taken(1).encode(1),
         CatalogueSyncFrame::Difference(Bytes::new()).encode(1),
@@ -106,7 +98,7 @@ async fn peer_sending_hostile_requests_is_banned() {
         fabric.connect(a.peer, stranger.peer);
         let mut stream = stranger.network.open_stream(a.peer, TOPIC).await.expect("it opens");
         // The node may close the stream before the write completes.
-        let _ = stream.write_all(&[hello(), bytes].concat()).await;
+        let _ = stream.write_all(&bytes).await;
         wait_for_ban(&fabric, &a, stranger.peer).await;
         assert_eq!(a.catalogue.ledger.map().len(), 0);
     }
@@ -229,14 +221,10 @@ async fn unknown_frame_kind_is_answered_and_session_continues() {
     let (a, stranger) = (node(&fabric, 1).await, stranger(&fabric, 9).await);
     fabric.connect(a.peer, stranger.peer);
     let mut stream = stranger.network.open_stream(a.peer, TOPIC).await.expect("it opens");
-    // A newer release's handshake is followed by an unknown frame of maximum length.
+    // The unknown frame has the maximum length.
     let mut unknown = vec![0x42, 0, 0, 0, 1, 0, 1, 0, 0];
     unknown.resize(HEADER_BYTES + 65_536, 9);
-    let handshake = [&[1, 0, 0, 0, 0, 0, 0, 0, 12, 2][..], &[0xff; 11]].concat();
-    stream
-        .write_all(&[handshake, unknown, CatalogueSyncFrame::Push(vec![]).encode(2)].concat())
-        .await
-        .expect("it is sent");
+    stream.write_all(&[unknown, CatalogueSyncFrame::Push(vec![]).encode(2)].concat()).await.expect("it is sent");
     assert_eq!(read_first_response(&mut stream).await, (0x7f, vec![]));
     assert_eq!(read_frame(&mut stream).await, (0x31, 2, vec![0, 0]));
     assert!(fabric.bans().is_empty());

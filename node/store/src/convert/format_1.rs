@@ -18,11 +18,11 @@ use bytes::Bytes;
 use p2p_protocol::catalogue::{Publication, format_1};
 
 use self::reader::OldSegment;
-use super::{
+use crate::{
     PUBLICATION_PREFIX, RecordKind, StoreError,
     disk::{Disk, DiskFile, WRITE_BYTES},
     index::{Index as _, sled::SledIndex},
-    layout::{BASE_FORMAT, StoreLayout},
+    layout::StoreLayout,
     log::{io_error, write_error},
     record::{LogRecord, MAX_KEY_BYTES, MAX_VALUE_BYTES, SegmentSalt},
     segment::{self, SegmentHeader},
@@ -48,10 +48,13 @@ pub fn publication_key(publication: &Publication) -> Bytes {
 }
 
 /// Converts the directory, or finishes a conversion that was interrupted. The new index is built when the store opens.
-pub(super) fn convert(disk: &dyn Disk, layout: &StoreLayout, reserve_bytes: u64) -> Result<(), StoreError> {
+pub(crate) fn convert(disk: &dyn Disk, layout: &StoreLayout, reserve_bytes: u64) -> Result<(), StoreError> {
+    if disk.space(&layout.root).is_ok_and(|space| space.read_only) {
+        return Err(StoreError::Unconverted);
+    }
     check_space(disk, &layout.segments, reserve_bytes)?;
     tracing::info!(
-        "Converting the data directory from format 1 to format {BASE_FORMAT}: all data is copied once and reindexed. \
+        "Converting the data directory from format 1: all data is copied once and reindexed. \
          If this is interrupted, it resumes at the next start."
     );
     layout.mark_converting()?;
@@ -103,7 +106,7 @@ fn check_space(disk: &dyn Disk, directory: &Path, reserve_bytes: u64) -> Result<
 }
 
 /// Converts the segments that are still of format 1, and returns the next free number.
-pub(super) fn convert_segments(disk: &dyn Disk, directory: &Path) -> Result<u32, StoreError> {
+pub(crate) fn convert_segments(disk: &dyn Disk, directory: &Path) -> Result<u32, StoreError> {
     let numbers = segment::numbers(disk, directory)?;
     let mut logged = Instant::now();
     for (done, number) in numbers.iter().enumerate() {

@@ -1,16 +1,16 @@
-//! Reads the records of stopped folders that releases 0.3 and 0.4 wrote, and keeps them up to date, because release 0.4
-//! can open this data directory and would otherwise send a stopped folder's excluded files.
+//! Reads the exclude patterns of folders that were stopped under releases 0.3 and 0.4. These records are keyed by
+//! hashes, so they cannot be converted: the folder that one belongs to is known only once it is synced again.
 
 use bytes::Bytes;
 use p2p_node_content::scanner::{HoldCause, PatternMemory};
 use p2p_node_store::{RecordKind, RecordTable, Store, StoreError};
 
 use super::KnownFolder;
-use crate::sync::{SyncDeps, SyncOptions, options::with_relative_forms, short_hex};
+use crate::sync::{SyncDeps, SyncOptions, short_hex};
 
 /// Exclude patterns, by the hash of a path, of a name or of an identity.
 pub(super) const STOPPED: RecordTable<Vec<String>> = RecordTable::json(RecordKind::StoppedFolder);
-/// The stop time assigned to legacy records. It is earlier than that of any current record, so current records take
+/// The stop time assigned to these records. It is earlier than that of any current record, so current records take
 /// precedence.
 pub(super) const STOPPED_AT: Option<u64> = Some(0);
 /// Names the record that lists the patterns left by release 0.3. Without it, all records count as that release's.
@@ -20,7 +20,7 @@ pub(super) fn key(text: &[u8]) -> Bytes {
     [STOPPED.prefix(), &blake3::hash(text).as_bytes()[..16]].concat().into()
 }
 
-/// Returns the legacy records stored under the path, the name and the identity of `folder`, one for each.
+/// Returns the records stored under the path, the name and the identity of `folder`, one for each.
 pub(super) fn find(store: &Store, folder: &KnownFolder) -> Result<Vec<KnownFolder>, StoreError> {
     let under = |text: &[u8]| {
         let exclude = STOPPED.get(store, &key(text))?.unwrap_or_default();
@@ -41,27 +41,6 @@ pub(super) fn find(store: &Store, folder: &KnownFolder) -> Result<Vec<KnownFolde
         found.push(by_identity);
     }
     Ok(found)
-}
-
-/// Returns the changes that store `folder` as release 0.4 would. They never override `folder` itself, which has the
-/// same path, name and identity, and a later stop time than [`STOPPED_AT`].
-pub(super) fn copies(store: &Store, folder: &KnownFolder) -> Result<Vec<(Bytes, Option<Bytes>)>, StoreError> {
-    let encode = |patterns: &Vec<String>| (!patterns.is_empty()).then(|| STOPPED.encode(patterns));
-    let movable = encode(&with_relative_forms(&folder.options.exclude, &folder.top()));
-    let mut changes = vec![(key(&folder.path), encode(&folder.options.exclude))];
-    if !folder.name.is_empty() {
-        changes.push((key(folder.name.as_bytes()), movable.clone()));
-    }
-    if let Some(identity) = folder.identity {
-        let mark = folder.options.encrypt.then(|| STOPPED.encode(&Vec::new()));
-        changes.push((key(format!("{identity}/").as_bytes()), movable));
-        changes.push((key(format!("{identity}/encrypted").as_bytes()), mark));
-    }
-    let adds_record = changes.iter().any(|(_, value)| value.is_some());
-    if adds_record && matches!(STOPPED.get(store, &key(UNPLACED)), Ok(None)) {
-        changes.insert(0, (key(UNPLACED), Some(STOPPED.encode(&unplaced_texts(store)?))));
-    }
-    Ok(changes)
 }
 
 /// Returns one text of patterns for each folder that was stopped under release 0.3.
