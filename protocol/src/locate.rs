@@ -118,7 +118,8 @@ impl LocateTable {
         let known = GreetedPeer { key, status, label, epoch: Some(epoch), connected, last_seen: now };
         let before = self.known.insert(peer, known);
         let same = |before: &GreetedPeer| before.epoch == Some(epoch) && before.status == status;
-        let was_storing = before.as_ref().is_some_and(|before| before.status.storing);
+        // An unknown peer may be a storing member that was offline for long, and has returned as a light machine.
+        let was_storing = before.as_ref().is_none_or(|before| before.status.storing);
         let is_new = (status.storing || was_storing) && !before.as_ref().is_some_and(same);
         if before.is_none_or(|before| before.epoch.is_none()) {
             self.regions.invalidate(&key);

@@ -40,7 +40,7 @@ const MAX_MALFORMED: u32 = 64;
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub enum ManifestForm {
     /// The entries are concatenated into one UnixFS file. Inserting one entry changes all later leaves, so new
-    /// content does not use this form.
+    /// versions use a prefix tree.
     #[default]
     Flat,
     /// The entries form a prefix tree over their keys, so the manifests of successive versions share most nodes.

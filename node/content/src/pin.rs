@@ -303,7 +303,7 @@ impl PinService {
         }
     }
 
-    /// Builds and stores the manifest of a walked DAG, identical to the manifest that a publication would have.
+    /// Builds and stores the flat manifest of a walked DAG.
     async fn build_manifest(&self, walked: WalkedDag) -> Result<Publication, PinError> {
         let put = |chunk| async { Ok(self.repair.put(chunk).await?) };
         // The DAG cannot be pinned if the scratch file is unreadable or a link states an oversized chunk.

@@ -45,12 +45,9 @@ pub(super) async fn run(args: CatArgs, client: &ApiClient) -> Result<(), CliFail
     Ok(())
 }
 
-/// Asks the daemon for the log files of a database. Returns `None` if the daemon is too old to support the request.
+/// Asks the daemon for the log files of a database. Returns `None` if it has none.
 pub(super) async fn database_logs(client: &ApiClient, reference: &str) -> Result<Option<ReferencedLogs>> {
-    match client.call(&DatabaseLogsRequest { reference: reference.to_owned() }).await {
-        Ok(mut lines) => lines.next(|_| {}).await,
-        Err(_) => Ok(None),
-    }
+    client.call(&DatabaseLogsRequest { reference: reference.to_owned() }).await?.next(|_| {}).await
 }
 
 /// Warns if `reference` is a database that is incomplete without its log files.

@@ -6,8 +6,8 @@ use p2p_protocol::Cid;
 
 use super::{output, text};
 
-/// Asks the daemon for the concurrent versions that `reference` ignores. Returns an empty list if the daemon is too old
-/// to support the request.
+/// Asks the daemon for the concurrent versions that `reference` ignores. Errors are ignored, because the answer is
+/// only used for a warning after a read that has succeeded.
 pub(super) async fn query(client: &ApiClient, reference: &str) -> Vec<OtherVersion> {
     let mut others = Vec::new();
     if reference.split(['/', '#']).next().is_some_and(|base| base.parse::<Cid>().is_err())

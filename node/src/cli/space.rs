@@ -89,11 +89,11 @@ pub(super) async fn du(args: DuArgs, client: &ApiClient, output: &mut Printer) -
             }
         });
         // Print the disk usage as notes, so that standard output remains a single table.
-        if shows_all
-            && let usage = call_for_one(client, &DiskUsageRequest {}).await?
-            && usage.disk_bytes > 0
-        {
-            disk_lines(&usage).lines().for_each(output::note);
+        if shows_all {
+            let usage = call_for_one(client, &DiskUsageRequest {}).await?;
+            if usage.disk_bytes > 0 {
+                disk_lines(&usage).lines().for_each(output::note);
+            }
         }
     }
     Ok(())

@@ -45,7 +45,7 @@ pub(super) fn convert(root: &Path, log: &mut SegmentLog, table: &IndexTable) -> 
     }
     table.index().sync()?;
     layout::mark_current(root)?;
-    tracing::info!("The data directory now has format {FORMAT}, which earlier versions of p2p-node cannot open.");
+    tracing::info!("{} now has format {FORMAT}, which earlier versions of p2p-node cannot open.", root.display());
     Ok(())
 }
 

@@ -146,9 +146,10 @@ pub(super) fn copy_into(from: &Path, to: &Path) -> io::Result<()> {
     for found in fs::read_dir(from)? {
         let found = found?;
         let to = to.join(found.file_name());
-        if found.path().is_dir() {
+        let kind = fs::metadata(found.path())?.file_type();
+        if kind.is_dir() {
             copy(&found.path(), &to)?;
-        } else if found.path().is_file() {
+        } else if kind.is_file() {
             let mut file = private_file_options().write(true).create_new(true).open(&to)?;
             io::copy(&mut fs::File::open(found.path())?, &mut file)?;
         }

@@ -244,7 +244,8 @@ impl Fs {
     /// Formats a parenthesised list of the machines that failed to store a copy, with their reasons, and of the offline
     /// machines. Returns an empty string if there are none.
     pub fn describe_failures(&self, failures: &[(PeerId, String)]) -> String {
-        format_failures(failures, &self.away(), |peer| self.machine_name(peer))
+        let away = Vec::from_iter(self.away().into_iter().map(|peer| (peer, self.deps.locate.describe_absence(&peer))));
+        format_failures(failures, &away, |peer| self.machine_name(peer))
     }
 }
 
@@ -253,14 +254,18 @@ pub(crate) fn leads_to(old: &Publication, new: &Publication) -> bool {
     old == new || new.continues(old) && !new.origins().is_disjoint(&old.origins())
 }
 
-pub fn format_failures(failures: &[(PeerId, String)], away: &[PeerId], name: impl Fn(&PeerId) -> String) -> String {
+pub fn format_failures(
+    failures: &[(PeerId, String)],
+    away: &[(PeerId, String)],
+    name: impl Fn(&PeerId) -> String,
+) -> String {
     let failed = failures.iter().map(|(peer, reason)| {
         let id = peer.to_string();
         // Many reasons already contain the peer id.
         if reason.contains(&id) { reason.replace(&id, &name(peer)) } else { format!("{}: {reason}", name(peer)) }
     });
-    let away = away.iter().filter(|peer| failures.iter().all(|(failed, _)| failed != *peer));
-    let away = away.take(MAX_NAMED).map(|peer| format!("{} is offline", name(peer)));
+    let away = away.iter().filter(|(peer, _)| failures.iter().all(|(failed, _)| failed != peer));
+    let away = away.take(MAX_NAMED).map(|(peer, absence)| format!("{} {absence}", name(peer)));
     let reasons: Vec<String> = failed.chain(away).collect();
     if reasons.is_empty() { String::new() } else { format!(" ({})", reasons.join("; ")) }
 }

@@ -3,7 +3,8 @@
 use std::{collections::BTreeSet, env};
 
 use p2p_tests::process::{
-    DaemonOptions, Program, TIMEOUT, UserHome, placement::wait_for_gc_cycle, settled, text, wait::check, wait_until,
+    DaemonOptions, Program, TIMEOUT, UserHome, placement::wait_for_gc_cycle, settled, text, utf8, wait::check,
+    wait_until,
 };
 
 use super::NODE;
@@ -73,6 +74,14 @@ fn household_in_use_is_upgraded_one_machine_at_a_time_and_loses_nothing() {
     desk.wait_for_docs("a=1 b=1 both=old c=2");
     nas.run("cat by-pro").expect_code(4);
     desk.run("cat by-air").expect_code(4);
+
+    // A key rotation reaches the other side, although nothing else does.
+    let recovery = nas.node.data_dir().join("recovery.txt");
+    nas.node.run(["network", "rotate", "--recovery-file", utf8(&recovery)]).ok();
+    wait_until("the last release has the new key", TIMEOUT, || {
+        let network = desk.node.json(["network", "show"]);
+        check(network["key_version"] == 2, network)
+    });
 
     // The last laptop is left without any peer, and keeps its changes to itself.
     desk.node.restart_with_program(NODE);

@@ -62,7 +62,7 @@ async fn every_machine_replaces_its_token_once_and_says_so_until_dismissed() {
     // The dashboard still gets its response, although the request invalidates its token.
     let request = rotation(&home, &["laptop"]).to_string();
     let said = home.on(NAS).http(Login::Dashboard, "POST /api/v1/network/rotate", request).await.unwrap();
-    assert!(said.contains("pi is offline") && !said.contains("desk") && !said.contains("too old"), "{said}");
+    assert!(said.contains("pi is offline") && !said.contains("desk"), "{said}");
     assert_eq!(accepted(&home.on(NAS), &old[NAS]).await, [false; 3]);
     // Simulate `pi` being killed after it has saved the new key but before it has saved a new token.
     fs::copy(file(&home, NAS, "rotations"), home.machines.settings(PI).data_dir.join("rotations")).unwrap();

@@ -118,8 +118,7 @@ async fn link_opens_no_successor_while_the_deletion_cannot_be_read() {
     let link = home.link("scans/scan").await;
     home.machines.kill(NAS).await;
     home.machines.kill(PI).await;
-    // Hide the link from `desk` during the changes, to simulate a machine of release 0.3, which would not track the
-    // link's file.
+    // Hide the link from `desk` during the changes, so that it does not track the link's file.
     home.machines.kill(DESK).await;
     let file = home.machines.settings(DESK).data_dir.join("shares.json");
     let links = std::fs::read(&file).unwrap();

@@ -437,6 +437,14 @@ impl LocateService {
         }
     }
 
+    /// Returns why a peer is not connected, as words that follow its name.
+    pub fn describe_absence(&self, peer: &PeerId) -> String {
+        match self.shared.network.peers().borrow().incompatible.get(peer) {
+            Some(other) => format!("runs p2p-node {}", other.version),
+            None => "is offline".to_owned(),
+        }
+    }
+
     /// Adds peer labels that were not learnt from handshakes. The caller must bound their number.
     pub fn restore_labels(&self, labels: BTreeMap<PeerId, Label>) {
         lock(&self.shared.remembered_labels).extend(labels);

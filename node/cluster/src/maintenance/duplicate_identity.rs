@@ -3,9 +3,6 @@
 //! Two machines with one peer id cannot connect directly, so they find each other through any member connected to both
 //! ([`p2p_protocol::wire::duplicate_identity`]). For this, each node keeps a normally idle stream open to every
 //! connected peer. One of the two machines then stops publishing, even across restarts, until it gets a new identity.
-//!
-//! A peer that lacks the `copies/1` protocol neither reveals a duplicate identity nor returns conflicting versions to
-//! their publisher.
 
 use std::{
     collections::{HashMap, HashSet},

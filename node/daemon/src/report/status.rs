@@ -242,8 +242,8 @@ pub struct MachineReport {
     pub role: Option<MachineRole>,
     /// Version of p2p-node on the machine; `null` if it has not reported one.
     pub version: Option<String>,
-    /// True if the machine is running, but its version cannot work with the local machine's. It counts as offline until
-    /// the older of the two is upgraded.
+    /// True if the machine has answered within the last hour, with a version that cannot work with the local machine's.
+    /// It counts as offline until the older of the two is upgraded.
     #[serde(default)]
     pub incompatible: bool,
     /// State of the disk that holds the machine's data directory; `null` if it has not been reported.

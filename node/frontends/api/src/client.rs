@@ -95,7 +95,8 @@ impl ApiClient {
     ) -> Result<ApiResponse> {
         let options = ascii_json(command)?;
         let body = BodyExt::boxed_unsync(StreamBody::new(content.map_ok(Frame::data)));
-        let request = post(V::PATH).header(wire::OPTIONS_HEADER, options).body(body).map_err(request_error)?;
+        let request =
+            post(wire::socket_path(V::PATH)).header(wire::OPTIONS_HEADER, options).body(body).map_err(request_error)?;
         self.send(request).await
     }
 
@@ -107,7 +108,8 @@ impl ApiClient {
 
     /// Opens a connection that speaks `protocol`.
     pub async fn upgrade(&self, protocol: &str) -> Result<RawConnection> {
-        let request = post(protocol).header(header::CONNECTION, "upgrade").header(header::UPGRADE, protocol);
+        let request =
+            post(wire::upgrade_path(protocol)).header(header::CONNECTION, "upgrade").header(header::UPGRADE, protocol);
         let mut answer = self.send(request.body(RequestBody::default()).map_err(request_error)?).await?;
         Ok(Box::new(TokioIo::new(hyper::upgrade::on(&mut answer.body).await.map_err(connection_error)?)))
     }
@@ -115,8 +117,10 @@ impl ApiClient {
     async fn request_json<V: ApiCommand>(&self, command: &V) -> Result<ApiResponse> {
         let body = serde_json::to_vec(command).map_err(request_error)?;
         let body = Full::new(Bytes::from(body)).map_err(|never| match never {}).boxed_unsync();
-        let request =
-            post(V::PATH).header(header::CONTENT_TYPE, "application/json").body(body).map_err(request_error)?;
+        let request = post(wire::socket_path(V::PATH))
+            .header(header::CONTENT_TYPE, "application/json")
+            .body(body)
+            .map_err(request_error)?;
         self.send(request).await
     }
 
@@ -145,8 +149,8 @@ impl ApiClient {
     }
 }
 
-fn post(path: &str) -> hyper::http::request::Builder {
-    Request::post(wire::socket_path(path)).header(header::HOST, "localhost").header(wire::VERSION_HEADER, wire::VERSION)
+fn post(path: String) -> hyper::http::request::Builder {
+    Request::post(path).header(header::HOST, "localhost").header(wire::VERSION_HEADER, wire::VERSION)
 }
 
 /// Serialises `value` as JSON for an HTTP header, escaping everything but printable ASCII.
@@ -192,7 +196,7 @@ impl ApiResponse {
         if self.body.status() == StatusCode::NOT_FOUND && self.version != wire::VERSION {
             let daemon = self.version.escape_debug();
             return Error::refused(format!("The daemon is version {daemon}, and this command needs {}", wire::VERSION))
-                .hint("restart the daemon with the new program, or upgrade this program if it is the older one");
+                .hint(upgrade_step(&self.version));
         }
         let mut text = BytesMut::new();
         while let Ok(Some(piece)) = self.next_bytes().await {
@@ -220,11 +224,22 @@ impl ApiResponse {
 fn version_difference(daemon: &str) -> Option<String> {
     (daemon != wire::VERSION).then(|| {
         format!(
-            "the daemon is version {}, this command is version {}: restart the daemon with this version",
+            "the daemon is version {}, this command is version {}: {}",
             daemon.escape_debug(),
-            wire::VERSION
+            wire::VERSION,
+            upgrade_step(daemon)
         )
     })
+}
+
+/// Returns the step that brings the older side up to date, because there is no downgrade.
+fn upgrade_step(daemon: &str) -> &'static str {
+    let numbers = |version: &str| Vec::from_iter(version.split('.').map(|number| number.parse::<u64>().ok()));
+    if numbers(daemon) > numbers(wire::VERSION) {
+        "upgrade this program"
+    } else {
+        "restart the daemon with this version"
+    }
 }
 
 /// The events of a response, in order.

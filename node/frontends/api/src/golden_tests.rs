@@ -338,10 +338,7 @@ fn rm_restore_and_history() {
     golden(&line, &plain.replace(r#""}"#, r#"","removed":true}"#));
     golden(&RmRequest { now: false, references: vec!["a".into(), "b".into()] }, r#"{"references":["a","b"]}"#);
     golden(&WatchRequest { since: Some(7) }, r#"{"since":7}"#);
-    assert_eq!(
-        serde_json::from_str::<WatchRequest>("{}").expect("an older client's request parses"),
-        WatchRequest::default()
-    );
+    assert_eq!(serde_json::from_str::<WatchRequest>("{}").expect("the position is optional"), WatchRequest::default());
 }
 
 #[test]

@@ -20,5 +20,5 @@ pub fn router(protocol: &'static str, accept: impl Fn(RawConnection) + Clone + S
         tokio::spawn(async move { hyper::upgrade::on(request).await.map(|raw| accept(Box::new(TokioIo::new(raw)))) });
         (StatusCode::SWITCHING_PROTOCOLS, [(header::CONNECTION, "upgrade"), (header::UPGRADE, protocol)])
     };
-    Router::new().route(&wire::socket_path(protocol), post(upgrade))
+    Router::new().route(&wire::upgrade_path(protocol), post(upgrade))
 }

@@ -30,6 +30,12 @@ pub(super) fn socket_path(command: &str) -> String {
     format!("/v{number}/{command}")
 }
 
+/// Returns the path that upgrades a connection to `protocol`, whose name has its own number. A mount outlives an
+/// upgrade of its daemon, and would lose its buffered writes if it could not reconnect.
+pub(super) fn upgrade_path(protocol: &str) -> String {
+    format!("/v1/{protocol}")
+}
+
 /// One line of a response. The last line is [`ApiEvent::End`] or [`ApiEvent::Error`].
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

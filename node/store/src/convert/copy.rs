@@ -6,7 +6,7 @@ use std::{
 };
 
 use crate::{
-    Store, StoreError, StoreTuning,
+    RESERVE_BYTES, SEGMENT_BYTES, Store, StoreError, StoreTuning,
     disk::SystemDisk,
     layout::StoreLayout,
     log::io_error,
@@ -29,7 +29,9 @@ impl ConversionCopy {
         let original = StoreLayout::open(root)?;
         read_only::remove_stale_copies(root);
         let fill = |copy: &Path| read_only::copy_into(root, copy);
-        let copy = read_only::size(root).and_then(|bytes| TemporaryCopy::new(root, bytes, fill));
+        // The conversion needs space for one more segment, and for the store's reserve.
+        let needed = read_only::size(root).map(|bytes| bytes + bytes.min(SEGMENT_BYTES) + RESERVE_BYTES);
+        let copy = needed.and_then(|bytes| TemporaryCopy::new(root, bytes, fill));
         Ok(Self { copy: copy.map_err(|error| io_error("copying", root, error))?, _original: original })
     }
 

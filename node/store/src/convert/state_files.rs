@@ -8,7 +8,8 @@ use zeroize::Zeroizing;
 
 /// The least default of a backup's `warn_after` in release 0.3, in seconds.
 const EARLIER_WARN_AFTER: u64 = 3 * 24 * 3600;
-/// Stands in for a trash period that a machine has not reported, in seconds. Nothing expires on the strength of it.
+/// Stands in for a trash period that a machine has not reported, in seconds. No version of a departed
+/// machine is pruned until the machine reports its real period.
 const ENDLESS_TRASH: u32 = u32::MAX;
 
 /// Returns the current form of the state file `name`, or `None` if `bytes` need no conversion or are damaged.

@@ -53,5 +53,6 @@ fn failed_machines_are_named_once() {
     let name = |of: &PeerId| if *of == peer { "nas" } else { "laptop" }.to_owned();
     assert_eq!(format_failures(&[(peer, format!("{peer} has no room"))], &[], name), " (nas has no room)");
     let failures = [(peer, "no room".to_owned())];
-    assert_eq!(format_failures(&failures, &[away, peer], name), " (nas: no room; laptop is offline)");
+    let away = [away, peer].map(|machine| (machine, "is offline".to_owned()));
+    assert_eq!(format_failures(&failures, &away, name), " (nas: no room; laptop is offline)");
 }

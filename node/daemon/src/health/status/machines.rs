@@ -100,7 +100,7 @@ pub(super) fn list(node: &LocalNode, status: &StatusReport, findings: Option<&Co
         let repair_in = repair_at.map(|at| Instant::from_std(*at).saturating_duration_since(Instant::now()));
         let space = handshake.map(|handshake| (handshake.capacity_bytes, handshake.free_bytes));
         let space = space.or_else(|| peer_report?.space());
-        let incompatible = table.incompatible.get(&peer);
+        let incompatible = if state == MachineState::Excluded { None } else { table.incompatible.get(&peer) };
         let reported_version = peer_report.map(|peer_report| &peer_report.version);
         let mut machine = MachineReport {
             peer_id: peer.to_string(),

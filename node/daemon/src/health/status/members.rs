@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
+use p2p_node_net::IncompatiblePeer;
 use p2p_node_util::plain_text::composed;
 use p2p_protocol::{
     PeerId,
@@ -74,6 +75,7 @@ impl NodeStatus<'_> {
             warnings
                 .push(format!("Machines that have left also get the key, unless you list them in --without: {names}."));
         }
+        warnings.extend(self.newcomer_warnings(&rotated.excluded));
         warnings.extend(limits::rotation_warning(rotated.key_version));
         Ok(RotatedKey {
             name: node.network_name().to_owned(),
@@ -84,6 +86,20 @@ impl NodeStatus<'_> {
         })
     }
 
+    /// Returns a warning for each machine that has joined with another version. It is not a member here, so a rotation
+    /// omits it.
+    fn newcomer_warnings(self, excluded: &BTreeSet<PeerId>) -> Vec<String> {
+        let table = self.services.network.peers().borrow().clone();
+        let members = self.node.members().into_iter().map(|(peer, _)| peer);
+        let known = BTreeSet::from_iter(members.chain(self.node.departed().into_iter().map(|note| note.machine)));
+        let omitted = table.incompatible.iter().filter(|(peer, _)| !known.contains(peer) && !excluded.contains(peer));
+        let warning = |(peer, other): (&PeerId, &IncompatiblePeer)| {
+            let name = other.ip.map_or_else(|| peer.to_string(), |ip| format!("The machine at {ip}"));
+            format!("{name} has joined with another version and does not get the key: upgrade it, and join it again.")
+        };
+        omitted.map(warning).collect()
+    }
+
     /// Returns warnings that say which credentials the lock-out has revoked, and on which machines they still work.
     fn lock_out_warnings(self, excluded: &BTreeSet<PeerId>) -> Vec<String> {
         let mut warnings = Vec::from_iter(self.node.lock_out_notice().map(|notice| format!("{}.", notice.message)));
@@ -92,9 +108,10 @@ impl NodeStatus<'_> {
                 continue;
             }
             let name = machine.name();
-            if !machine.connected && !machine.incompatible {
+            if !machine.connected {
+                let state = if machine.incompatible { "runs another version" } else { "is offline" };
                 warnings.push(format!(
-                    "{name} is offline: its old link and passwords work until it connects to another machine."
+                    "{name} {state}: its old link and passwords work until it connects to another machine."
                 ));
             }
         }

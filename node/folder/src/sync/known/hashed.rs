@@ -1,4 +1,4 @@
-//! Reads the exclude patterns of folders that were stopped under releases 0.3 and 0.4. These records are keyed by
+//! Reads the exclude patterns of folders that were stopped under releases 0.3 to 0.5. These records are keyed by
 //! hashes, so they cannot be converted: the folder that one belongs to is known only once it is synced again.
 
 use bytes::Bytes;

@@ -20,6 +20,7 @@ import { remedyButton, showRemedies } from './remedies.js';
  * @property {string} peer_id
  * @property {string} [label]
  * @property {string} state
+ * @property {boolean} incompatible
  * @property {string} last_seen
  * @property {string | null} repair_at
  */
@@ -111,10 +112,11 @@ export function showBanner({ safety, overview, machines, alerts = [], alone, wro
     return;
   }
   const isWell = level === 'safe' || level === 'empty';
+  const offline = machines.filter(({ state, incompatible }) => state === 'away' && !incompatible);
   const sentences = [
     summary === overview.headline ? null : `${summary}.`,
     ...notes,
-    ...machines.filter(({ state, incompatible }) => state === 'away' && !incompatible).slice(0, MAX_ABSENCES).map(absenceText),
+    ...offline.slice(0, MAX_ABSENCES).map(absenceText),
     ...(isWell ? alerts.map(({ message }) => message) : []),
     ...[alone, wrongClock].map((cause) => cause && `${capitalized(cause)}.`),
     overview.tip,

@@ -1,4 +1,4 @@
-//! Tests of compressed chunks and batched puts, including with peers of earlier releases and with peers that lie.
+//! Tests of compressed chunks and batched puts, including with peers that lie.
 
 use super::*;
 
