@@ -1,15 +1,16 @@
 //! Version history: comparison, restoration, retention and the trash (`docs/dev/history.md`).
 //!
 //! [`changes`] compares two versions, [`removed`] finds deleted paths, [`restore`] restores them, [`usage`] measures
-//! the space that versions use, and [`forget`] drops versions. The [`trash`] keeps the [`deletions`] of pruned
-//! versions, and [`dropped`] lists the versions that a user has dropped. [`retention`] prunes versions, [`expiry`] runs
-//! when retention periods end, and [`rules`] holds the pure decision logic for all of these.
+//! the space that versions use, and [`forget`] drops versions. The [`trash`] keeps the [`deletions`] and the
+//! [`handovers`] of pruned versions, and [`dropped`] lists the versions that a user has dropped. [`retention`] prunes
+//! versions, [`expiry`] runs when retention periods end, and [`rules`] holds the pure decision logic for all of these.
 
 mod changes;
 mod deletions;
 pub(crate) mod dropped;
 mod expiry;
 mod forget;
+mod handovers;
 mod path_history;
 mod removed;
 mod restore;

@@ -28,6 +28,7 @@ mod resolve;
 mod shelf;
 mod stored;
 mod warm;
+mod writers;
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -52,6 +53,7 @@ pub(crate) use self::{
     groups::{continue_repositories, repositories_in},
     merge::MergedState,
     shelf::StateShelving,
+    writers::ChangedWriters,
 };
 use crate::{
     Fs, FsError, Result,

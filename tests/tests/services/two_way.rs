@@ -8,6 +8,7 @@ mod excluded;
 mod folders;
 mod frontends;
 mod guard;
+mod handovers;
 mod held_patterns;
 mod interruptions;
 mod large;

@@ -17,7 +17,10 @@ use p2p_protocol::{
 use super::{
     CONCURRENT_VERSIONS,
     deletions::skip_moves,
-    rules::trash::{deletes_into_trash, is_scratch},
+    rules::{
+        batches::BatchKind,
+        trash::{deletes_into_trash, is_scratch},
+    },
     trash_tree::TrashBatch,
 };
 use crate::{
@@ -102,10 +105,11 @@ impl Past<'_> {
         let text = text.as_deref().map(fold);
         let search =
             RemovalSearch { fs: self.fs, current: self.fs.view_of(current)?, top: &top, text: text.as_deref(), limit };
-        let (batches, mut failure) = match self.trash_batches(current).await {
+        let (mut batches, mut failure) = match self.trash_batches(current).await {
             Ok(batches) => (batches, None),
             Err(why) => (Vec::new(), Some(why)),
         };
+        batches.retain(|batch| batch.name.kind == BatchKind::Deleted);
         let mut steps = Vec::new();
         let mut waiting = batches.iter().peekable();
         for at in 1..versions.len() {

@@ -9,7 +9,7 @@ use p2p_protocol::{
     dag::FileMetadata,
 };
 
-use super::removed::FormerTree;
+use super::{removed::FormerTree, rules::batches::BatchKind};
 use crate::{
     Durability, FsError, Past, Receipt, Result, Transaction,
     database::database_of_log,
@@ -204,7 +204,7 @@ impl Past<'_> {
             Err(_) if last.is_some_and(|(at, _)| versions[at].version + at as u64 >= head.version) => Vec::new(),
             batches => batches?,
         };
-        for batch in batches {
+        for batch in batches.into_iter().filter(|batch| batch.name.kind == BatchKind::Deleted) {
             // Prefer the trash if it has later content than the version found, or if that version has only the remains
             // of a folder that was being emptied.
             let is_better = last.is_none_or(|(at, _)| {

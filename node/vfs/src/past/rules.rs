@@ -4,5 +4,6 @@
 
 pub mod batches;
 pub mod forgetting;
+pub mod handovers;
 pub mod periods;
 pub mod trash;

@@ -1,4 +1,5 @@
-//! Links deleted files into a [trash tree](super::trash_tree) before the versions that contain them are pruned.
+//! Links deleted files and [handovers](super::handovers) into a [trash tree](super::trash_tree) before the versions
+//! that contain them are pruned.
 //!
 //! When the first such version is due for pruning, its publisher examines all its later versions too. A name that keeps
 //! every version for a day therefore updates its trash tree once a day, and a name that keeps ten versions updates it
@@ -17,7 +18,7 @@ use p2p_protocol::{
 };
 
 use super::rules::{
-    batches::{BatchName, TrashEntry},
+    batches::{BatchKind, BatchName, TrashEntry},
     periods::RetentionRule,
     trash::{TrashFailure, TrashRecord, TrashSource, deletes_into_trash, is_scratch},
 };
@@ -70,8 +71,8 @@ impl Past<'_> {
         Ok(keep.max(record.versions_needed(&sources)))
     }
 
-    /// Links into the trash the files that were deleted from this machine's unexamined versions at or after the Unix
-    /// time `from_milliseconds`.
+    /// Links into the trash the files of this machine's unexamined versions that were deleted or handed over at or
+    /// after the Unix time `from_milliseconds`.
     #[boxed]
     async fn link_deleted(
         &self,
@@ -83,6 +84,7 @@ impl Past<'_> {
         let versions: Vec<_> = contents(line).cloned().collect();
         let mut examined = record.examined;
         let mut entries = Vec::new();
+        let mut handovers = Vec::new();
         for (at, old) in versions.iter().enumerate().rev() {
             if old.publisher != self.fs.local() || old.version <= examined {
                 continue;
@@ -91,9 +93,11 @@ impl Past<'_> {
             let Some(next) = versions[..at].iter().rfind(|next| next.continues(old)) else { break };
             if deletes_into_trash(next) && next.time_milliseconds >= from_milliseconds {
                 entries.extend(self.entries_for_trash(&versions[at..], next).await?);
+                handovers.extend(self.handovers(line, old, next).await?);
             }
             examined = old.version;
         }
+        entries.extend(self.kept_handovers(line.current(), handovers).await);
         if !entries.is_empty() {
             record.oldest = self.change_trash(line.current(), entries, &|_| false, wait).await?;
         }
@@ -133,7 +137,13 @@ impl Past<'_> {
                 Some(view) if !source.lineage.has_state => view.link(&attribute_path(&path)).await?,
                 _ => None,
             };
-            let batch = BatchName { version: source.version, removed_milliseconds, since, depth: path.len() };
+            let batch = BatchName {
+                version: source.version,
+                removed_milliseconds,
+                since,
+                depth: path.len(),
+                kind: BatchKind::Deleted,
+            };
             entries.push(TrashEntry { batch, path, link, attributes, wrapped_key: source.wrapped_key });
         }
         Ok(entries)

@@ -6,7 +6,8 @@
 //!
 //! Each top-level directory is a *batch*. This one holds the entries deleted after version 12, at the given Unix time,
 //! and was linked when the writer's running-time clock read 86400. Its deleted entries are at depth 2. `taxes` is
-//! therefore only their parent, and must never be mistaken for that version's complete folder.
+//! therefore only their parent, and must never be mistaken for that version's complete folder. The name of a
+//! batch of [handovers](super::handovers) ends in `-replaced`.
 
 use std::cmp::Reverse;
 
@@ -24,7 +25,7 @@ use crate::{
     tree::{EditableTree, StoredTree, TreeEdit, TreePath, join_path},
 };
 
-/// Entries that were deleted together.
+/// Entries that were deleted or replaced together.
 #[derive(Clone)]
 pub(crate) struct TrashBatch {
     pub(super) name: BatchName,

@@ -29,7 +29,7 @@ pub struct NameUsage {
     pub version: Publication,
     /// Bytes of the current version.
     pub current: u64,
-    /// Bytes of the deleted files in the trash, or of the whole name if it was removed.
+    /// Bytes of the deleted and replaced files in the trash, or of the whole name if it was removed.
     pub trash: u64,
     /// Bytes of earlier versions and snapshots.
     pub versions: u64,

@@ -2,8 +2,9 @@
 
 use crate::{
     past::rules::{
-        batches::{BatchName, TrashEntry, plan_edits},
+        batches::{BatchKind, BatchName, TrashEntry, plan_edits},
         forgetting::ForgetBounds,
+        handovers::HandoverTimes,
         periods::{ComingVersion, RetentionRecord, RetentionRule},
         trash::{TrashRecord, TrashSource, is_scratch},
     },
@@ -118,8 +119,29 @@ fn oldest_batch_is_due_after_its_period_or_when_the_clock_went_back() {
 }
 
 #[test]
+fn a_batch_name_shows_its_kind() {
+    for (text, kind) in [("12-5-86400-2", BatchKind::Deleted), ("12-5-86400-2-replaced", BatchKind::Replaced)] {
+        let name = BatchName { version: 12, removed_milliseconds: 5, since: 86_400, depth: 2, kind };
+        assert_eq!((name.to_string().as_str(), BatchName::parse(text)), (text, Some(name)));
+    }
+}
+
+#[test]
+fn the_first_ten_handovers_of_a_file_and_the_last_are_kept_for_each_day() {
+    const HOUR: u64 = 3_600_000;
+    let [busy, quiet] = ["busy", "quiet"].map(|name| vec![name.to_owned()]);
+    let mut times = HandoverTimes::default();
+    (0..26).for_each(|hour| times.add(&busy, hour * HOUR));
+    times.add(&quiet, 15 * HOUR);
+    let kept = Vec::from_iter((0..26).filter(|hour| times.keeps(&busy, hour * HOUR)));
+    assert_eq!(kept, [0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 23, 24, 25]);
+    assert!(times.keeps(&quiet, 15 * HOUR));
+}
+
+#[test]
 fn batches_enter_once_and_leave_when_they_are_over() {
-    let batch = |(version, since)| BatchName { version, removed_milliseconds: 1, since, depth: 1 };
+    let batch =
+        |(version, since)| BatchName { version, removed_milliseconds: 1, since, depth: 1, kind: BatchKind::Deleted };
     let link = ChildLink { cid: Cid::of(Codec::Raw, b""), tsize: 0 };
     let word = |edit: &TreeEdit| match edit {
         TreeEdit::Remove { .. } => "remove",

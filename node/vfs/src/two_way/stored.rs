@@ -55,6 +55,11 @@ pub(super) async fn read_vector(nodes: &DraftNodes<FetchJob>, root: Cid) -> Resu
     Ok(seen)
 }
 
+/// Returns the link to the directory that lists a state's blocks.
+pub(super) async fn block_list(nodes: &DraftNodes<FetchJob>, root: Cid) -> Result<ChildLink> {
+    Ok(top(nodes, root).await?.remove(BLOCKS).ok_or(InvalidState::Encoding)?)
+}
+
 impl StateBlocks {
     pub(super) fn directories(&self) -> impl Iterator<Item = &Arc<StateDirectory>> {
         self.directories.values().map(|(directory, _)| directory)
@@ -67,7 +72,7 @@ impl StateBlocks {
         root: Cid,
         seen: VersionVector,
     ) -> Result<(TwoWayState, Self)> {
-        let list = top(nodes, root).await?.remove(BLOCKS).ok_or(InvalidState::Encoding)?;
+        let list = block_list(nodes, root).await?;
         let (list, index) = self.read_index(nodes, list.cid).await?;
         let mut links = BTreeMap::<_, Vec<_>>::new();
         for (name, link) in list.entries() {

@@ -6,9 +6,21 @@ use p2p_protocol::{dag::ChildLink, seal::WrappedKey};
 
 use crate::tree::{TreeEdit, TreePath, WhenTaken};
 
-/// The fields encoded in the directory name of a batch of deleted entries.
+/// Why entries are in the trash.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, derive_more::Display)]
-#[display("{version}-{removed_milliseconds}-{since}-{depth}")]
+pub enum BatchKind {
+    #[display("")]
+    Deleted,
+    /// Another writer has replaced the entries.
+    #[display("{REPLACED}")]
+    Replaced,
+}
+
+const REPLACED: &str = "-replaced";
+
+/// The fields encoded in the directory name of a batch of deleted or replaced entries.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, derive_more::Display)]
+#[display("{version}-{removed_milliseconds}-{since}-{depth}{kind}")]
 pub struct BatchName {
     /// The last version that had the entries.
     pub version: u64,
@@ -17,13 +29,18 @@ pub struct BatchName {
     pub since: u64,
     /// The number of components in the path of each entry.
     pub depth: usize,
+    pub kind: BatchKind,
 }
 
 impl BatchName {
     pub fn parse(text: &str) -> Option<Self> {
+        let (text, kind) = match text.strip_suffix(REPLACED) {
+            Some(numbers) => (numbers, BatchKind::Replaced),
+            None => (text, BatchKind::Deleted),
+        };
         let numbers: Vec<u64> = text.split('-').map(|number| number.parse().ok()).collect::<Option<_>>()?;
         let [version, removed_milliseconds, since, depth] = numbers[..] else { return None };
-        Some(Self { version, removed_milliseconds, since, depth: depth.try_into().ok()? })
+        Some(Self { version, removed_milliseconds, since, depth: depth.try_into().ok()?, kind })
     }
 
     /// Returns the path in the trash tree for a path in the name.

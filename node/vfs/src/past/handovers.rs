@@ -1,0 +1,161 @@
+//! Finds the *handovers* of a version: the files in which it replaced another writer's content. The trash keeps that
+//! content, because its writer may never notice the loss, as when an editor saves over a change that has just arrived.
+//!
+//! A two-way state names the writer of each entry. Any other name has only the publishers of its versions. Where the
+//! writer is uncertain, the content is kept.
+
+use std::collections::{BTreeSet, HashSet};
+
+use p2p_node_util::boxed;
+use p2p_protocol::{
+    catalogue::{Publication, Timeline},
+    dag::{ChildLink, DiffDepth, attribute_path},
+};
+
+use super::rules::{
+    batches::{BatchKind, BatchName, TrashEntry},
+    handovers::{HandoverTimes, day_of},
+    trash::is_scratch,
+};
+use crate::{
+    Past, Result, View,
+    database::database_of_log,
+    tree::{TreeComparer, TreePath, roots},
+    two_way::ChangedWriters,
+};
+
+/// A file that another writer has replaced.
+pub(super) struct Handover {
+    path: TreePath,
+    milliseconds: u64,
+    /// The file and its database logs.
+    entries: Vec<TrashEntry>,
+}
+
+/// What is known about the writers of the files that a version replaced.
+enum WriterEvidence {
+    /// Versions in between are pruned, so any file may have changed hands in them.
+    Missing,
+    Entries(ChangedWriters),
+    /// The last version by another machine. A file that it lacks was written afterwards.
+    LastOfOther(Box<View>),
+}
+
+impl WriterEvidence {
+    async fn shows_handover(&self, path: &[String], old: ChildLink, new: Option<ChildLink>) -> Result<bool> {
+        Ok(match self {
+            // A moved file gets a new writer, so its next replacement would not count as a handover.
+            Self::Entries(writers) => writers.differ(old.cid, new.unwrap_or(old).cid),
+            Self::Missing => true,
+            Self::LastOfOther(view) => new.is_some() && view.link(path).await? == Some(old),
+        })
+    }
+}
+
+impl Past<'_> {
+    /// Returns the evidence about the writers of the files that `next` replaced in `old`, or `None` if there was no
+    /// handover.
+    async fn writer_evidence(
+        &self,
+        line: &Timeline,
+        old: &Publication,
+        next: &Publication,
+    ) -> Result<Option<WriterEvidence>> {
+        let is_shared = next.publisher != old.publisher || !next.lineage.continues.is_empty();
+        let is_retained = |number| line.versions().iter().any(|version| version.version == number);
+        if is_shared && !(old.version + 1..next.version).all(is_retained) {
+            return Ok(Some(WriterEvidence::Missing));
+        }
+        if old.lineage.has_state && next.lineage.has_state {
+            return Ok(self.fs.changed_writers(old, next).await?.map(WriterEvidence::Entries));
+        }
+        if !is_shared {
+            return Ok(None);
+        }
+        let snapshots = self.fs.snapshots(line);
+        let earlier =
+            line.versions().iter().chain(&snapshots).filter(|of| of.is_content() && of.version <= old.version);
+        let of_other = earlier.filter(|of| of.publisher != next.publisher).max_by_key(|of| of.version);
+        of_other.map(|version| Ok(WriterEvidence::LastOfOther(self.fs.view_of(version)?.into()))).transpose()
+    }
+
+    /// Returns the handovers from `old` to `next`, which is its oldest retained successor in `line`.
+    #[boxed]
+    pub(super) async fn handovers(
+        &self,
+        line: &Timeline,
+        old: &Publication,
+        next: &Publication,
+    ) -> Result<Vec<Handover>> {
+        let Some(evidence) = self.writer_evidence(line, old, next).await? else { return Ok(Vec::new()) };
+        let before = self.fs.view_of(old)?;
+        let after = self.fs.view_of(next)?;
+        let [old_nodes, new_nodes] = [&before, &after].map(|view| self.fs.nodes(view.tree()));
+        let start = roots(before.tree().root(), after.tree().root());
+        let mut paths = BTreeSet::new();
+        for change in TreeComparer::new(&old_nodes, &new_nodes).list(start, DiffDepth::Topmost).await? {
+            // A transaction may change only a database's log.
+            paths.extend(database_of_log(&change.path));
+            if change.old.is_some() {
+                paths.insert(change.path);
+            }
+        }
+        let attribute_view =
+            if old.lineage.has_state { None } else { View::of_attributes(self.fs, before.tree().clone()) };
+        let mut handovers = Vec::new();
+        let mut logs_taken = HashSet::new();
+        for path in paths {
+            if path.is_empty() || is_scratch(&path, false) || logs_taken.contains(&path) {
+                continue;
+            }
+            let Some(link) = before.link(&path).await? else { continue };
+            if !evidence.shows_handover(&path, link, after.link(&path).await?).await? {
+                continue;
+            }
+            let batch = BatchName {
+                version: old.version,
+                removed_milliseconds: next.time_milliseconds,
+                since: self.fs.now(),
+                depth: path.len(),
+                kind: BatchKind::Replaced,
+            };
+            let logs = before.logs_of(&path).await?;
+            logs_taken.extend(logs.beside(&path).map(|(log, _)| log));
+            let mut entries = Vec::new();
+            for (path, link) in logs.beside(&path).chain([(path.clone(), link)]) {
+                let attributes = match &attribute_view {
+                    Some(view) => view.link(&attribute_path(&path)).await?,
+                    None => None,
+                };
+                entries.push(TrashEntry { batch, path, link, attributes, wrapped_key: old.wrapped_key });
+            }
+            handovers.push(Handover { path, milliseconds: next.time_milliseconds, entries });
+        }
+        Ok(handovers)
+    }
+
+    /// Returns the entries of those `handovers` that the trash of `current` keeps, given the ones that it already has.
+    #[boxed]
+    pub(super) async fn kept_handovers(&self, current: &Publication, handovers: Vec<Handover>) -> Vec<TrashEntry> {
+        if handovers.is_empty() {
+            return Vec::new();
+        }
+        let mut times = HandoverTimes::default();
+        handovers.iter().for_each(|handover| times.add(&handover.path, handover.milliseconds));
+        let days: HashSet<_> = handovers.iter().map(|handover| day_of(handover.milliseconds)).collect();
+        // Read errors are ignored, because an uncounted handover only causes another one to be kept.
+        for batch in self.trash_batches(current).await.unwrap_or_default() {
+            let BatchName { kind, removed_milliseconds, .. } = batch.name;
+            if kind == BatchKind::Replaced
+                && batch.dropped_until.is_none()
+                && days.contains(&day_of(removed_milliseconds))
+            {
+                for (path, _) in batch.entries(&[]).await.unwrap_or_default() {
+                    times.add(&path, removed_milliseconds);
+                }
+            }
+        }
+        let kept = handovers.into_iter().filter(|handover| times.keeps(&handover.path, handover.milliseconds));
+        kept.flat_map(|handover| handover.entries).collect()
+    }
+}

@@ -1,0 +1,32 @@
+//! Limits how many handovers of one file the trash keeps, so that two machines which take turns on a database do not
+//! fill it. A *handover* is the replacement of one writer's content by another writer.
+
+use std::collections::HashMap;
+
+use crate::tree::TreePath;
+
+/// How many of a file's first handovers are kept for each day, in addition to its last.
+const FIRST_OF_DAY: usize = 10;
+const DAY_MILLISECONDS: u64 = 86_400_000;
+
+/// Returns the number of the day, in UTC, of a Unix time in milliseconds.
+pub fn day_of(milliseconds: u64) -> u64 {
+    milliseconds / DAY_MILLISECONDS
+}
+
+/// The times of the known handovers of each file on each day, in Unix milliseconds.
+#[derive(Default, Debug)]
+pub struct HandoverTimes(HashMap<(TreePath, u64), Vec<u64>>);
+
+impl HandoverTimes {
+    pub fn add(&mut self, path: &[String], milliseconds: u64) {
+        self.0.entry((path.to_vec(), day_of(milliseconds))).or_default().push(milliseconds);
+    }
+
+    /// Returns whether a handover is among the first of its day, or is the last.
+    pub fn keeps(&self, path: &[String], milliseconds: u64) -> bool {
+        let Some(times) = self.0.get(&(path.to_vec(), day_of(milliseconds))) else { return true };
+        let earlier = times.iter().filter(|time| **time < milliseconds).count();
+        earlier < FIRST_OF_DAY || times.iter().all(|time| *time <= milliseconds)
+    }
+}
