@@ -25,8 +25,8 @@ pub use self::{
     layout::{ShownDirectory, ShownFile, StateLayout},
     packed::EntryShelf,
     state::{
-        ContentId, DatabaseLog, DirectoryHead, DirectoryPlace, EntryContent, StateFile, StateKind, TwoWayState,
-        WriteTime, group_id, is_git_object, is_repository_name,
+        ContentId, DatabaseLog, DirectoryHead, DirectoryPlace, EntryContent, MinorMark, StateFile, StateKind,
+        TwoWayState, WriteTime, group_id, is_git_object, is_repository_name,
     },
     write::{StateWrite, StateWriter},
 };

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::DeserializeOwned};
 
 use super::{
-    DirectoryHead, Dot, StateDirectory, StateFile, StateKind, TwoWayState, VersionVector, WriterId, state::sort_files,
+    DirectoryHead, Dot, MinorMark, StateDirectory, StateFile, StateKind, TwoWayState, VersionVector, WriterId,
+    state::sort_files,
 };
 use crate::{
     Cid,
@@ -33,6 +34,9 @@ pub enum InvalidState {
     Count,
 }
 
+/// The marks of a block's minor changes, each with the position of its entry.
+type NumberedMarks = Vec<(usize, MinorMark)>;
+
 /// One block of a directory.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct StatePart {
@@ -54,12 +58,17 @@ pub fn part_of(name: &str, parts: usize) -> usize {
 impl StatePart {
     /// Encodes the block.
     pub fn encode(&self) -> Vec<u8> {
-        encode(self)
+        let marked = self.files.iter().enumerate().filter_map(|(number, file)| Some((number, file.minor?)));
+        let marks: NumberedMarks = marked.collect();
+        if marks.is_empty() { encode(self) } else { encode(&(self, marks)) }
     }
 
     /// Decodes a block, and validates its names so that they are safe to use as path components.
     pub fn decode(bytes: &[u8]) -> Result<Self, InvalidState> {
-        let part: Self = decode(bytes)?;
+        let (mut part, rest): (Self, _) = postcard::take_from_bytes(bytes).map_err(|_| InvalidState::Encoding)?;
+        if !rest.is_empty() {
+            part.add_marks(decode(rest)?)?;
+        }
         let check = |name: &str| check_new_name(name).map_err(|_| InvalidState::Name(name.chars().take(255).collect()));
         part.head.iter().filter(|head| head.id != Dot::TOP).try_for_each(|head| check(&head.place.name))?;
         for StateFile { name, content, .. } in part.files.iter().map(|file| &**file) {
@@ -70,6 +79,16 @@ impl StatePart {
             }
         }
         Ok(part)
+    }
+
+    fn add_marks(&mut self, marks: NumberedMarks) -> Result<(), InvalidState> {
+        if marks.is_empty() || !marks.is_sorted_by(|a, b| a.0 < b.0) {
+            return Err(InvalidState::Encoding);
+        }
+        for (number, mark) in marks {
+            Arc::make_mut(self.files.get_mut(number).ok_or(InvalidState::Encoding)?).minor = Some(mark);
+        }
+        Ok(())
     }
 }
 
@@ -94,6 +113,9 @@ impl StateDirectory {
         let mut dots: Vec<_> = files.iter().map(|file| file.dot).chain(head.dots.iter().copied()).collect();
         dots.sort_unstable();
         if !dots.is_sorted_by(|a, b| a < b) || !dots.iter().all(|dot| dot.count > 0 && seen.has_seen(*dot)) {
+            return Err(InvalidState::Count);
+        }
+        if !files.iter().all(|file| seen.has_seen(file.real_write())) {
             return Err(InvalidState::Count);
         }
         Ok(Self::new(head, &files))

@@ -6,8 +6,8 @@ use std::{collections::HashMap, io, sync::Arc};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    ContentId, DatabaseLog, DirectoryHead, Dot, EntryContent, EntryShelf, StateFile, StateKind, WriteTime, WriterId,
-    packed::PackedBytes,
+    ContentId, DatabaseLog, DirectoryHead, Dot, EntryContent, EntryShelf, MinorMark, StateFile, StateKind, WriteTime,
+    WriterId, packed::PackedBytes,
 };
 use crate::dag::ChildLink;
 
@@ -48,6 +48,7 @@ struct PackedFile<'a> {
     size: u64,
     node: ChildLink,
     logs: Vec<(DatabaseLog, ChildLink)>,
+    minor: Option<MinorMark>,
 }
 
 fn append(encoded: Vec<u8>, value: &impl Serialize) -> Vec<u8> {
@@ -85,7 +86,8 @@ impl StateDirectory {
             });
             let start: EntryStart = (encoded.len() as u64).to_le_bytes();
             encoded.as_chunks_mut().0[number] = start;
-            encoded = append(encoded, &PackedFile { name: &file.name, common_start, index, id, size, node, logs });
+            let packed = PackedFile { name: &file.name, common_start, index, id, size, node, logs, minor: file.minor };
+            encoded = append(encoded, &packed);
         }
         let hidden_names = files.iter().fold(0, |bits, file| bits | hidden_name_bit(&file.name));
         Self { head, file_count: files.len(), hidden_names, packed: PackedBytes::new(&encoded) }
@@ -159,12 +161,20 @@ impl DirectoryReader<'_> {
     }
 
     fn file_at(&self, start: &EntryStart) -> Arc<StateFile> {
-        let PackedFile { name, common_start, index, id, size, node, logs } =
+        let PackedFile { name, common_start, index, id, size, node, logs, minor } =
             self.decode(u64::from_le_bytes(*start) as usize);
         let CommonFileFields { count, writer, time, serial, kind, mode } = self.decode(common_start);
         let content = EntryContent { kind, id, size, mode, node, logs };
         let dot = Dot { count, writer, index };
-        Arc::new(StateFile { dot, directory: self.directory.head.id, name: name.to_owned(), time, serial, content })
+        Arc::new(StateFile {
+            dot,
+            directory: self.directory.head.id,
+            name: name.to_owned(),
+            time,
+            serial,
+            content,
+            minor,
+        })
     }
 
     fn decode<'a, T: Deserialize<'a>>(&'a self, start: usize) -> T {

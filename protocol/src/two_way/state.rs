@@ -107,6 +107,30 @@ pub struct StateFile {
     pub serial: u32,
     /// The entry's content.
     pub content: EntryContent,
+    /// Set if the write changed only the mode or the time. A block stores the marks after its entries.
+    #[serde(skip)]
+    pub minor: Option<MinorMark>,
+}
+
+/// Marks an entry as a *minor change*, which yields to a concurrent edit or deletion.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct MinorMark {
+    /// The last write that changed the content.
+    pub beneath: Dot,
+    /// The permission bits that minor changes have cleared since that write.
+    pub cleared: u32,
+}
+
+impl StateFile {
+    /// Returns the dot of the last write that changed the content.
+    pub fn real_write(&self) -> Dot {
+        self.minor.map_or(self.dot, |mark| mark.beneath)
+    }
+
+    /// Returns the writes that a reader of this entry has seen, all of which its edit or deletion removes.
+    pub fn dots(&self) -> impl Iterator<Item = Dot> + use<> {
+        std::iter::once(self.dot).chain(self.minor.map(|mark| mark.beneath))
+    }
 }
 
 /// The location of a directory: its parent and its name. When states are merged, the location with the higher dot wins.
@@ -153,6 +177,10 @@ impl TwoWayState {
     /// Returns whether the state contains the entry `file`, identified by its dot.
     pub fn has(&self, file: &StateFile) -> bool {
         self.directories.get(&file.directory).is_some_and(|directory| directory.has(file))
+    }
+
+    pub(super) fn named(&self, directory: Dot, name: &str) -> Vec<Arc<StateFile>> {
+        self.directories.get(&directory).map(|directory| directory.named(name)).unwrap_or_default()
     }
 
     /// Removes the directories that were deleted, and so have no dot, unless they still contain a file or a live

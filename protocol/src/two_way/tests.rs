@@ -38,10 +38,15 @@ fn step(state: &TwoWayState, writer: WriterId, text: &str) -> Option<TwoWayState
     let (name, above) = path.split_last()?;
     let parent = layout.find(above)?;
     for entry in layout.files(parent).get(name).into_iter().flat_map(ShownFile::entries) {
-        write.remove(entry.directory, entry.dot);
+        if words[0] == "chmod" {
+            write.amend(entry, EntryContent { mode: u32::from_str_radix(words[2], 8).ok(), ..entry.content.clone() });
+        } else {
+            write.remove_file(entry);
+        }
     }
     match words[0] {
         "put" => drop(write.add_file(layout.directories[parent].id(), name, content(words[2].parse().ok()?))),
+        "chmod" => {}
         "mkdir" => drop(write.add_directory(layout.directories[parent].id(), name, None)),
         "mv" => {
             let mut to = Some(split(words[2])).filter(|to| !to.starts_with(&path))?;
@@ -54,7 +59,7 @@ fn step(state: &TwoWayState, writer: WriterId, text: &str) -> Option<TwoWayState
             let inside = (0..layout.directories.len()).filter(|number| layout.path(*number).starts_with(&path));
             for part in inside.flat_map(|number| &layout.directories[number].parts) {
                 write.remove_directory(&part.head);
-                part.files().iter().for_each(|file| write.remove(file.directory, file.dot));
+                part.files().iter().for_each(|file| write.remove_file(file));
             }
         }
     }
@@ -80,6 +85,8 @@ fn meet(start: &str, on_desk: &str, on_laptop: &str) -> TwoWayState {
     let mut write = begin(&merged, DESK);
     write.rescue(&desk, &laptop);
     write.rescue(&laptop, &desk);
+    write.carry_modes(&desk, &laptop);
+    write.carry_modes(&laptop, &desk);
     write.finish().unwrap_or(merged)
 }
 
@@ -99,6 +106,29 @@ fn concurrent_changes_meet_as_documented() {
         assert_eq!(shown(&meet(start, on_desk, on_laptop)), expected, "{on_desk} and {on_laptop}");
     }
     assert_eq!(shown(&run(&meet("put f 1", "put f 2", "put f 3"), DESK, "rm f")), ["f=2"], "the copy takes the name");
+}
+
+#[test]
+fn a_minor_change_yields_but_its_narrower_mode_stays() {
+    for (minor, other, expected) in [
+        ("chmod f 600", "rm f", ""),
+        ("chmod f 600; chmod f 400", "chmod f 640; rm f", ""),
+        ("chmod f 600", "put f 2", "f=2:600"),
+        ("chmod f 755", "put f 2", "f=2:644"),
+        ("chmod f 600; chmod f 644", "put f 2", "f=2:644"),
+        ("chmod f 600", "rm f; put g 1", "g=1:600"),
+        ("chmod f 600", "put g 2", "f=1:600 g=2:644"),
+        ("chmod f 640; chmod f 600", "chmod f 755", "f=1:600"),
+        ("put f 2; chmod f 600", "rm f", "f=2:600"),
+    ] {
+        for state in [meet("put f 1", minor, other), meet("put f 1", other, minor)] {
+            let files = StateLayout::of(state.into()).files(0);
+            let describe = |(name, file): (&String, &ShownFile)| {
+                format!("{name}={}:{:o}", file.content().size, file.content().mode.unwrap_or(0))
+            };
+            assert_eq!(Vec::from_iter(files.iter().map(describe)).join(" "), expected, "{minor} and {other}");
+        }
+    }
 }
 
 #[test]
@@ -179,18 +209,20 @@ fn blocks_match_the_golden_vector() {
         b"\x05\x00",
     ];
     assert_eq!(framed(&state), expected.concat());
+    assert!(framed(&run(&state, DESK, "chmod d/f 600")).ends_with(b"\x05\x00\x01\x00\x03\x01\x01\x24"));
 }
 
 /// Generates the sequence of states of three machines that make random changes and merge with each other.
 fn histories() -> impl Strategy<Value = Vec<TwoWayState>> {
     let path = || prop::sample::select(vec!["a", "b", "a/a", "a/b", "b/a", "a/b/a"]);
-    prop::collection::vec((0..3_usize, 0..8_usize, path(), path()), 3..40).prop_map(|steps| {
+    prop::collection::vec((0..3_usize, 0..10_usize, path(), path()), 3..40).prop_map(|steps| {
         let mut machines = vec![TwoWayState::default(); 3];
         let take = |(number, (machine, kind, path, to)): (usize, (usize, usize, &str, &str))| {
             let text = match kind {
                 0 | 1 => format!("put {path} {}", number % 5),
                 2 | 3 => format!("mkdir {path}"),
                 4 => format!("mv {path} {to}"),
+                8 | 9 => format!("chmod {path} 60{}", number % 8),
                 _ => format!("rm {path}"),
             };
             machines[machine] = match kind {
@@ -203,9 +235,15 @@ fn histories() -> impl Strategy<Value = Vec<TwoWayState>> {
     })
 }
 
+fn files(state: &TwoWayState) -> impl Iterator<Item = Arc<StateFile>> {
+    state.directories.values().flat_map(|directory| directory.files())
+}
+
 fn dots(state: &TwoWayState) -> BTreeSet<Dot> {
-    let files = state.directories.values().flat_map(|directory| directory.files()).map(|file| file.dot);
-    files.chain(state.directories.values().flat_map(|directory| directory.head.dots.clone())).collect()
+    files(state)
+        .map(|file| file.dot)
+        .chain(state.directories.values().flat_map(|directory| directory.head.dots.clone()))
+        .collect()
 }
 
 proptest! {
@@ -217,7 +255,11 @@ proptest! {
         let backward = states.iter().rev().chain(&states).fold(TwoWayState::default(), |merged, next| next.merge(&merged));
         let all: Vec<_> = states.iter().map(dots).collect();
         let is_deleted = |dot: &Dot| states.iter().zip(&all).any(|(of, has)| of.seen.has_seen(*dot) && !has.contains(dot));
-        let expected: BTreeSet<_> = all.iter().flatten().copied().filter(|dot| !is_deleted(dot)).collect();
+        let mut expected: BTreeSet<_> = all.iter().flatten().copied().filter(|dot| !is_deleted(dot)).collect();
+        let lacks = |state: &TwoWayState, write| state.seen.has_seen(write) && files(state).all(|own| own.real_write() != write);
+        for file in states.iter().flat_map(files).filter(|file| states.iter().any(|of| lacks(of, file.real_write()))) {
+            expected.remove(&file.dot);
+        }
         prop_assert_eq!(&dots(&forward), &expected);
         prop_assert_eq!(&dots(&backward), &expected);
         prop_assert_eq!(&forward.seen, &backward.seen);

@@ -7,8 +7,8 @@ use std::{
 };
 
 use super::{
-    DirectoryHead, DirectoryPlace, Dot, EntryContent, StateDirectory, StateFile, TwoWayState, WriteTime, WriterId,
-    state::sort_files,
+    DirectoryHead, DirectoryPlace, Dot, EntryContent, MinorMark, StateDirectory, StateFile, TwoWayState, WriteTime,
+    WriterId, state::sort_files,
 };
 
 /// The author of a commit.
@@ -37,13 +37,15 @@ pub struct StateWrite {
     next: Dot,
     edited: BTreeMap<Dot, DirectoryInWrite>,
     removed: HashSet<Dot>,
+    /// The entries that minor changes replace. Unlike a removal, this does not affect other minor changes.
+    amended: HashSet<Dot>,
 }
 
 impl StateWrite {
     /// Begins a commit whose dots are above all that `base` has seen.
     pub fn new(base: Arc<TwoWayState>, writer: StateWriter) -> Self {
         let next = Dot { count: base.seen.highest().max(1).saturating_add(1), writer: writer.id, index: 0 };
-        Self { base, writer, next, edited: BTreeMap::new(), removed: HashSet::new() }
+        Self { base, writer, next, edited: BTreeMap::new(), removed: HashSet::new(), amended: HashSet::new() }
     }
 
     /// Makes this commit's files lose every conflict, by giving the commit a new writer id and dots below all those
@@ -73,20 +75,52 @@ impl StateWrite {
 
     /// Adds an entry to `directory`, which must exist in the base or have been created or revived in this commit.
     pub fn add_file(&mut self, directory: Dot, name: &str, content: EntryContent) -> Arc<StateFile> {
+        self.add_entry(directory, name, content, None)
+    }
+
+    fn add_entry(
+        &mut self,
+        directory: Dot,
+        name: &str,
+        content: EntryContent,
+        minor: Option<MinorMark>,
+    ) -> Arc<StateFile> {
         let dot = self.dot();
-        let file =
-            Arc::new(StateFile { dot, directory, name: name.to_owned(), time: self.writer.time, serial: 1, content });
+        let time = self.writer.time;
+        let file = Arc::new(StateFile { dot, directory, name: name.to_owned(), time, serial: 1, content, minor });
         self.edit(directory).files.push(file.clone());
         file
     }
 
-    /// Removes the entry with `dot` from `directory`, or removes `dot` from the directory's own dots. Does nothing if
-    /// the base no longer has that dot.
+    /// Gives `file` a new mode or time as a minor change, and returns its new entry. `content` must have the same
+    /// bytes. Returns `None` if the base has replaced or deleted those bytes.
+    pub fn amend(&mut self, file: &StateFile, content: EntryContent) -> Option<Arc<StateFile>> {
+        let beneath = file.real_write();
+        let mut old = self.base.named(file.directory, &file.name);
+        old.retain(|old| old.real_write() == beneath && self.amended.insert(old.dot));
+        let allowed = |old: &Arc<StateFile>| old.content.mode.unwrap_or(0) | old.minor.map_or(0, |mark| mark.cleared);
+        let cleared = old.iter().map(allowed).reduce(|one, other| one | other)? & !content.mode.unwrap_or(u32::MAX);
+        Some(self.add_entry(file.directory, &file.name, content, Some(MinorMark { beneath, cleared })))
+    }
+
+    /// Clears permission bits of `file` as a minor change, and returns whether it had any of them.
+    pub fn clear_mode_bits(&mut self, file: &StateFile, bits: u32) -> bool {
+        let Some(mode) = file.content.mode.filter(|mode| mode & bits != 0) else { return false };
+        self.amend(file, EntryContent { mode: Some(mode & !bits), ..file.content.clone() }).is_some()
+    }
+
+    /// Removes the entry with `dot` from `directory`, with any minor changes to it, or removes `dot` from the
+    /// directory's own dots. Does nothing if the base no longer has that dot.
     pub fn remove(&mut self, directory: Dot, dot: Dot) {
         if self.base.directories.contains_key(&directory) {
             self.edit(directory);
             self.removed.insert(dot);
         }
+    }
+
+    /// Removes an entry, with any minor changes to its content.
+    pub fn remove_file(&mut self, file: &StateFile) {
+        file.dots().for_each(|dot| self.remove(file.directory, dot));
     }
 
     /// Deletes a directory by removing the dots that the author has `seen` for it. The directory remains if it still
@@ -135,7 +169,9 @@ impl StateWrite {
             if !edited.contains(parent) && !self.base.directories.contains_key(parent) {
                 *parent = Dot::TOP;
             }
-            directory.files.retain(|file| !self.removed.contains(&file.dot));
+            directory.files.retain(|file| {
+                !self.amended.contains(&file.dot) && !file.dots().any(|dot| self.removed.contains(&dot))
+            });
             directory.head.dots.retain(|dot| !self.removed.contains(dot));
             sort_files(&mut directory.files);
             for named in directory.files.chunk_by_mut(|a, b| a.name == b.name).filter(|named| named.len() > 1) {

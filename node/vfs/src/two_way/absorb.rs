@@ -267,10 +267,21 @@ impl TreeAbsorber<'_> {
             Some(_) => None,
             None => self.if_same(there.get(name), content).await.cloned(),
         };
-        equal.map_or_else(
-            || vec![write.add_file(directory.id(), name, content.clone())],
-            |equal| equal.entries().to_vec(),
-        )
+        if let Some(equal) = equal {
+            return equal.entries().to_vec();
+        }
+        let has_new_mode = |seen: &ShownFile| {
+            let StateFile { name: own_name, content: before, .. } = seen.entry();
+            own_name == name && before.id == content.id && before.kind == content.kind && before.mode != content.mode
+        };
+        if old.get(name).is_some_and(has_new_mode)
+            && let Some(seen) = old.remove(name)
+        {
+            let amended =
+                seen.entries().iter().map(|entry| write.amend(entry, content.clone()).unwrap_or(entry.clone()));
+            return amended.collect();
+        }
+        vec![write.add_file(directory.id(), name, content.clone())]
     }
 
     /// Returns `file` if the new tree is a whole tree and `file` already has this `content`.
@@ -358,6 +369,6 @@ impl TreeAbsorber<'_> {
                 !(1..=path.len()).any(|end| spared.contains(&path[..end]))
             });
         }
-        files.values().flat_map(ShownFile::entries).for_each(|entry| write.remove(entry.directory, entry.dot));
+        files.values().flat_map(ShownFile::entries).for_each(|entry| write.remove_file(entry));
     }
 }

@@ -338,6 +338,7 @@ impl Volume {
         let mut rescue = |merged: TwoWayState, mover, deleter| {
             let mut write = StateWrite::new(merged.clone().into(), self.fs.state_writer(run.id, None));
             is_unpublished |= !write.rescue(mover, deleter).is_empty();
+            is_unpublished |= write.carry_modes(mover, deleter);
             write.finish().unwrap_or(merged)
         };
         let mut merged = rescue(first.merge(second), second, first);

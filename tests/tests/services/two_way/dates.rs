@@ -63,6 +63,30 @@ async fn the_date_of_an_older_copy_is_not_a_correction() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_mode_or_date_that_was_sent_first_yields_too() {
+    for (minor, modes) in [("chmod go-rwx *", "600 600 600"), ("touch -d 2020-07-01 *", "644 644 644")] {
+        let mut home = Household::two_way("put deleted 1; put edited 2; put kept 3; put old 4").await;
+        home.apart(minor, "rm deleted; put edited 5; mv old renamed").await;
+        assert_eq!(home.meet().await, "edited=5 kept=3 renamed=4", "{minor}");
+        for machine in [DESK, PI] {
+            assert_eq!(home.sh(machine, "echo $(stat -c %a *)"), modes, "{minor}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_deletion_in_a_paused_folder_wins_over_modes_that_have_arrived_meanwhile() {
+    let mut home = Household::two_way("put a 0; put b 0; put c 0").await;
+    home.change(DESK, "chmod 640 *").await;
+    home.sync(PI).await;
+    home.pause_docs(PI).await;
+    home.change(DESK, "chmod 600 a b; put c 1").await;
+    home.change(PI, "rm a; chmod 600 c").await;
+    assert_eq!(home.meet().await, "b=0 c=1");
+    assert_eq!(home.sh(DESK, "echo $(stat -c %a *)"), "600 600");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_corrected_date_yields_to_an_edit_and_to_a_deletion() {
     let mut home = Household::two_way("put a 0; put b 0; put c 0").await;
     home.apart("put a 1; rm b", "touch -d 2020-07-01 a b c").await;

@@ -137,7 +137,7 @@ impl FolderLosses {
             let entries = || layout.state.directories.get(directory).map(|stored| stored.files()).unwrap_or_default();
             stored_dots
                 .entry(*directory)
-                .or_insert_with(|| entries().iter().map(|file| file.dot).collect())
+                .or_insert_with(|| entries().iter().map(|file| file.real_write()).collect())
                 .contains(dot)
         };
         let mut gone = Vec::new();

@@ -10,13 +10,15 @@ use std::{collections::HashSet, mem};
 
 use p2p_node_util::plain_text::composed;
 use p2p_node_vfs::tree::TreePath;
-use p2p_protocol::two_way::{Dot, EntryContent, StateKind, StateLayout, StateWrite};
+use p2p_protocol::two_way::{Dot, EntryContent, ShownFile, StateKind, StateLayout, StateWrite};
 
 use super::{
     child_path,
     losses::{FolderLosses, is_emptied, live_dots},
     read::ReadEntry,
-    record::{DirectoryKey, DirectoryNote, DisplacedFile, FileNote, RecordChange, TOP, TwoWayRecord, dots_of},
+    record::{
+        DirectoryKey, DirectoryNote, DisplacedFile, FileNote, RecordChange, TOP, TwoWayRecord, dots_of, dots_of_entries,
+    },
     repository::changed_id,
     scan::{DirectoryOnDisk, FolderScan},
 };
@@ -198,6 +200,10 @@ impl<'a> CommitPlan<'a> {
                 // stamp and the date, so that the next scan checks whether the user has set the time back.
                 note = FileNote { id: stored.content.id, stamp: None, earliest_date: None, ..note };
                 note.dots = self.write_file(id, &name, &stored.content, &note);
+            } else if let Some(old) = old.filter(has_bytes)
+                && read.is_stored
+            {
+                note = self.amend(disk_name, old, note, read, there.get(&*name));
             } else if read.is_stored {
                 self.remove(old);
                 note.dots = self.write_file(id, &name, &read.content, &note);
@@ -207,6 +213,32 @@ impl<'a> CommitPlan<'a> {
             }
             self.changes.push(RecordChange::File(key, disk_name.clone(), Some(note)));
         }
+    }
+
+    /// Sends the new mode or time of a file as a minor change, and returns its `note` with the right dots. `there` is
+    /// the file that the state shows under its name.
+    fn amend(
+        &mut self,
+        disk_name: &str,
+        old: &FileNote,
+        note: FileNote,
+        read: &ReadEntry,
+        there: Option<&ShownFile>,
+    ) -> FileNote {
+        let stored = Vec::from_iter(old.stored_entries(disk_name, self.layout));
+        let content = EntryContent { id: note.id, mode: note.mode, ..read.content.clone() };
+        let amended = Vec::from_iter(stored.iter().filter_map(|entry| self.write.amend(entry, content.clone())));
+        if !amended.is_empty() {
+            return FileNote { dots: dots_of_entries(&amended), ..note };
+        }
+        // Another machine has replaced or deleted the file. With its old dots, it follows that change.
+        if let Some(winner) = there.filter(|there| !old.has_bytes_of(there)) {
+            let cleared = old.mode.zip(note.mode).map_or(0, |(before, after)| before & !after);
+            for entry in winner.entries() {
+                self.write.clear_mode_bits(entry, cleared);
+            }
+        }
+        FileNote { dots: old.dots.clone(), id: old.id, mode: old.mode, ..note }
     }
 
     fn write_file(&mut self, directory: Dot, name: &str, content: &EntryContent, note: &FileNote) -> Vec<(Dot, Dot)> {

@@ -55,7 +55,7 @@ impl DirectoryNote {
 pub(super) struct FileNote {
     /// The file's name on other machines, if it has a different name on this disk.
     pub(super) stands_for: Option<String>,
-    /// The directory id and the dot of each entry of the state that this file represents.
+    /// The directory id and the [dots](StateFile::dots) of each entry of the state that this file represents.
     pub(super) dots: Vec<(Dot, Dot)>,
     pub(super) kind: StateKind,
     pub(super) id: ContentId,
@@ -106,9 +106,15 @@ impl FileNote {
     /// Returns the file's entry in the state, unless another machine has replaced or deleted it. Returns `None` for a
     /// conflict copy, which is stored under another name, since sending it would resolve the conflict.
     pub(super) fn stored_entry(&self, disk_name: &str, layout: &StateLayout) -> Option<Arc<StateFile>> {
-        self.dots.iter().find_map(|(directory, dot)| {
-            let namesakes = layout.state.directories.get(directory)?.named(self.name(disk_name));
-            namesakes.into_iter().find(|file| file.dot == *dot)
+        self.stored_entries(disk_name, layout).next()
+    }
+
+    /// Like [`stored_entry`](Self::stored_entry), but returns all entries. They include other machines' minor changes
+    /// to the file.
+    pub(super) fn stored_entries(&self, disk_name: &str, layout: &StateLayout) -> impl Iterator<Item = Arc<StateFile>> {
+        self.dots.iter().flat_map(move |(directory, dot)| {
+            let namesakes = layout.state.directories.get(directory).map(|stored| stored.named(self.name(disk_name)));
+            namesakes.into_iter().flatten().filter(move |file| file.real_write() == *dot)
         })
     }
 
@@ -121,12 +127,23 @@ impl FileNote {
     /// encryption key has changed.
     pub(super) fn has_bytes_of(&self, file: &ShownFile) -> bool {
         let is_same = self.id == file.content().id && self.kind == file.content().kind;
-        is_same || file.entries().iter().any(|entry| self.dots.contains(&(entry.directory, entry.dot)))
+        is_same || file.entries().iter().any(|entry| self.dots.contains(&(entry.directory, entry.real_write())))
     }
 }
 
 pub(super) fn dots_of(file: &ShownFile) -> Vec<(Dot, Dot)> {
-    file.entries().iter().map(|entry| (entry.directory, entry.dot)).collect()
+    dots_of_entries(file.entries())
+}
+
+pub(super) fn dots_of_entries(entries: &[Arc<StateFile>]) -> Vec<(Dot, Dot)> {
+    let mut dots = Vec::new();
+    for place in entries.iter().flat_map(|entry| entry.dots().map(|dot| (entry.directory, dot))) {
+        // Concurrent minor changes name the same write.
+        if !dots.contains(&place) {
+            dots.push(place);
+        }
+    }
+    dots
 }
 
 /// A user's file that was replaced and moved into the private directory. It is kept until no program can write to it

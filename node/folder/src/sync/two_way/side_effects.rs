@@ -1,8 +1,10 @@
 //! Makes incidental changes (*side effects*) lose against real edits. A new mode or time, a new empty file or an SQLite
 //! checkpoint must neither win a conflict with an edit nor undo a deletion.
 //!
-//! The merge cannot distinguish side effects from edits. The writer therefore sends a side effect only after it has
-//! heard from the other machines, and only if the entry that it changed is still current.
+//! A new mode or time is sent as a minor change, which the merge itself makes yield. The merge cannot distinguish the
+//! other side effects from edits, so the writer sends one only after it has heard from the other machines, and only if
+//! the entry that it changed is still current. An offline machine defers minor changes too, so that they do not fill its
+//! outbox.
 
 use p2p_node_util::lock;
 use p2p_protocol::two_way::StateKind;
@@ -67,6 +69,8 @@ impl TwoWayRound<'_> {
                         found.yields = true;
                         true
                     }
+                    // The commit applies a narrower mode to the other machine's file.
+                    Some(ChangeWeight::SideEffect(digest)) if !stands && note.digest == Some(digest) => true,
                     Some(ChangeWeight::SideEffect(digest)) if !stands => {
                         // Record the file as unchanged, so that the other machine's change replaces it.
                         folder.note_as_scanned(key, name, &scanned.files[name], digest);

@@ -43,7 +43,7 @@ impl WantedFile {
     }
 
     fn dots(&self) -> impl Iterator<Item = Dot> {
-        self.file.iter().flat_map(|(_, file)| file.entries()).map(|entry| entry.dot)
+        self.file.iter().flat_map(|(_, file)| file.entries()).flat_map(|entry| entry.dots())
     }
 }
 
