@@ -6,11 +6,12 @@
 //! chunker, because these determine the CIDs, and one for each stored name that is written to the folder.
 //!
 //! The file consists of a header and a log with one block per directory. Only changed directories are appended, and the
-//! log is compacted once half of it is obsolete. Memory holds 50 bytes per directory, plus the blocks of the open
+//! log is compacted once half of it is obsolete. Memory holds 100 bytes per directory, plus the blocks of the open
 //! directories.
 //!
 //! Even with a record, an add examines the attributes of every file, and sorts all chunks of the tree if any file has
-//! changed. A moved file is read again, and a second concurrent add of the same path reads every file.
+//! changed. A file that is moved without its directory is read again, and a second concurrent add of the same path
+//! reads every file.
 
 mod directory;
 mod earlier;
@@ -128,6 +129,15 @@ impl FolderRecord {
     pub(crate) fn load(&self, id: PathId) -> Option<RecordedDirectory> {
         let (body, is_earlier) = self.load_block(id)?;
         RecordedDirectory::decode(if is_earlier { earlier::convert(&body, self.purpose)?.into() } else { body })
+    }
+
+    pub(crate) fn has(&self, id: PathId) -> bool {
+        self.blocks.contains_key(&id)
+    }
+
+    /// Returns whether this scan has saved a directory or a note.
+    pub(crate) fn is_saved(&self, id: PathId) -> bool {
+        self.blocks.get(&id).is_some_and(|block| block.live)
     }
 
     /// Returns a [note](Self::save_note), which is empty if it is missing or damaged.

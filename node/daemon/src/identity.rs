@@ -63,6 +63,9 @@ pub enum IdentityError {
         /// The parse error.
         why: String,
     },
+    /// No further device can log in.
+    #[error("this machine already has {} device logins", logins::MAX_LOGINS)]
+    TooManyLogins,
     /// A key or secret file cannot be serialised.
     #[error("a secret file cannot be encoded: {0}")]
     Encoding(String),

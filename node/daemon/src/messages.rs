@@ -196,6 +196,8 @@ impl From<FsError> for Error {
             FsError::BadName { .. } => Self::usage(message),
             FsError::Emptied { .. } => Self::refused(message)
                 .hint("`p2p-node get` fetches the content, and --allow-empty creates an empty version"),
+            FsError::TooManyVersions(_) => Self::refused(message)
+                .hint("continue under another name, or delete old versions with `p2p-node forget NAME --before DATE`"),
             FsError::NotSealed => {
                 Self::refused(message).hint("choose another name, or add the files with `p2p-node add --encrypt`")
             }
@@ -537,6 +539,9 @@ impl From<IdentityError> for Error {
                 "use --ephemeral with an empty data directory, and pass the code from `p2p-node network code` to \
                  --join",
             ),
+            IdentityError::TooManyLogins => {
+                Self::refused(message).hint("list them with `p2p-node web --logins`, and revoke one with --end-login")
+            }
             IdentityError::Encoding(_) => Self::failed(message),
             IdentityError::Io { .. } => {
                 Self::failed(message).hint("check that the data directory belongs to you and that its disk is healthy")

@@ -453,6 +453,9 @@ pub struct CatalogueLine {
     /// How the entry is pinned. Present only for `ls --pinned`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pinned: Option<PinnedBy>,
+    /// True if this machine lacks part of the pinned version. Present only for `ls --pinned`, and omitted if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub incomplete: bool,
     /// Conflicting versions that other machines saved independently of this version. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub others: Vec<OtherVersion>,

@@ -44,7 +44,7 @@ use p2p_node_cluster::{copies::locate::LocateService, names::catalogue::Catalogu
 use p2p_node_content::{
     ingest::{AddError, IngestService},
     migrate::synced::NameOnDisk,
-    scanner::{PatternList, TWO_WAY_DIRECTORY},
+    scanner::PatternList,
 };
 use p2p_node_platform::{Dir, FileId, canonicalize};
 use p2p_node_store::{Store, StoreError};
@@ -578,11 +578,29 @@ impl SyncService {
             let record = view.borrow().record.clone();
             report.notes.insert(0, record.options.describe(record.is_two_way, self.deps.copies_of(&record)));
         }
-        let mut folder = view.borrow().clone().describe_scanned(&self.deps.fs);
-        if !folder.differences.is_empty() {
-            folder.differences = self.verifier(path)?.drop_resolved().await;
+        let report = outcome?;
+        let verifier = self.verifier(path).map_err(|_| FolderSyncError::Stopped)?;
+        Ok((verifier.scanned_folder().await, report))
+    }
+
+    /// Scans a synced folder, and saves its changes unless it is paused. Cancel-safe.
+    ///
+    /// # Errors
+    /// Fails if the folder is not synced. A failed scan shows in the folder's condition.
+    #[boxed]
+    pub async fn scan(&self, path: &Path) -> Result<SyncedFolder> {
+        let verifier = self.verifier(&self.listed_path(path).await)?;
+        verifier.scan().await?;
+        Ok(verifier.scanned_folder().await)
+    }
+
+    /// Returns whether the paused folder at `path` has unsaved changes, or may have some. Cancel-safe.
+    #[boxed]
+    pub async fn has_changed_while_paused(&self, path: &Path) -> bool {
+        match self.verifier(path) {
+            Ok(verifier) => verifier.has_changed_while_paused().await,
+            Err(_) => true,
         }
-        outcome.map(|report| (folder, report))
     }
 
     fn verifier(&self, path: &Path) -> Result<FolderVerifier> {
@@ -686,7 +704,8 @@ impl SyncService {
         }
         let was_two_way = match own.first() {
             Some(own) => own.is_two_way,
-            None => tokio::fs::try_exists(path.join(TWO_WAY_DIRECTORY)).await.unwrap_or(false),
+            // A record from an earlier two-way sync under another name does not describe the stored files.
+            None => self.recorded_name(path).await.is_some_and(|recorded| composed(&recorded) == composed(name)),
         };
         if command.two_way && !was_two_way {
             verify::check_resolved(&self.deps.store, name, path).await?;

@@ -1,12 +1,12 @@
-//! Detects whether a program has a file open for writing by searching `/proc`, for cases in which a file lease cannot
-//! be used.
+//! Detects whether and how a program has a file open for writing by searching `/proc`, for cases in which a file lease
+//! cannot tell.
 
 use std::{
     cell::OnceCell,
     collections::HashMap,
     ffi::{OsStr, OsString},
     fs,
-    path::PathBuf,
+    path::{Path, PathBuf},
 };
 
 use crate::{FileId, link_status, status};
@@ -20,13 +20,42 @@ impl OpenFiles {
     /// Returns whether a file is known to be open for writing. Only descriptors with the file's `name` are examined,
     /// because others may lead to a network share that hangs. Blocks.
     pub fn has_writer(&self, name: &str, id: FileId) -> bool {
-        let Some(descriptors) = self.0.get_or_init(descriptors_by_name).get(OsStr::new(name)) else { return false };
-        descriptors.iter().any(|descriptor| {
+        self.writers(name, id).next().is_some()
+    }
+
+    /// Returns the path in `/proc` of a descriptor through which a file is being copied: one that is write-only, and
+    /// does not append. Blocks.
+    pub fn copier(&self, name: &str, id: FileId) -> Option<&Path> {
+        self.writers(name, id).find(|descriptor| is_copying(descriptor))
+    }
+
+    fn writers(&self, name: &str, id: FileId) -> impl Iterator<Item = &Path> + use<'_> {
+        let descriptors = self.0.get_or_init(descriptors_by_name).get(OsStr::new(name));
+        descriptors.into_iter().flatten().map(PathBuf::as_path).filter(move |descriptor| {
             // The mode of the link in `/proc` shows whether the file was opened for writing.
             link_status(descriptor).is_ok_and(|link| link.mode & 0o200 != 0)
                 && status(descriptor).is_ok_and(|file| file.id == id)
         })
     }
+}
+
+#[cfg(target_os = "linux")]
+fn is_copying(descriptor: &Path) -> bool {
+    use rustix::fs::OFlags;
+
+    // The flags of `/proc/PID/fd/N` are an octal number in `/proc/PID/fdinfo/N` (proc_pid_fdinfo(5)).
+    let read_flags = || {
+        let info = descriptor.parent()?.with_file_name("fdinfo").join(descriptor.file_name()?);
+        let text = fs::read_to_string(info).ok()?;
+        let octal = text.lines().find_map(|line| line.strip_prefix("flags:"))?;
+        u32::from_str_radix(octal.trim(), 8).ok().map(OFlags::from_bits_retain)
+    };
+    read_flags().is_some_and(|flags| flags & (OFlags::RWMODE | OFlags::APPEND) == OFlags::WRONLY)
+}
+
+#[cfg(not(target_os = "linux"))]
+fn is_copying(_: &Path) -> bool {
+    false
 }
 
 fn descriptors_by_name() -> HashMap<OsString, Vec<PathBuf>> {

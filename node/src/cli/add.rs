@@ -172,7 +172,7 @@ pub struct PublishArgs {
     /// Store under NAME; adding to the same name again creates a new version [default: identified by its CID]
     #[arg(long, value_name = "NAME")]
     pub name: Option<String>,
-    /// Number of versions to keep, including this one; 0 keeps all [default: 10]
+    /// Number of versions to keep, including this one; 0 keeps all, and refuses the 1,025th [default: 10]
     #[arg(long, value_name = "N", requires = "name")]
     pub keep: Option<u64>,
     /// Do not ask before a lower --keep deletes versions

@@ -403,10 +403,10 @@ Examples:
   p2p-node sync --verify ~/Documents         read every file, and compare it with the store
   p2p-node sync --stop ~/Documents           also accepts the stored name
 
-Exit codes: 0 saved, or paused; 1 failed; 2 usage; 3 no daemon; 4 DIR is not synced; 5 saved here, but other machines \
-have not confirmed their copies; 6 out of space, a change needs approval, the stored folder was removed or has \
-another writer, a first sync needs --yes, or the daemon runs as another user; 7 some files could not be read or \
-written, or differ from the store.";
+Exit codes: 0 saved, or --pause; 1 failed; 2 usage; 3 no daemon; 4 DIR is not synced; 5 other machines have not \
+confirmed the last changes (--stop still stops); 6 out of space, a change needs approval, the stored folder was \
+removed or has another writer, a first sync needs --yes, or the daemon runs as another user; 7 some files could not \
+be read or written, or differ from the store.";
 
 const MOUNT: &str = "\
 Any program can read and write the mounted files. A file is saved on this machine when it is closed, and on the other \

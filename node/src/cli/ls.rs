@@ -77,6 +77,9 @@ async fn list_catalogue(
     let mut columns = Columns::new(if long { &['>', '<', '<', '>', '<', '<', '<'] } else { &['~', '>', '>', '<'] });
     while let Some(line) = lines.next(|_| {}).await? {
         others::warn(&line.others);
+        if line.incomplete {
+            super::output::warn(&format!("The pin {} is incomplete, so part of it cannot be read offline.", line.name));
+        }
         if output.is_json() {
             output.json(&line)?;
         } else if long {

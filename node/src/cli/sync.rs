@@ -55,7 +55,7 @@ pub struct SyncArgs {
     /// Restore the files deleted from a two-way folder while their deletion awaits approval
     #[arg(long, requires = "path", conflicts_with_all = ["stop", "confirm", "replace"])]
     pub undo: bool,
-    /// Stop syncing DIR (a path or stored name); its versions are kept
+    /// Save DIR (a path or stored name) and stop syncing it; its versions are kept
     #[arg(long, requires = "path")]
     #[arg(conflicts_with_all = ["name", "confirm", "replace", "exclude", "exclude_from", "preserve", "encrypt", "replicas"])]
     pub stop: bool,
@@ -116,7 +116,8 @@ pub(super) async fn run(args: SyncArgs, client: &ApiClient, output: &mut Printer
     if args.stop {
         let line = call_for_one(client, &SyncStopRequest { path, typed }).await?;
         line.warnings.iter().for_each(|warning| output::warn(warning));
-        return print(&line, output);
+        print(&line, output)?;
+        return check_saved(&line, output);
     }
     if args.verify {
         let meter = ProgressMeter::new("verify", &shown.to_string_lossy(), output);
@@ -179,10 +180,7 @@ pub(super) async fn run(args: SyncArgs, client: &ApiClient, output: &mut Printer
     print(&line, output)?;
     super::add::warn_unmatched(&args.exclude, |pattern| line.unmatched.contains(pattern));
     line.warnings.iter().for_each(|warning| output::warn(warning));
-    if let Some(why) = line.short {
-        output.print_error(&Error::new(Kind::UnderReplicated, why))?;
-        return Err(CliFailure::Reported(Kind::UnderReplicated));
-    }
+    check_saved(&line, output)?;
     let kind = match line.state {
         SyncState::Paused => return Ok(()),
         SyncState::Removed => Kind::Refused,
@@ -193,6 +191,12 @@ pub(super) async fn run(args: SyncArgs, client: &ApiClient, output: &mut Printer
         SyncState::InStep | SyncState::Saving => return Ok(()),
     };
     Err(CliFailure::Reported(kind))
+}
+
+fn check_saved(line: &SyncLine, output: &mut Printer) -> Result<(), CliFailure> {
+    let Some(why) = &line.short else { return Ok(()) };
+    output.print_error(&Error::new(Kind::UnderReplicated, why.clone()))?;
+    Err(CliFailure::Reported(Kind::UnderReplicated))
 }
 
 /// Reads the status, because listing the synced folders would use up the notes that are shown only once.

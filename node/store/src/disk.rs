@@ -227,9 +227,10 @@ impl DiskFile for File {
     }
 
     /// An empty write can report an error but has no other effect (write(2)). Windows may update the file's times.
+    /// XFS accepts it even after it has shut down, but then fails `fstat`.
     #[cfg(target_os = "linux")]
     fn rejects_writes(&self) -> bool {
-        std::os::unix::fs::FileExt::write_at(self, &[], 0).is_err()
+        std::os::unix::fs::FileExt::write_at(self, &[], 0).is_err() || self.metadata().is_err()
     }
 
     fn set_length(&self, length: u64) -> io::Result<()> {

@@ -17,7 +17,10 @@ use p2p_node_cluster::{
 };
 use p2p_protocol::{
     PeerId,
-    catalogue::{Lineage, NamePolicy, Publication, SharedName, SoleWriter, Timeline, VersionParent, VersionTerms},
+    catalogue::{
+        EntryKey, Lineage, MAX_VERSIONS, NamePolicy, Publication, SharedName, SoleWriter, Timeline, VersionParent,
+        VersionTerms,
+    },
     placement::EXTRA_CANDIDATES,
     replicate::QUICK_COPIES,
 };
@@ -27,7 +30,7 @@ pub(crate) use self::{
     edits::{EditSource, QueuedEdits, deleted},
     whole::{NewRoot, WholeCommit, WholeTree},
 };
-use crate::{Fs, Result, SaveState, past::rules::periods::RetentionRule, tree::Placed};
+use crate::{Fs, FsError, Result, SaveState, past::rules::periods::RetentionRule, tree::Placed};
 
 /// How many copies a commit waits for. The default is the name's full number of copies.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -153,6 +156,10 @@ impl NewVersion {
         }
         let inherited = fs.inherited(&shared, &draft.parent).or(copied).unwrap_or_default();
         let policy = NamePolicy { keep: keep.or(inherited.keep), preserve: preserve.unwrap_or(inherited.preserve) };
+        // Only a command is refused. A synced folder or a drive must keep saving, and has snapshots of older versions.
+        if writer.is_none() && fs.would_overflow(&shared, policy) {
+            return Err(FsError::TooManyVersions(name));
+        }
         let rule = match keep {
             Some(keep) => RetentionRule::Exactly(keep),
             None => rule.unwrap_or(RetentionRule::of(writer.map(|writer| writer.kind), terms.is_edit)),
@@ -163,6 +170,7 @@ impl NewVersion {
         // A `keep` of 0 means all versions, so it must not drop the snapshots of the oldest ones.
         let has_count = keep.is_some_and(|keep| keep > 0);
         let publish = async {
+            fs.expect_acknowledgement(EntryKey::named(&fs.local(), &name)).await;
             let publication = catalogue.publish_marked(draft, lineage, time).await?;
             if has_count {
                 fs.past().end_retention(&name).await?;
@@ -181,6 +189,12 @@ impl Fs {
         shared.timeline_of(shared.previous(&self.local(), parent)?)
     }
 
+    /// Returns whether another version would push a version that `policy` keeps out of this machine's catalogue entry.
+    fn would_overflow(&self, shared: &SharedName, policy: NamePolicy) -> bool {
+        policy.versions() > MAX_VERSIONS as u64
+            && shared.versions().filter(|version| version.publisher == self.local()).count() >= MAX_VERSIONS
+    }
+
     /// Returns the policy that a version with this parent inherits.
     pub(crate) fn inherited(&self, shared: &SharedName, parent: &VersionParent) -> Option<NamePolicy> {
         match parent {
@@ -197,7 +211,7 @@ impl Fs {
     pub(crate) async fn confirm(&self, mut receipt: Receipt, wait: CopyWait) -> Receipt {
         let is_ephemeral = self.deps.store.is_ephemeral();
         let peer_changes = *self.deps.locate.changes().borrow();
-        self.expect_acknowledgement(&receipt.publication).await;
+        let unconfirmed = self.begin_confirmation(&receipt.publication).await;
         if !wait.local || is_ephemeral {
             let (publication, locate) = (&receipt.publication, &self.deps.locate);
             let wanted = publication.replicas.min(wait.copies.unwrap_or(u8::MAX));
@@ -216,6 +230,7 @@ impl Fs {
                 Some((self.deps.catalogue_sync.confirm(publication, candidates, expected).await, expected));
         }
         receipt.saved = self.note_receipt(&receipt, peer_changes).await;
+        unconfirmed.end();
         receipt
     }
 }

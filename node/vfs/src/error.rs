@@ -4,7 +4,7 @@ use p2p_node_cluster::names::catalogue::PublishError;
 use p2p_node_content::{ingest::AddError, inspect::ReadError};
 use p2p_node_store::StoreError;
 use p2p_node_util::blocking::BlockingError;
-use p2p_protocol::catalogue::WriterKind;
+use p2p_protocol::catalogue::{MAX_VERSIONS, WriterKind};
 
 /// Why a name could not be read or changed. String fields hold a name, or a path that starts with its name.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -40,6 +40,8 @@ pub enum FsError {
     BadName { name: String, why: p2p_protocol::catalogue::NameError },
     #[error("{shown} {} empty, but {name} is not, so it was left unchanged", if shown == "Standard input" { "was" } else { "is" })]
     Emptied { shown: String, name: String },
+    #[error("{0} has {MAX_VERSIONS} versions, which is the limit, and another would delete one that --keep retains")]
+    TooManyVersions(String),
     #[error("This name is encrypted, but the content is not")]
     NotSealed,
     #[error("Convergent encryption reads the content twice, which is not possible with standard input")]

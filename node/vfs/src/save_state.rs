@@ -74,8 +74,7 @@ pub enum SaveCheck {
     Leave,
     /// Always requires a second machine, and sends no content.
     Forecast,
-    /// Like `Send`, but sends no content, and does not re-check the machines that have already acknowledged the
-    /// version.
+    /// Like `Send`, but sends no content, and first re-checks only a sample of an acknowledged version.
     Background,
 }
 

@@ -3,9 +3,9 @@
 //!
 //! A disconnected peer stays in view for the repair delay, so a restart moves no chunks. Its absence counts from when
 //! it was last seen, but never from before this node's start, so a node that recovers from a power cut does not
-//! consider itself alone. If over a third of the peers are offline, this node has probably been cut off itself, and the
-//! delay is eight times as long. After the repair delay, a laptop is considered *asleep*, and stays in view until the
-//! sleep delay has passed.
+//! consider itself alone. If over a third of the machines are offline, this node has probably been cut off itself, and
+//! the delay is eight times as long. After the repair delay, a laptop is considered *asleep*, and stays in view until
+//! the sleep delay has passed.
 
 use std::{
     collections::BTreeMap,
@@ -17,7 +17,7 @@ use libp2p_identity::PeerId;
 use super::peer_rank::PeerRank;
 use crate::{key::Key, placement::KeyedPeer, ranking::Ranking};
 
-/// Multiplier for the repair delay while over a third of the peers are offline.
+/// Multiplier for the repair delay while over a third of the machines are offline.
 const CAUTION_FACTOR: u32 = 8;
 /// Maximum number of tracked peers. The peer that has been offline longest is dropped first.
 pub(super) const MAX_PEERS: usize = 8192;
@@ -75,7 +75,7 @@ pub struct PeerView {
     version: u64,
     /// This node's rank among the peers in view.
     rank: PeerRank,
-    /// Whether over a third of the peers in view are offline.
+    /// Whether over a third of the machines in view, counting this one, are offline.
     cautious: bool,
     /// The next time at which an offline peer leaves the view or a peer stops being distrusted. Recomputed with the
     /// other cached fields when a peer changes.
@@ -285,7 +285,8 @@ impl PeerView {
     fn update_derived(&mut self) {
         let viewed = self.peers.values().filter(|peer| peer.in_view && !peer.is_asleep);
         let (all, away) = viewed.fold((0, 0), |(all, away), peer| (all + 1, away + usize::from(!peer.connected)));
-        self.cautious = away * 3 > all;
+        // Count this node too, so that two of three machines which reach each other do not consider themselves cut off.
+        self.cautious = away * 3 > all + 1;
         let delay = self.delay();
         let absent = self.peers.values().filter(|peer| peer.in_view && !peer.connected);
         let leaves =
@@ -301,7 +302,7 @@ impl PeerView {
         if self.cautious { self.delay * CAUTION_FACTOR } else { self.delay }
     }
 
-    /// Returns whether over a third of the peers in view are offline.
+    /// Returns whether over a third of the machines in view, counting this one, are offline.
     pub fn is_cautious(&self) -> bool {
         self.cautious
     }
@@ -547,6 +548,16 @@ mod tests {
         view.on_seen(at(799), peer(1), true);
         assert_eq!(view.deadline(), Some(at(100)), "no more than a third again: the others have been away for long");
         assert_eq!(view.update(at(799)).len(), 2);
+    }
+
+    #[test]
+    fn two_of_three_machines_are_not_cut_off() {
+        let start = Instant::now();
+        let mut view = view(start, 2);
+        view.on_left(start, &peer(1), start);
+        assert_eq!(view.delay(), DELAY);
+        view.on_left(start, &peer(2), start);
+        assert!(view.is_cautious());
     }
 
     #[test]

@@ -228,6 +228,7 @@ fn upload_gives_the_same_cid_as_add() {
     // Truncated, escaping and empty archives are refused.
     for (what, sent) in [
         ("half", &sent[..sent.len() / 2]),
+        ("no end marker", &sent[..sent.len() - 1024]),
         ("outside", &archive(&[("../../out", b"out")])[..]),
         ("twice", &archive(&[("a/b", b"1"), ("a/b/c", b"2")])[..]),
         ("nothing", &archive(&[])[..]),

@@ -7,8 +7,9 @@ use p2p_node::{
     net::simulated::{LinkProfile, SimulatedNetwork, Topology, keypair},
     node::{ServiceConfig, Services},
     store::Store,
-    vfs::{Author, Durability, Transaction, TreeRequest},
+    vfs::{Author, Durability, FsError, Transaction, TreeRequest},
 };
+use p2p_protocol::catalogue::MAX_VERSIONS;
 use tokio::time::{advance, sleep};
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -59,6 +60,22 @@ async fn an_idle_name_is_pruned_and_a_deleted_path_stays_for_the_trash_period() 
     node.fs.resolve("docs@1/1/in 1", false).await.expect("it can be read");
     idle(30 * 24).await;
     assert!(versions(&node).await.len() < kept.len());
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "CI runs it"]
+async fn a_command_is_refused_rather_than_delete_a_version_that_is_kept() {
+    let node = start().await;
+    let root = node.fs.find_version("docs").expect("the name exists").0.root;
+    for version in 2..=MAX_VERSIONS + 1 {
+        let request = TreeRequest { name: Some("docs".into()), keep: Some(0), ..TreeRequest::default() };
+        let mut transaction = node.fs.begin_tree(request, Author::Command).await.expect("it has no writer");
+        transaction.set_root(root, None, None);
+        transaction.mkdir(&[format!("new {version}")], false);
+        let committed = transaction.commit(Durability::Copies).await;
+        assert_eq!(matches!(committed, Err(FsError::TooManyVersions(_))), version > MAX_VERSIONS, "{committed:?}");
+    }
+    assert_eq!(versions(&node).await.last(), Some(&1));
 }
 
 #[tokio::test(start_paused = true)]

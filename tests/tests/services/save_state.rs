@@ -3,6 +3,7 @@
 //! The test oracle is independent of the implementation: if a command reports success, the machine `desk` is destroyed,
 //! and the data must still be readable without it.
 
+mod commands;
 mod remembered;
 
 use std::{ffi::OsStr, fs, io::ErrorKind, os::unix::ffi::OsStrExt as _, time::Duration};
@@ -11,7 +12,7 @@ use p2p_node::{
     api::commands::{machine::StopRequest, share::ShareRequest, what_if::WhatIfRequest},
     folder::sync::flush_watches,
     net::simulated::LinkProfile,
-    report::{SafetyLevel, SyncLine, SyncState},
+    report::SafetyLevel,
     settings::MachineRole,
 };
 use p2p_tests::process::tree::incompressible_text;
@@ -35,6 +36,8 @@ const PATIENCE: Duration = Duration::from_secs(300);
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Command {
     Sync,
+    /// `sync --stop`.
+    StopSync,
     Add,
     Stop,
     Drain,
@@ -173,12 +176,8 @@ async fn says_nothing_would_be_lost(home: &Household, asked: Machine) -> bool {
 async fn reports_success(home: &mut Household, command: Command) -> bool {
     let desk = home.on(DESK);
     match command {
-        Command::Sync => {
-            // A paused folder is documented to give exit code 0, so its reported state is checked too.
-            let printed = try_run(home, DESK, "sync ~/docs --two-way").await;
-            printed
-                .is_ok_and(|json| serde_json::from_str::<SyncLine>(&json).expect("a line").state != SyncState::Paused)
-        }
+        Command::Sync => try_run(home, DESK, "sync ~/docs --two-way").await.is_ok(),
+        Command::StopSync => try_run(home, DESK, "sync ~/docs --stop").await.is_ok(),
         Command::Add => {
             home.write(DESK, "loose/thesis", &incompressible_text("loose", 200_000));
             try_run(home, DESK, "add ~/loose --name loose").await.is_ok()
@@ -232,7 +231,8 @@ async fn check(command: Command, roles: &[MachineRole], doubts: &[Doubt]) {
         let has_succeeded = timeout(PATIENCE, reports_success(&mut home, command)).await.unwrap_or(false);
         // With only one storing machine, two copies are impossible, so `status` never reports "Safe".
         let may_warn = command == Command::Status && role == MachineRole::Light;
-        let saves_itself = matches!(command, Command::Sync | Command::Stop | Command::Drain | Command::BackupRun);
+        let saves_itself =
+            matches!(command, Command::Sync | Command::StopSync | Command::Stop | Command::Drain | Command::BackupRun);
         let is_healthy =
             doubt == Doubt::None || saves_itself && matches!(doubt, Doubt::UnsavedChange | Doubt::InJournal);
         if has_succeeded && !survives(home, command).await {
@@ -247,6 +247,8 @@ async fn check(command: Command, roles: &[MachineRole], doubts: &[Doubt]) {
 /// Defines two tests for each command: one with a few situations, and one with all situations, which only CI runs.
 macro_rules! table {
     ($($name:ident: $command:ident, $doubt:ident;)+) => {
+        const TABLE: &[Command] = &[$(Command::$command),+];
+
         $(#[tokio::test(start_paused = true)]
         async fn $name() {
             check(Command::$command, &[MachineRole::Full], &[Doubt::None, Doubt::$doubt]).await;
@@ -266,6 +268,7 @@ macro_rules! table {
 
 table! {
     sync: Sync, JustReconnected;
+    stop_sync: StopSync, UnsavedChange;
     add: Add, NearlyFull;
     stop: Stop, UnsavedChange;
     drain: Drain, Paused;

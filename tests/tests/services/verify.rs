@@ -175,6 +175,58 @@ async fn a_reported_file_keeps_its_finding_and_its_stored_version_until_the_user
     }
 }
 
+/// Changes a file's bytes as bit rot does, which keeps its size and modification time, and which no scan notices.
+fn rot(home: &Household, file: &str) {
+    overlook(home, file, true);
+    home.sh(DESK, &format!("touch -r {file} ../time; put {file} rotten; touch -r ../time {file}"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_question_about_other_files_excuses_no_damage() {
+    for options in ["", "--two-way"] {
+        let mut home = Household::found(2).await;
+        home.sh(DESK, "put photo stored; for n in $(seq 30); do put old/$n $n; done");
+        run(&mut home, DESK, &format!("sync ~/docs {options}")).await;
+        rot(&home, "photo");
+        home.sh(DESK, "rm -r old");
+        let report = verify(&home).await;
+        assert!(report.folder.confirm.is_some(), "{report:?}");
+        assert_eq!((report.waiting, unexplained(&report)), (1, vec!["photo detected".to_owned()]), "{options}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn damage_beyond_what_a_folder_can_list_is_found_once_the_rest_is_resolved() {
+    let mut home = Household::found(1).await;
+    let names = Vec::from_iter((100..250).map(|number| format!("{number}{}", "n".repeat(240))));
+    let write_all = |home: &Household, names: &[String], text| {
+        names.iter().for_each(|name| drop(home.write(NAS, &format!("docs/{name}"), text)));
+    };
+    let overlook_all = |home: &Household, names: &[String], is_overlooked| {
+        let top = home.machines.home(NAS, "docs").canonicalize().expect("it exists");
+        names.iter().for_each(|name| set_overlooked(&top.join(name), is_overlooked));
+    };
+    let differing = |home: &Household| home.on(NAS).library.services().sync.list().remove(0).differences;
+    write_all(&home, &names, "stored");
+    run(&mut home, NAS, "sync ~/docs").await;
+    overlook_all(&home, &names, true);
+    write_all(&home, &names, "rotten");
+    try_run(&mut home, NAS, "sync ~/docs --verify").await.expect_err("it is reported");
+    let (listed, unlisted) = names.split_at(differing(&home).len());
+    assert!(!unlisted.is_empty());
+
+    overlook_all(&home, listed, false);
+    write_all(&home, listed, "chosen");
+    run(&mut home, NAS, "sync ~/docs").await;
+    try_run(&mut home, NAS, "sync ~/docs --two-way").await.expect_err("it would save the other files");
+    until("the others are reported", async || differing(&home).len() == unlisted.len()).await;
+    overlook_all(&home, unlisted, false);
+    write_all(&home, unlisted, "chosen");
+    run(&mut home, NAS, "sync ~/docs").await;
+    run(&mut home, NAS, "sync ~/docs --verify").await;
+    run(&mut home, NAS, "sync ~/docs --two-way").await;
+}
+
 #[tokio::test(start_paused = true)]
 async fn the_daemon_verifies_each_folder_within_the_scrub_period() {
     const PERIOD: Duration = Duration::from_secs(60);

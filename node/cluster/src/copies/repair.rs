@@ -93,7 +93,7 @@ pub struct RepairHealth {
     pub copies: CopyHistogram,
     /// Assigned chunks with fewer copies than wanted.
     pub under_replicated: u64,
-    /// Whether over a third of the storing peers are offline, which makes the delay before repair eight times as long.
+    /// Whether over a third of the storing machines are offline, which makes the repair delay eight times as long.
     pub cautious: bool,
     /// Whether repair has stopped for lack of free space. A chunk may not fit even though this node's handshake does
     /// not report it as full.

@@ -59,13 +59,19 @@ pub struct TreeScan {
 #[derive(Debug)]
 struct ScannedDirectory {
     id: PathId,
+    /// The id under which `old` was recorded. It differs from `id` if the directory was renamed.
+    old_id: PathId,
     old: RecordedDirectory,
     new: RecordedBlock,
 }
 
 impl ScannedDirectory {
-    fn load(record: &FolderRecord, id: PathId) -> Self {
-        Self { id, old: record.load(id).unwrap_or_default(), new: RecordedBlock::default() }
+    fn load(record: &FolderRecord, id: PathId, old_id: PathId) -> Self {
+        Self { id, old_id, old: record.load(old_id).unwrap_or_default(), new: RecordedBlock::default() }
+    }
+
+    fn old_entry(&self, name: &str) -> Option<RecordedEntry> {
+        self.old.get(self.old_id.child(name.as_bytes()))
     }
 }
 
@@ -102,7 +108,7 @@ impl TreeScan {
         let secret = options.key.as_ref().map_or(&[][..], |key| key.bytes());
         let record = FolderRecord::open(&scan.directory, RecordUse::Read, &identity, secret).ok()?;
         Some(Self {
-            directories: vec![ScannedDirectory::load(&record, record.root())],
+            directories: vec![ScannedDirectory::load(&record, record.root(), record.root())],
             record,
             reread: options.reread,
             chunker: options.chunker,
@@ -116,13 +122,25 @@ impl TreeScan {
     }
 
     /// Enters the directory `name`. The root of the tree has the empty name.
-    pub(super) fn enter(&mut self, name: &str) {
-        self.directories.push(ScannedDirectory::load(&self.record, self.id_of(name)));
+    ///
+    /// A renamed directory is recognised by its `inode`, so that its files are not read again, which would save their
+    /// bit rot. A reused inode number is harmless, because each file's stamp is still compared.
+    pub(super) fn enter(&mut self, name: &str, inode: u64) {
+        let id = self.id_of(name);
+        // No file name contains a slash.
+        let note = self.record.root().child(format!("/directory {inode}").as_bytes());
+        let former = || self.record.load_note(note).first_chunk().copied().map(PathId);
+        let old_id = if self.record.has(id) { id } else { former().unwrap_or(id) };
+        // Directories on different file systems can share a number, and must not rewrite its note in every scan.
+        if !self.record.is_saved(note) {
+            self.record.save_note(note, &id.0);
+        }
+        self.directories.push(ScannedDirectory::load(&self.record, id, old_id));
     }
 
     pub(super) fn leave(&mut self) {
-        if let Some(ScannedDirectory { id, old, new }) = self.directories.pop() {
-            self.record.save(id, new, Some(&old));
+        if let Some(ScannedDirectory { id, old_id, old, new }) = self.directories.pop() {
+            self.record.save(id, new, (old_id == id).then_some(&old));
         }
     }
 
@@ -134,7 +152,7 @@ impl TreeScan {
         status: impl FnOnce() -> Option<FileStatus>,
     ) -> Option<(PathId, RecordedEntry, FileStatus)> {
         let id = self.id_of(name);
-        let entry = self.recorded(id).filter(|_| !self.is_due(id))?;
+        let entry = self.recorded(name).filter(|_| !self.is_due(id))?;
         // A plain add must not reuse the smaller chunks of a synced folder, or its CID would depend on whether the
         // folder is also synced.
         if self.chunker == ChunkerKind::default() && is_cut_small(&entry) {
@@ -148,7 +166,7 @@ impl TreeScan {
 
     /// Returns the size that a file had when it was last read, and whether its stamp is unchanged since then.
     pub(super) fn last_reading(&self, name: &str, status: &FileStatus) -> Option<(u64, bool)> {
-        let entry = self.recorded(self.id_of(name))?;
+        let entry = self.recorded(name)?;
         Some((entry.link.size, entry.stamp == Some(FileStamp::of(status))))
     }
 
@@ -156,15 +174,13 @@ impl TreeScan {
     /// `None` unless the adaptive chunker is in use, which would split the file differently and store it again.
     pub(super) fn standard_leaves(&self, name: &str, size: u64) -> Option<Vec<Cid>> {
         let directory = self.directories.last().filter(|_| self.chunker == ChunkerKind::Adaptive)?;
-        let entry =
-            directory.old.get(self.id_of(name)).filter(|entry| entry.link.size == size && !is_cut_small(entry))?;
+        let entry = directory.old_entry(name).filter(|entry| entry.link.size == size && !is_cut_small(entry))?;
         Some(entry.pieces.iter().map(|piece| piece.cid).filter(|cid| cid.codec == Codec::Raw).collect())
     }
 
     /// Returns the entry of a file that was found [unchanged](Self::unchanged) before.
     pub(super) fn recorded_file(&self, name: &str) -> Option<(PathId, RecordedEntry)> {
-        let id = self.id_of(name);
-        Some((id, self.recorded(id)?))
+        Some((self.id_of(name), self.recorded(name)?))
     }
 
     /// Lists the chunks of an [unchanged](Self::unchanged) file in `batch`, and records it again.
@@ -180,23 +196,22 @@ impl TreeScan {
 
     /// Carries over the recorded entry of `name`, which the walk skips.
     pub(super) fn keep(&mut self, name: &str) {
-        let id = self.id_of(name);
-        if let Some(entry) = self.recorded(id) {
-            self.put(id, &entry);
+        if let Some(entry) = self.recorded(name) {
+            self.put(self.id_of(name), &entry);
         }
     }
 
     /// Starts recording an entry that has no stamp to detect changes by, such as a directory or a symbolic link.
     pub(super) fn begin(&mut self, name: &str, kind: FileKind) {
         let id = self.id_of(name);
-        self.begin_reading(id, kind, self.recorded(id).filter(|_| !self.resends_directories));
+        self.begin_reading(id, kind, self.recorded(name).filter(|_| !self.resends_directories));
     }
 
     /// Starts recording a file. `status` must be taken before the file is read. `has_extended` says whether the file
     /// has extended attributes, if that is known.
     pub(super) fn begin_file(&mut self, name: &str, status: &FileStatus, has_extended: Option<bool>) {
         let id = self.id_of(name);
-        let (entry, stamp) = (self.recorded(id), FileStamp::settled(status, self.began.1 + self.began.0.elapsed()));
+        let (entry, stamp) = (self.recorded(name), FileStamp::settled(status, self.began.1 + self.began.0.elapsed()));
         let renumbered = entry.as_ref().and_then(|entry| {
             let (before, stamp) = entry.stamp.zip(stamp)?;
             (before.attributes == stamp.attributes && before.inode != stamp.inode).then_some(entry.link)
@@ -259,8 +274,8 @@ impl TreeScan {
         self.directories.last().map_or(self.record.root(), |directory| directory.id).child(name.as_bytes())
     }
 
-    fn recorded(&self, id: PathId) -> Option<RecordedEntry> {
-        self.directories.last().filter(|_| !self.reread)?.old.get(id)
+    fn recorded(&self, name: &str) -> Option<RecordedEntry> {
+        self.directories.last().filter(|_| !self.reread)?.old_entry(name)
     }
 
     /// Returns whether a file's periodic re-read has become due since the last scan. The due times of files are spread

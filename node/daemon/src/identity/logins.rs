@@ -15,7 +15,7 @@ use p2p_node_util::lock;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use super::{Result, io_error, meter::LoginMeter, scope::LoginScope, web::typeable_password};
+use super::{IdentityError, Result, io_error, meter::LoginMeter, scope::LoginScope, web::typeable_password};
 use crate::{
     calendar::{DAY, HOUR},
     report::{LoginKind, LoginLine, rfc3339},
@@ -31,10 +31,11 @@ pub(crate) const FORMATS: StoredFormats = &[&FILE];
 /// How long a login stays valid after its last use.
 pub const LOGIN_SECONDS: u64 = 180 * DAY;
 const CODE_SECONDS: u64 = 600;
-/// The maximum numbers of pending codes and of logins. Beyond them, the oldest code or the least recently used login is
-/// revoked.
+/// Maximum number of pending codes. Beyond it, the oldest code is revoked.
 const MAX_CODES: usize = 16;
-const MAX_LOGINS: usize = 100;
+/// Maximum number of logins. A further login is refused, because revoking another would silently stop a device's
+/// uploads.
+pub(super) const MAX_LOGINS: usize = 100;
 
 /// A stored login of one device. Times are Unix seconds.
 #[derive(Clone, Default, Debug, Serialize, Deserialize)]
@@ -93,11 +94,14 @@ impl DeviceLogin {
         }
     }
 
-    fn add_to(self, logins: &mut Vec<Self>) {
+    /// Returns whether there was space for the login.
+    fn add_to(self, logins: &mut Vec<Self>) -> bool {
         logins.retain(Self::is_valid);
-        logins.sort_by_key(|login| std::cmp::Reverse(login.last_seen));
-        logins.truncate(MAX_LOGINS - 1);
-        logins.push(self);
+        let has_space = logins.len() < MAX_LOGINS;
+        if has_space {
+            logins.push(self);
+        }
+        has_space
     }
 }
 
@@ -135,6 +139,14 @@ impl DeviceLogins {
         }
     }
 
+    /// Checks that a login can be added.
+    ///
+    /// # Errors
+    /// Fails if this machine has the maximum number of logins.
+    pub fn check_space(&self) -> Result<()> {
+        if self.list().len() < MAX_LOGINS { Ok(()) } else { Err(IdentityError::TooManyLogins) }
+    }
+
     /// Creates a code for one login. Returns the code and its expiry time in Unix seconds.
     pub fn new_code(&self, salt: &str, label: Option<String>, scope: LoginScope) -> (String, u64) {
         let code = new_secret();
@@ -148,12 +160,15 @@ impl DeviceLogins {
     /// Creates a WebDAV password, and returns it with its login. Performs blocking I/O.
     ///
     /// # Errors
-    /// Fails if the login cannot be saved. Otherwise the device's uploads would silently stop at the next restart.
+    /// Fails if there are too many logins. Also fails if the login cannot be saved, because the device's uploads would
+    /// silently stop at the next restart.
     pub fn new_password(&self, salt: &str, label: String, scope: LoginScope) -> Result<(String, LoginLine)> {
         let password = typeable_password(rand::random()).to_string();
         let login = DeviceLogin::new(hash(salt, &password), label, LoginKind::Drive, scope);
         let line = login.line();
-        self.logins.send_modify(|logins| login.add_to(logins));
+        if !self.logins.send_if_modified(|logins| login.add_to(logins)) {
+            return Err(IdentityError::TooManyLogins);
+        }
         if let Err(why) = self.save() {
             self.logins.send_modify(|logins| logins.retain(|login| login.id() != line.id));
             return Err(why);
@@ -176,8 +191,7 @@ impl DeviceLogins {
                 return false;
             }
             logins.retain(|other| other.code != login.code);
-            login.add_to(logins);
-            true
+            login.add_to(logins)
         });
         if !is_added {
             return None;
@@ -263,6 +277,22 @@ impl DeviceLogins {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_login_beyond_the_limit_is_refused_and_revokes_no_other() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let logins = DeviceLogins::open(directory.path(), &UnreadableRecords::default());
+        let create = || logins.new_password("token", "phone".to_owned(), LoginScope::default());
+        let (first, _) = create().expect("there is space");
+        let (code, _) = logins.new_code("token", None, LoginScope::default());
+        for number in 1..MAX_LOGINS {
+            let login = DeviceLogin::new(number.to_string(), String::new(), LoginKind::Drive, LoginScope::default());
+            assert!(logins.logins.send_if_modified(|all| login.add_to(all)));
+        }
+        assert!(matches!(create(), Err(IdentityError::TooManyLogins)) && logins.check_space().is_err());
+        assert_eq!(logins.redeem("token", &code, String::new()), None);
+        assert!(logins.recognise("token", &first, LoginKind::Drive).is_some());
+    }
 
     #[tokio::test]
     async fn login_ends_after_idleness_and_an_unused_one_with_its_code() {

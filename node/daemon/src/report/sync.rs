@@ -110,7 +110,7 @@ pub enum WaitingReason {
     Receiving,
     /// A program keeps writing to the file.
     Busy,
-    /// The file is open for writing, and is shorter than its saved version.
+    /// The file is being copied, or is open for writing and shorter than its saved version.
     Unfinished,
     /// The store has no space for the file.
     NoRoom,

@@ -1,9 +1,16 @@
 //! Postpones files that are still being written to a later sync round, up to a deadline.
 
-use std::{collections::HashMap, fs::File, time::Duration};
+use std::{
+    collections::HashMap,
+    fs::File,
+    path::PathBuf,
+    sync::Mutex,
+    time::{Duration, UNIX_EPOCH},
+};
 
 use p2p_node_content::ingest::is_database;
 use p2p_node_platform::{self as platform, FileHandle as _, OpenFiles};
+use p2p_node_util::lock;
 use p2p_node_vfs::tree::TreePath;
 use tokio::time::Instant;
 
@@ -15,7 +22,8 @@ const PATIENCE_BYTES_PER_SECOND: u64 = 16 << 20;
 /// How long a file that appears half written is postponed. The wait is bounded because the file may instead be a log
 /// that was truncated and stays open.
 const UNFINISHED_PATIENCE: Duration = Duration::from_secs(600);
-/// Maximum number of postponed files. Further files are saved in their current state.
+/// Maximum number of files that are postponed for their recent times. Further files are saved in their current state.
+/// The number of unfinished files is bounded by the descriptors that programs may open.
 const MAX_FILES: usize = 4096;
 /// Files up to this size are read again whenever a program has had them open for writing. Larger files are read only if
 /// their metadata has changed.
@@ -26,7 +34,7 @@ pub(super) const MAX_DISTRUSTED_BYTES: u64 = 256 << 20;
 pub(super) enum BusySign {
     /// The file was modified a moment ago.
     Written,
-    /// The file is open for writing, and is shorter than its saved version.
+    /// The file is being copied, or is open for writing and shorter than its saved version.
     Unfinished,
 }
 
@@ -35,6 +43,45 @@ pub(super) enum BusySign {
 pub(super) fn is_unfinished(file: &File, name: &str, open_files: &OpenFiles) -> bool {
     let Ok(status) = file.status() else { return false };
     !is_database(file, &status) && platform::has_writer(file).unwrap_or_else(|| open_files.has_writer(name, status.id))
+}
+
+/// Returns whether a file with this modification time, in Unix seconds, may belong to a copy that still counts as in
+/// progress. This spares a first sync from opening every file twice.
+pub(super) fn may_be_copying(modified: i64) -> bool {
+    let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+    now.abs_diff(modified.max(0).cast_unsigned()) < UNFINISHED_PATIENCE.as_secs()
+}
+
+/// The files that programs were found to be copying into a folder, each with its descriptor and with the end of its
+/// wait. A file waits only once for each opening, because it may be a program's redirected output, which stays open.
+#[derive(Default, Debug)]
+pub(super) struct RunningCopies(Mutex<HashMap<TreePath, (PathBuf, Instant)>>);
+
+impl RunningCopies {
+    /// Returns whether a changed file must wait for the program that is copying it. Blocks.
+    pub(super) fn holds_back(&self, file: &File, path: &[String], open_files: &OpenFiles) -> bool {
+        let find_copier = || open_files.copier(path.last()?, file.status().ok()?.id);
+        // Ask for a lease first, because that is far cheaper than listing the descriptors of all processes.
+        let copier = if platform::has_writer(file) == Some(false) { None } else { find_copier() };
+        let Some(descriptor) = copier else {
+            self.end(path);
+            return false;
+        };
+        let copies = &mut *lock(&self.0);
+        // Entries remain if a file is renamed while it is open. Dropping them at worst makes a file wait again.
+        if copies.len() >= MAX_FILES {
+            copies.clear();
+        }
+        if copies.get(path).is_none_or(|(known, _)| known != descriptor) {
+            copies.insert(path.to_vec(), (descriptor.to_owned(), Instant::now() + UNFINISHED_PATIENCE));
+        }
+        Instant::now() < copies[path].1
+    }
+
+    /// Notes that a file was closed, so that it waits again at its next opening.
+    pub(super) fn end(&self, path: &[String]) {
+        lock(&self.0).remove(path);
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -73,7 +120,8 @@ impl BusyFiles {
             BusySign::Written => file.written_until.get_or_insert(now + PATIENCE + read_time),
             BusySign::Unfinished => file.unfinished_until.get_or_insert(now + UNFINISHED_PATIENCE),
         };
-        !file.time_left().is_zero() && self.0.len() < MAX_FILES && self.0.insert(path, file).is_none()
+        let has_space = sign == BusySign::Unfinished || self.0.len() < MAX_FILES;
+        !file.time_left().is_zero() && has_space && self.0.insert(path, file).is_none()
     }
 
     /// Postpones a file once: the next round must save it even if it is still busy.

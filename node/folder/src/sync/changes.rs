@@ -20,7 +20,7 @@ use p2p_node_platform::{PolledFiles, WATCH_MISSES_OPEN_FILES, WATCHES_TREES, is_
 use p2p_node_vfs::tree::TreePath;
 use tokio::{sync::Notify, time::Instant};
 
-use super::{lock, open_writers::OpenWriters, renames::ReportedRenames};
+use super::{busy::RunningCopies, lock, open_writers::OpenWriters, renames::ReportedRenames};
 
 /// Maximum number of changed paths that are tracked. If there are more, the whole folder is scanned instead.
 const MAX_PATHS: usize = 4096;
@@ -119,6 +119,7 @@ pub(super) struct ChangeInbox {
     pub(super) pattern_event: Notify,
     pub(super) renames: Mutex<ReportedRenames>,
     pub(super) writers: OpenWriters,
+    pub(super) copies: RunningCopies,
 }
 
 impl ChangeInbox {
@@ -127,6 +128,7 @@ impl ChangeInbox {
         let mut paths: Vec<_> = event.paths.iter().map(|path| changed_path(top, path)).collect();
         paths.retain(|path| !self.filter.hides(path));
         if event.kind == EventKind::Access(AccessKind::Close(AccessMode::Write)) {
+            paths.iter().for_each(|path| self.copies.end(path));
             let closed = &mut lock(&self.pending).closed;
             closed.extend(paths.iter().take(MAX_PATHS.saturating_sub(closed.len())).cloned());
         }
@@ -206,7 +208,9 @@ pub(super) struct FolderWatcher {
     /// The inodes of the files that have a watch.
     files: Mutex<HashSet<u64>>,
     /// Whether the folder is on a local disk, so that no other machine can change it without the watches noticing.
-    pub(super) is_local: bool,
+    is_local: bool,
+    /// The directories in the folder on which a local disk was mounted when they were last listed.
+    local_mounts: Mutex<HashSet<TreePath>>,
     /// The watcher, or the reason why the folder cannot be watched.
     watcher: Mutex<Result<RecommendedWatcher, String>>,
     databases: Option<Arc<DatabasePoller>>,
@@ -242,6 +246,7 @@ impl FolderWatcher {
             root: root.to_owned(),
             files: Mutex::default(),
             is_local: is_on_local_disk(root),
+            local_mounts: Mutex::default(),
             watcher: Mutex::new(watcher),
             databases,
             #[cfg(feature = "simulated")]
@@ -281,6 +286,22 @@ impl FolderWatcher {
         if files.len() < MAX_WATCHED_FILES && files.insert(inode) || is_read && files.contains(&inode) {
             self.watch(file);
         }
+    }
+
+    /// Records whether a local disk is mounted on a directory that is about to be listed. Blocks.
+    pub(super) fn note_mount(&self, directory: &TreePath, is_mount_point: bool) {
+        if is_mount_point && is_on_local_disk(&self.root.join(directory.join("/"))) {
+            lock(&self.local_mounts).insert(directory.clone());
+        } else {
+            lock(&self.local_mounts).remove(directory);
+        }
+    }
+
+    /// Returns whether the watches report every change in a folder with these mount points. They report neither a
+    /// change on a network share, nor that a disk is mounted again.
+    pub(super) fn sees_everything(&self, mounts: &BTreeSet<TreePath>) -> bool {
+        let local_mounts = lock(&self.local_mounts);
+        self.is_local && mounts.iter().all(|path| path.is_empty() || local_mounts.contains(path))
     }
 
     /// Returns why the folder is not watched, if it is not.

@@ -179,7 +179,7 @@ impl FolderWorker<OneWayRounds> {
         let condition = match &outcome {
             Err(why) if self.deps.store.takes_copies() => FolderCondition::Failed(why.clone()),
             Err(why) => FolderCondition::Failed(self.deps.explain(why.clone())),
-            Ok(_) if self.record.deletions_wait => FolderCondition::DeletionsWait(self.guard.vanished.clone()),
+            Ok(_) if self.record.deletions_wait => FolderCondition::DeletionsWait(self.vanished.clone()),
             Ok(_) => match &self.direction.withheld {
                 Some(withheld) => FolderCondition::Withholds(withheld.clone()),
                 None if self.busy.is_empty() && !self.direction.has_changed_link && !self.direction.has_more => {

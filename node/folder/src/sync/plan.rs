@@ -1,20 +1,18 @@
 //! Guards against accidental mass deletion, in both one-way and two-way folders. If many files disappear from a folder,
-//! they stay in the store until the user confirms. The module is pure, except that [`DeletionGuard`] reads the clock.
+//! they stay in the store until the user confirms. Does no I/O.
 
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, HashMap, HashSet},
     hash::Hash,
-    time::Duration,
 };
 
 use p2p_node_util::wording::first_few;
 use p2p_node_vfs::{is_side_effect, tree::TreePath};
-use tokio::time::Instant;
+use serde::{Deserialize, Serialize};
 
-/// The time window over which deletions are counted. The count is kept only in memory, so a restart begins a new
-/// window. Deletions that already await confirmation keep waiting.
-const WINDOW: Duration = Duration::from_secs(3600);
+/// The time window over which deletions are counted.
+const WINDOW_MINUTES: u64 = 60;
 /// Deletions count as unusual if they affect at least this many files and at least a fifth of the folder.
 pub(super) const MIN_UNUSUAL: u64 = 20;
 
@@ -169,29 +167,35 @@ impl<E> LocalLosses<E> {
     }
 }
 
-/// The recent deletions of a folder, which the deletion guard keeps between rounds.
-#[derive(Default, Debug)]
-pub(super) struct DeletionGuard {
-    deleted: Vec<(Instant, u64)>,
-    /// The files that the last round found to be missing.
-    pub(super) vanished: VanishedFiles,
+/// The number of files that a folder has deleted in each recent minute of the node's running time. The methods take
+/// that time in seconds.
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub(super) struct RecentDeletions(BTreeMap<u64, u64>);
+
+/// Returns whether deletions in `minute` still count. The running time goes back if the store's index is rebuilt.
+fn is_in_window(minute: u64, now: u64) -> bool {
+    minute.abs_diff(now / 60) < WINDOW_MINUTES
 }
 
-impl DeletionGuard {
-    pub(super) fn deleted_lately(&mut self) -> u64 {
-        self.deleted.retain(|(at, _)| at.elapsed() < WINDOW);
-        self.deleted.iter().map(|(_, files)| files).sum()
+impl RecentDeletions {
+    pub(super) fn count(&self, now: u64) -> u64 {
+        self.0.iter().filter(|(minute, _)| is_in_window(**minute, now)).map(|(_, files)| files).sum()
     }
 
-    pub(super) fn count_deleted(&mut self, files: u64) {
+    pub(super) fn add(&mut self, files: u64, now: u64) {
         if files > 0 {
-            self.deleted.push((Instant::now(), files));
+            self.0.retain(|minute, _| is_in_window(*minute, now));
+            *self.0.entry(now / 60).or_default() += files;
         }
     }
 
     /// Resets the count, because the user has seen and confirmed the deletions.
     pub(super) fn confirm(&mut self) {
-        self.deleted.clear();
+        self.0.clear();
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
     }
 }
 
@@ -232,6 +236,13 @@ mod tests {
             }
             assert_eq!(losses.describe().places, expected);
         }
+    }
+
+    #[test]
+    fn deletions_count_for_an_hour_in_a_bounded_record() {
+        let mut recent = RecentDeletions::default();
+        (0..7200).for_each(|now| recent.add(1, now));
+        assert_eq!((recent.0.len(), recent.count(7199), recent.count(9000), recent.count(10_800)), (60, 3600, 1740, 0));
     }
 
     proptest! {

@@ -10,7 +10,7 @@ use p2p_node_store::{RecordKind, RecordTable, Store, StoreError, StoredFormats};
 use p2p_node_vfs::tree::TreePath;
 use serde::{Deserialize, Serialize};
 
-use super::SyncOptions;
+use super::{SyncOptions, plan::RecentDeletions};
 
 /// The records of one-way folders. This table and the next two are keyed by the hash of the path, and survive a move to
 /// another network.
@@ -48,6 +48,8 @@ pub(super) struct SyncRecord {
     /// See [`open_writers`](super::open_writers).
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) open_files: BTreeSet<TreePath>,
+    #[serde(skip_serializing_if = "RecentDeletions::is_empty")]
+    pub(super) deleted: RecentDeletions,
     /// Whether deletions are waiting for the user's confirmation.
     pub(super) deletions_wait: bool,
     /// Whether deletions are waiting because the folder was copied or restored, and so may be incomplete.
@@ -60,6 +62,9 @@ pub(super) struct SyncRecord {
     pub(super) is_two_way: bool,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_paused: bool,
+    /// For a paused folder, the Unix time before which all its changes were saved, if that is known.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) saved_until: Option<i64>,
     /// The file identity of a two-way folder's `.p2p-sync` directory. It changes when the folder is copied or restored.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) private_identity: Option<u64>,

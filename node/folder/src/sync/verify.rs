@@ -9,8 +9,9 @@
 //! its directory, a new key or a stop.
 
 mod compare;
+mod excuses;
 
-use std::{collections::BTreeSet, io, path::Path, sync::Arc, time::Duration};
+use std::{io, path::Path, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use p2p_node_content::scanner::{SearchStep, search};
@@ -24,13 +25,13 @@ use tokio::{
     time::sleep,
 };
 
-use self::compare::{FolderWalk, Reading};
+use self::{
+    compare::{FolderWalk, Reading},
+    excuses::Excuses,
+};
 use super::{
-    FolderCondition, FolderSyncError, Result, SyncCommand, SyncDeps, SyncedFolder, WaitCause,
-    changes::{ChangedPaths, changed_path},
-    unblock,
-    view::WorkerView,
-    worker::RoundRequest,
+    FolderCondition, FolderSyncError, Result, SyncCommand, SyncDeps, SyncedFolder, WaitCause, changes::ChangedPaths,
+    unblock, view::WorkerView, worker::RoundRequest,
 };
 
 /// The verification state of each folder, keyed by the hash of its stored name. It outlasts a stop or a move.
@@ -45,7 +46,8 @@ const RETRY_PAUSE: Duration = Duration::from_secs(600);
 /// How often the reported files are checked to see whether the user has resolved their differences. The check reads a
 /// file only if its path or its stored entry has changed.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// Maximum total size of the remembered differences, in bytes. They must fit into one record.
+/// Maximum total size of the remembered differences, in bytes. They must fit into one record. Once they are resolved,
+/// the folder is verified again to find the others.
 const MAX_REMEMBERED_BYTES: usize = 48 << 10;
 
 /// How the disk differs from the store at a path.
@@ -76,9 +78,16 @@ pub struct Difference {
     inode: Option<u64>,
     /// The CID of the stored entry.
     stored: Option<String>,
+    /// Whether the file has the size and the modification time of its stored entry, as it does after bit rot.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    has_stored_stamp: bool,
 }
 
 impl Difference {
+    fn new(path: TreePath, kind: DifferenceKind) -> Self {
+        Self { path, kind, stamp: None, inode: None, stored: None, has_stored_stamp: false }
+    }
+
     /// Returns whether both differences describe the same file on disk and the same stored entry.
     fn has_same_sides(&self, other: &Self) -> bool {
         (&self.path, self.stamp, &self.stored) == (&other.path, other.stamp, &other.stored)
@@ -123,6 +132,8 @@ struct CheckRecord {
     /// The number of slices that have been verified so far.
     slices: u64,
     unexplained: Vec<Difference>,
+    /// Whether there were more differences than `unexplained` could list.
+    has_more: bool,
 }
 
 /// Verifies one folder. Cheap to clone.
@@ -176,6 +187,9 @@ impl FolderVerifier {
             bytes <= MAX_REMEMBERED_BYTES
         };
         let kept: Vec<_> = differences.iter().take_while(fits).cloned().collect();
+        if kept.len() < differences.len() {
+            self.save(|record| record.has_more = true).await;
+        }
         if kept != self.reported() {
             *lock(&self.view.borrow().differences) = kept;
             self.found.notify_one();
@@ -198,7 +212,7 @@ impl FolderVerifier {
     }
 
     /// Asks the worker for a full scan, and waits for it. A failed scan shows in the folder's condition.
-    async fn scan(&self) -> Result<()> {
+    pub(super) async fn scan(&self) -> Result<()> {
         let (reply, outcome) = oneshot::channel();
         let request = RoundRequest {
             command: SyncCommand::default(),
@@ -208,6 +222,23 @@ impl FolderVerifier {
         };
         self.requests.send(request).await.map_err(|_| FolderSyncError::Stopped)?;
         outcome.await.map(drop).map_err(|_| FolderSyncError::Stopped)
+    }
+
+    /// Returns the folder's status for the reply to a command whose scan has just finished.
+    pub(super) async fn scanned_folder(&self) -> SyncedFolder {
+        let view = self.view.borrow().clone();
+        let mut folder = view.describe_scanned(&self.deps.fs);
+        if !folder.differences.is_empty() {
+            folder.differences = self.drop_resolved().await;
+        }
+        folder
+    }
+
+    /// Returns whether a paused folder has unsaved changes, or cannot be compared with the store. Sends nothing.
+    pub(super) async fn has_changed_while_paused(&self) -> bool {
+        let since = Reading::ChangedSince(self.view.borrow().record.saved_until.unwrap_or(0));
+        let compared = self.compare(ChangedPaths::everything(), since, &watch::Sender::default()).await;
+        !compared.is_ok_and(|totals| totals.differences.is_empty())
     }
 
     pub(super) async fn verify_all(&self, progress: watch::Sender<JobProgress>) -> Result<FolderComparison> {
@@ -230,6 +261,7 @@ impl FolderVerifier {
         };
         let suspects = first.differences;
         if suspects.is_empty() && self.reported().is_empty() {
+            self.end_overflow(reading).await;
             return Ok(comparison);
         }
         let is_half_written = self.folder().waiting.iter().any(|file| file.cause == WaitCause::Unfinished);
@@ -238,7 +270,7 @@ impl FolderVerifier {
             return Err(FolderSyncError::Tree(p2p_node_vfs::FsError::Busy));
         }
         self.scan().await?;
-        let excused = excused_paths(&self.deps, self.folder());
+        let excuses = Excuses::of(&self.deps, &self.folder());
         // A difference that was already unexplained stays so, even if the folder now gives a reason such as a pause.
         let known = self.remaining(self.reported(), Reading::All).await?;
         let paths = suspects.iter().map(|suspect| suspect.path.clone()).collect();
@@ -250,8 +282,7 @@ impl FolderVerifier {
             }
             let at_path = &suspects[suspects.partition_point(|suspect| suspect.path < difference.path)..];
             let is_unchanged = at_path.first().is_some_and(|suspect| suspect.has_same_sides(&difference));
-            let is_excused = (0..=difference.path.len()).any(|end| excused.contains(&difference.path[..end]));
-            if is_unchanged && !is_excused {
+            if is_unchanged && !excuses.cover(&difference) {
                 comparison.unexplained.push(difference);
             } else {
                 comparison.waiting += 1;
@@ -260,7 +291,21 @@ impl FolderVerifier {
         comparison.unexplained.extend(known);
         comparison.unexplained.sort_by(|one, other| one.path.cmp(&other.path));
         self.report(&comparison.unexplained).await;
+        if comparison.waiting == 0 && comparison.unexplained == self.reported() {
+            self.end_overflow(reading).await;
+        }
         Ok(comparison)
+    }
+
+    fn has_overflowed(&self) -> bool {
+        self.load().is_some_and(|record| record.has_more)
+    }
+
+    /// Records that every difference is listed, if the verification that has just listed them read every file.
+    async fn end_overflow(&self, reading: Reading) {
+        if reading == Reading::All && self.has_overflowed() {
+            self.save(|record| record.has_more = false).await;
+        }
     }
 
     async fn compare_at(&self, paths: Vec<TreePath>, reading: Reading) -> Result<Vec<Difference>> {
@@ -325,11 +370,15 @@ impl FolderVerifier {
                 continue;
             }
             let has_reported = !self.reported().is_empty();
+            let has_unlisted = !has_reported && self.has_overflowed();
             tokio::select! {
-                () = sleep(left), if period > 0 => {}
-                () = self.found.notified() => {}
-                () = sleep(RECHECK_INTERVAL), if has_reported => drop(self.drop_resolved().await),
+                            () = sleep(left), if period > 0 => {}
+                            () = self.found.notified() => {}
+                            () = sleep(RECHECK_INTERVAL), if has_reported => drop(self.drop_resolved().await),
+                            () = sleep(RETRY_PAUSE), if has_unlisted => {
+            self.run_slice(Reading::All).await;
             }
+                        }
         }
     }
 
@@ -384,17 +433,7 @@ pub(super) async fn check_resolved(store: &Store, name: &str, top: &Path) -> Res
     let record = CHECKS.get_readable(store, &key_of(name))?.unwrap_or_default();
     match find_files(top, record.unexplained).await?.first() {
         Some(path) => Err(FolderSyncError::Unresolved(top.join(path.join("/")))),
+        None if record.has_more => Err(FolderSyncError::Unresolved(top.to_owned())),
         None => Ok(()),
     }
-}
-
-/// Returns the paths at or below which a folder may legitimately differ from the store immediately after a full scan.
-fn excused_paths(deps: &SyncDeps, folder: SyncedFolder) -> BTreeSet<TreePath> {
-    let is_running = matches!(folder.condition, FolderCondition::InStep | FolderCondition::Saving);
-    let is_merged = deps.fs.two_way_versions(&folder.name).is_none_or(|versions| versions.heads().count() == 1);
-    // Any difference is expected if the folder is paused, awaits a confirmation, has failed, or is still receiving.
-    if !is_running || !is_merged || folder.pending > folder.skipped.len() as u64 {
-        return BTreeSet::from([TreePath::new()]);
-    }
-    folder.skipped.iter().map(|entry| changed_path(&folder.path, Path::new(&entry.path))).collect()
 }

@@ -151,7 +151,7 @@ impl WorkerView {
         self.describe_condition(fs)
     }
 
-    fn describe_condition(&self, fs: &Fs) -> SyncedFolder {
+    pub(super) fn describe_condition(&self, fs: &Fs) -> SyncedFolder {
         let dispute = if self.record.is_two_way { None } else { FolderStanding::of(fs, &self.record, None).dispute };
         let (condition, since_milliseconds) = match (dispute, &self.condition) {
             _ if self.record.is_paused => (FolderCondition::Paused, self.since_milliseconds),

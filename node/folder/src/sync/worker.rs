@@ -6,7 +6,7 @@ use std::{
     mem,
     panic::AssertUnwindSafe,
     sync::{Arc, Mutex},
-    time::Duration,
+    time::{Duration, UNIX_EPOCH},
 };
 
 use futures::{FutureExt as _, future::BoxFuture};
@@ -29,7 +29,7 @@ use super::{
     known,
     loss_watch::LossSigns,
     memory_file::PatternMemoryFile,
-    plan::DeletionGuard,
+    plan::VanishedFiles,
     record::SyncRecord,
     save_watch::{RoundAccount, SaveWatch},
     schedule::{MAX_RETRY_PAUSE, RoundPace, RoundSchedule, WorkLeft},
@@ -42,6 +42,9 @@ const LINK_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// How often any other folder is checked for a different directory at its path, since its parent may be renamed or
 /// replaced.
 const PLACE_CHECK_INTERVAL: Duration = Duration::from_secs(30);
+
+/// How much earlier than its report a change may be dated, because of the watches' delay and of FAT's rounding.
+const REPORT_DELAY: Duration = Duration::from_secs(2);
 
 /// A command's request for a full scan.
 #[derive(Debug)]
@@ -146,7 +149,8 @@ pub(super) struct FolderWorker<D> {
     pub(super) busy: BusyFiles,
     pub(super) intake: Arc<Mutex<FileIntake>>,
     pub(super) save_watch: Arc<Mutex<SaveWatch>>,
-    pub(super) guard: DeletionGuard,
+    /// The files that the last round found to be missing.
+    pub(super) vanished: VanishedFiles,
     /// The indicators of data loss at the time when the folder last checked for lost files.
     pub(super) losses_checked: Option<LossSigns>,
     pub(super) direction: D,
@@ -186,7 +190,7 @@ impl<D: SyncDirection> FolderWorker<D> {
             echoes_until: Instant::now(),
             busy: BusyFiles::default(),
             intake: Arc::default(),
-            guard: DeletionGuard::default(),
+            vanished: VanishedFiles::default(),
             losses_checked: None,
             deps,
             record,
@@ -281,6 +285,11 @@ impl<D: SyncDirection> FolderWorker<D> {
         let deletions_waited = self.record.deletions_wait;
         let closed = self.distrust_open_files(true).await;
         self.record.has_new_copy_count |= request.command.options.replicas.is_some();
+        match request.command.paused {
+            Some(true) if !self.record.is_paused => self.record.saved_until = self.saved_until(),
+            Some(false) => self.record.saved_until = None,
+            _ => {}
+        }
         let answering = D::answer(self, request.command.clone(), request.progress.clone());
         let Some(mut outcome) = interrupter.run(requests, answering).await else {
             self.note_dropped_round();
@@ -306,6 +315,22 @@ impl<D: SyncDirection> FolderWorker<D> {
             self.end_watches();
         }
         let _cancelled = request.reply.send(outcome);
+    }
+
+    /// Returns the Unix time before which all changes of the folder were saved, if that is known.
+    fn saved_until(&self) -> Option<i64> {
+        let view = self.view.borrow().clone();
+        let folder = view.describe_condition(&self.deps.fs);
+        if !view.has_had_round
+            || folder.has_unsaved
+            || !matches!(folder.condition, FolderCondition::InStep | FolderCondition::Saving)
+        {
+            return None;
+        }
+        let unexamined = lock(&self.inbox.pending).times.map_or(Duration::ZERO, |(first, _)| first.elapsed());
+        let time = UNIX_EPOCH.elapsed().ok()?.saturating_sub(unexamined);
+        let reported = folder.unsaved_milliseconds.map_or(time, Duration::from_millis);
+        time.min(reported).saturating_sub(REPORT_DELAY).as_secs().try_into().ok()
     }
 
     /// Removes all watches. The next full scan sets them again.
@@ -422,7 +447,9 @@ impl<D: SyncDirection> FolderWorker<D> {
         if unwatched.is_some() && !matches!(end.condition, FolderCondition::Failed(_)) {
             self.schedule.hasten_scan();
         }
-        if end.has_scanned_all && self.watcher.is_local && unwatched.is_none() && end.left == WorkLeft::Nothing {
+        if !self.watcher.sees_everything(&self.record.mounts) {
+            self.schedule.end_rest(now);
+        } else if end.has_scanned_all && unwatched.is_none() && end.left == WorkLeft::Nothing {
             self.schedule.rest(now);
         }
         if end.has_version {

@@ -282,6 +282,7 @@ fn ls_and_watch() {
         version: 2,
         updated: "2026-01-02T03:04:05Z".into(),
         pinned: None,
+        incomplete: false,
     };
     let plain = r#"{"name":"n","cid":"c","kind":"file","size":1,"publisher":"12D3","publisher_label":"nas","version":2,"updated":"2026-01-02T03:04:05Z"}"#;
     golden(&line, plain);

@@ -199,6 +199,7 @@ impl FakeNode {
                 version: 1,
                 updated: "t".into(),
                 pinned: None,
+                incomplete: false,
             };
             return ready_items((0..1000).map(line).collect());
         }

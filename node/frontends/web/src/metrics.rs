@@ -191,7 +191,7 @@ impl Collector for MetricsSnapshot {
             "1 if the catalogue rejected entries because it is full",
             status.catalogue_full.into(),
         )?;
-        writer.gauge("cautious", "1 if over a third of the storing peers are offline", status.cautious.into())?;
+        writer.gauge("cautious", "1 if over a third of the storing machines are offline", status.cautious.into())?;
         writer.gauge("draining", "1 if this node is draining", status.draining.into())?;
         let folders = |counts: fn(&SyncLine) -> bool| status.folders.iter().filter(|of| counts(of)).count() as u64;
         writer.gauge("sync_folders", "Folders that this node syncs", folders(|_| true))?;

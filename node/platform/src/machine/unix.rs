@@ -35,7 +35,9 @@ pub fn is_on_battery() -> bool {
 /// skipped.
 fn linux_batteries() -> impl Iterator<Item = PathBuf> {
     let supplies = fs::read_dir("/sys/class/power_supply").into_iter().flatten().flatten().map(|entry| entry.path());
-    supplies.filter(|supply| says(supply, "type", "Battery") && !says(supply, "scope", "Device"))
+    // A board with a charger chip lists a battery even if none is attached.
+    let is_built_in = |supply: &Path| !says(supply, "scope", "Device") && !says(supply, "present", "0");
+    supplies.filter(move |supply| says(supply, "type", "Battery") && is_built_in(supply))
 }
 
 fn says(supply: &Path, file: &str, word: &str) -> bool {

@@ -68,9 +68,10 @@ impl Acknowledgement {
 #[derive(Default, Debug)]
 pub(crate) struct Acknowledgements {
     pending: Mutex<BTreeSet<EntryKey>>,
-    /// A value of the peer-change counter, and the entries whose witnesses were verified at that value. A machine can
-    /// be wiped only while it is disconnected, so these entries need no new check until the counter changes.
-    fresh: Mutex<(u64, HashSet<EntryKey>)>,
+    /// The entries whose witnesses were found to have every chunk.
+    pub(super) compared: CheckedEntries,
+    /// The entries whose witnesses were found to have a sample of the chunks.
+    pub(super) sampled: CheckedEntries,
     /// Held across each read-modify-write of a record.
     pub(super) writing: tokio::sync::Mutex<()>,
     became_pending: Notify,
@@ -85,17 +86,51 @@ impl Acknowledgements {
         lock(&self.pending).contains(entry)
     }
 
-    pub(super) fn is_fresh(&self, entry: &EntryKey, peer_changes: u64) -> bool {
-        let fresh = lock(&self.fresh);
-        fresh.0 == peer_changes && fresh.1.contains(entry)
+    fn set_pending(&self, entry: EntryKey) {
+        if lock(&self.pending).insert(entry) {
+            self.became_pending.notify_one();
+        }
+    }
+}
+
+/// A value of the peer-change counter, and the entries whose witnesses were checked at that value. A machine can be
+/// wiped only while it is disconnected, so these entries need no new check until the counter changes.
+#[derive(Default, Debug)]
+pub(super) struct CheckedEntries(Mutex<(u64, HashSet<EntryKey>)>);
+
+impl CheckedEntries {
+    pub(super) fn contains(&self, entry: &EntryKey, peer_changes: u64) -> bool {
+        let checked = lock(&self.0);
+        checked.0 == peer_changes && checked.1.contains(entry)
     }
 
-    pub(super) fn set_fresh(&self, entry: EntryKey, peer_changes: u64) {
-        let fresh = &mut *lock(&self.fresh);
-        if fresh.0 != peer_changes {
-            *fresh = (peer_changes, HashSet::new());
+    pub(super) fn insert(&self, entry: EntryKey, peer_changes: u64) {
+        let checked = &mut *lock(&self.0);
+        if checked.0 != peer_changes {
+            *checked = (peer_changes, HashSet::new());
         }
-        fresh.1.insert(entry);
+        checked.1.insert(entry);
+    }
+}
+
+/// A confirmation in progress. If it is cancelled, its entry becomes pending.
+pub(crate) struct Confirming<'a> {
+    book: &'a Acknowledgements,
+    entry: Option<EntryKey>,
+}
+
+impl Confirming<'_> {
+    /// Ends a confirmation whose outcome is recorded.
+    pub(crate) fn end(mut self) {
+        self.entry = None;
+    }
+}
+
+impl Drop for Confirming<'_> {
+    fn drop(&mut self) {
+        if let Some(entry) = self.entry {
+            self.book.set_pending(entry);
+        }
     }
 }
 
@@ -105,8 +140,12 @@ impl Fs {
         let prefix = self.acknowledgement_key(&[]);
         for found in RECORDS.each_readable(&self.deps.store, &prefix) {
             let (key, record) = found?;
-            let entry = key.last_chunk().copied().map(EntryKey).filter(|_| record.is_pending);
-            lock(&self.shared.acknowledgements.pending).extend(entry);
+            let Some(entry) = key.last_chunk().copied().map(EntryKey) else { continue };
+            // A record is behind its entry if the node stopped during a confirmation.
+            let is_unconfirmed = |last: Publication| last.version > record.version && !self.wants_no_second_copy(&last);
+            if record.is_pending || self.deps.catalogue.current(&self.local(), &entry).is_some_and(is_unconfirmed) {
+                lock(&self.shared.acknowledgements.pending).insert(entry);
+            }
         }
         let prover = BackgroundProver {
             fs: self.clone(),
@@ -136,10 +175,10 @@ impl Fs {
     /// Replaces or deletes a record. The caller holds [`Acknowledgements::writing`].
     pub(super) async fn set_acknowledgement(&self, entry: EntryKey, record: Option<Acknowledgement>) {
         let book = &self.shared.acknowledgements;
-        if !record.as_ref().is_some_and(|record| record.is_pending) {
+        if record.as_ref().is_some_and(|record| record.is_pending) {
+            book.set_pending(entry);
+        } else {
             lock(&book.pending).remove(&entry);
-        } else if lock(&book.pending).insert(entry) {
-            book.became_pending.notify_one();
         }
         let store = &self.deps.store;
         let key = self.acknowledgement_key(&entry.0);
@@ -158,12 +197,23 @@ impl Fs {
 
     /// Creates an empty record for a new name. Otherwise, after a crash during its confirmation, it would be mistaken
     /// for a name from a release that kept no acknowledgements.
-    pub(crate) async fn expect_acknowledgement(&self, version: &Publication) {
+    pub(crate) async fn expect_acknowledgement(&self, entry: EntryKey) {
         let _writing = self.shared.acknowledgements.writing.lock().await;
-        if version.publisher == self.local() && version.name.is_some() && self.acknowledgement(&version.key()).is_none()
-        {
-            self.set_acknowledgement(version.key(), Some(Acknowledgement::default())).await;
+        if self.acknowledgement(&entry).is_none() {
+            self.set_acknowledgement(entry, Some(Acknowledgement::default())).await;
         }
+    }
+
+    /// Notes that the other machines are about to be asked to confirm `version`.
+    pub(crate) async fn begin_confirmation(&self, version: &Publication) -> Confirming<'_> {
+        let entry = (version.publisher == self.local()).then(|| version.key());
+        let confirming = Confirming { book: &self.shared.acknowledgements, entry };
+        if let Some(entry) = entry
+            && version.name.is_some()
+        {
+            self.expect_acknowledgement(entry).await;
+        }
+        confirming
     }
 
     /// Ends the pending state of an entry whose number of copies was lowered to one. The worker no longer asks about
@@ -208,7 +258,7 @@ impl Fs {
         let covers_chunks = has_chunks.is_some() || !version.is_content();
         let record = if is_acknowledged && (covers_chunks && continues_proof || version.name.is_none()) {
             if old.version == 0 && version.name.is_some() {
-                self.shared.acknowledgements.set_fresh(entry, peer_changes);
+                self.shared.acknowledgements.compared.insert(entry, peer_changes);
             }
             let all = old.witnesses().into_iter().chain(witnesses.iter().copied()).chain(self.connected_witnesses());
             Acknowledgement::of(version, &all.collect())
@@ -219,8 +269,12 @@ impl Fs {
         };
         let is_kept = version.name.is_some() || record.is_pending;
         self.set_acknowledgement(entry, is_kept.then_some(record)).await;
-        if is_acknowledged || is_proven || is_exempt {
+        if is_acknowledged && covers_chunks || is_proven || is_exempt {
             return Some(REPLICATED);
+        }
+        if is_acknowledged {
+            drop(writing);
+            return Some(self.prove(entry, SaveCheck::Background).await);
         }
         let failures = receipt.report.as_ref().map(|report| &report.failures[..]).unwrap_or_default();
         Some(SaveState::unacknowledged(version, format!("{NOT_ACKNOWLEDGED}{}", self.describe_failures(failures))))

@@ -15,6 +15,9 @@ use p2p_protocol::{
 use super::{NOT_ACKNOWLEDGED, REPLICATED, SaveCheck, SaveState, acknowledgements::Acknowledgement};
 use crate::{Fs, replica_count::ListedChunks};
 
+/// Number of chunks in a sample. A manifest is sorted by hash, so its first chunks are spread evenly over the files.
+const SAMPLE_CHUNKS: usize = 64;
+
 /// The machines that confirmed having the data, or the save state to report if it was not confirmed.
 type Witnesses = Result<BTreeSet<PeerId>, SaveState>;
 
@@ -64,23 +67,29 @@ impl Fs {
 
         // A witness that has reconnected may have been wiped.
         let to_compare = &known.witnesses() & &connected;
-        let mut is_trusted =
-            check == SaveCheck::Background || to_compare.is_empty() || book.is_fresh(&entry, peer_changes);
+        let base = self.deps.catalogue.version(&self.local(), &entry, known.version).filter(Publication::is_content);
+        let mut is_trusted = to_compare.is_empty() || book.compared.contains(&entry, peer_changes);
+        // Every reconnection starts a background check, so it tries a cheap sample first.
+        if !is_trusted && check == SaveCheck::Background {
+            is_trusted = book.sampled.contains(&entry, peer_changes) || self.has_sample_elsewhere(base.as_ref()).await;
+            if is_trusted {
+                book.sampled.insert(entry, peer_changes);
+            }
+        }
         if !is_trusted && self.deps.baselines.are_complete(&to_compare, &version).await {
-            book.set_fresh(entry, peer_changes);
+            book.compared.insert(entry, peer_changes);
             is_trusted = true;
         }
         if is_trusted && known.version == version.version {
             return REPLICATED;
         }
-        let base = self.deps.catalogue.version(&self.local(), &entry, known.version);
-        let base = base.filter(|base| is_trusted && base.is_content());
+        let base = if is_trusted { base } else { None };
         let mut asked = self.ask_others(&version, base.as_ref(), check).await;
 
         let record = match &mut asked {
             Ok(witnesses) if base.is_some() => Acknowledgement::of(&version, &(&*witnesses | &known.witnesses())),
             Ok(witnesses) => {
-                book.set_fresh(entry, peer_changes);
+                book.compared.insert(entry, peer_changes);
                 Acknowledgement::of(&version, witnesses)
             }
             Err(SaveState::LocalOnly(_)) if !is_trusted => Acknowledgement::default(),
@@ -96,6 +105,20 @@ impl Fs {
             self.set_acknowledgement(entry, is_kept.then_some(Acknowledgement { is_pending, ..record })).await;
         }
         asked.err().unwrap_or(REPLICATED)
+    }
+
+    /// Returns whether the connected machines have a sample of those chunks of `version` that are stored here.
+    async fn has_sample_elsewhere(&self, version: Option<&Publication>) -> bool {
+        let Some(version) = version else { return true };
+        // A light machine holds no chunks of an acknowledged version, so it need not fetch the manifest.
+        if !self.deps.store.takes_copies() {
+            return true;
+        }
+        let job = self.listing_job(version);
+        let mut sample = ListedChunks::new(version, None, &job).next().await.unwrap_or_default();
+        sample.truncate(SAMPLE_CHUNKS);
+        let mut finder = HolderFinder::new(self.deps.transfer.clone(), self.deps.locate.clone());
+        self.ask_for_chunks(version, sample, &mut finder, SaveCheck::Background).await.is_ok()
     }
 
     /// Returns whether a storing machine was seen after `version` was made. Release 0.4 kept no acknowledgements, and

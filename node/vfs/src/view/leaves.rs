@@ -36,6 +36,8 @@ pub enum StoredNode {
 pub struct StoredLeaves {
     /// The size of the file.
     pub size: u64,
+    /// The modification time, in Unix seconds and nanoseconds, if the file was stored with one.
+    pub modified: Option<(i64, u32)>,
     name: String,
     source: FetchJob,
     /// `None` once the last page is listed.
@@ -55,7 +57,14 @@ impl ViewedEntry {
         if link.cid.codec == Codec::Raw {
             let size = link.tsize;
             let page = vec![FileStep::Leaf { cid: link.cid, offset: 0, length: size, skip: 0, take: size }];
-            return Ok(StoredNode::File(Box::new(StoredLeaves { size, name, source, walker: None, page })));
+            return Ok(StoredNode::File(Box::new(StoredLeaves {
+                size,
+                modified: None,
+                name,
+                source,
+                walker: None,
+                page,
+            })));
         }
         let (root, _) =
             ChunkSource::chunk(&source, link.cid, ROOT_BYTES).await.map_err(|why| fetch_error(&name, &why))?;
@@ -65,7 +74,9 @@ impl ViewedEntry {
             file @ (DagNode::Leaf(_) | DagNode::File { .. }) => {
                 let size = file.file_size().unwrap_or(0);
                 let walker = FileWalker::from_node(&file, link.cid, 0..size).map_err(|why| dag_error(&name, why))?;
-                let mut leaves = Box::new(StoredLeaves { size, name, source, walker: Some(walker), page: Vec::new() });
+                let modified = file.metadata().mtime;
+                let mut leaves =
+                    Box::new(StoredLeaves { size, modified, name, source, walker: Some(walker), page: Vec::new() });
                 leaves.next_page().await?;
                 StoredNode::File(leaves)
             }

@@ -154,7 +154,12 @@ fn a_pin_that_does_not_fit() {
             home.wait_for_file("photos/text", "a list").await;
             run(&mut home, PI, "pin photos").await;
             add_photos(&mut home, 2).await;
-            skip_eight_days(date).await;
+            let pinned = try_run(&mut home, PI, "ls --pinned").await.expect("it is listed");
+            assert!(pinned.contains(r#""incomplete":true"#), "{pinned}");
+            // The finding appears at once, and is worded differently after a week.
+            if choice == "unpin" {
+                skip_eight_days(date).await;
+            }
             user(&mut home, PI).choosing(choice).cure(FindingKind::PinIncomplete).await;
         }
     });

@@ -2,7 +2,7 @@
 //! it claims nothing beyond those changes.
 
 use p2p_node::{
-    report::{BackupPruneReport, BackupRunReport, WhatIfReport},
+    report::{BackupPruneReport, BackupRunReport, SyncState, WhatIfReport},
     store::RecordKind,
 };
 
@@ -42,6 +42,46 @@ async fn a_proof_outlasts_both_machines_being_off_and_covers_no_later_change() {
     sleep(3 * MOMENT).await;
     switch_off(&mut home, NAS).await;
     assert!(is_saved(&mut home).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_proof_ends_when_its_witness_is_seen_without_the_data() {
+    let mut home = with_docs(MachineRole::Full).await;
+    arrange(&mut home, Doubt::Wiped).await;
+    sleep(MOMENT).await;
+    switch_off(&mut home, NAS).await;
+    assert!(!is_saved(&mut home).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_version_stays_unconfirmed_after_a_crash_during_its_confirmation() {
+    let mut home = with_docs(MachineRole::Full).await;
+    home.machines.set_link(LinkProfile { latency: Duration::from_millis(400), ..NEAR });
+    home.write(DESK, "docs/late", "late");
+    flush_watches();
+    while home.on(DESK).library.fs().find_version("docs").expect("it exists").0.version == 1 {
+        sleep(Duration::from_millis(50)).await;
+    }
+    sleep(Duration::from_millis(200)).await;
+    home.machines.kill(DESK).await;
+    home.machines.kill(NAS).await;
+    home.machines.start(DESK).await;
+    sleep(MOMENT).await;
+    assert!(home.on(DESK).status().await.folders[0].local_only);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_fresh_read_waits_for_another_machine_after_a_start() {
+    let mut home = with_docs(MachineRole::Full).await;
+    switch_off(&mut home, NAS).await;
+    run(&mut home, DESK, "ls docs --fresh").await;
+    switch_off(&mut home, DESK).await;
+    home.machines.start(DESK).await;
+    let failure = try_run(&mut home, DESK, "ls docs --fresh").await.expect_err("it may be an older copy");
+    assert!(failure.message.contains("no usable answer from nas"), "{failure:?}");
+    home.machines.start(NAS).await;
+    home.settled().await;
+    run(&mut home, DESK, "ls docs --fresh").await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -43,6 +43,17 @@ async fn a_commit_joins_no_question_about_other_files_unless_it_is_unusual_itsel
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_restart_does_not_forget_recent_deletions() {
+    for is_two_way in [false, true] {
+        let setup = "for n in $(seq 20); do put a/$n a$n; put b/$n b$n; put c/$n c$n; done";
+        let (mut folder, _) = DeskFolder::begin(is_two_way, setup, &[]).await;
+        assert_eq!(folder.change("rm a/1*").await.state, SyncState::InStep);
+        folder.restart().await;
+        assert_eq!(folder.change("rm b/1*").await.state, SyncState::DeletionsWait);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_restored_folder_asks_about_its_work_trees_too() {
     let home = Household::two_way(FILES).await;
     home.stop_docs(PI).await;

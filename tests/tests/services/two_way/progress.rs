@@ -1,7 +1,11 @@
 //! Tests that one file never blocks the syncing of others, whether it is large, half written or too big for the store.
 //! Covers both one-way and two-way folders.
 
-use std::{fs::File, io::Write as _, time::Duration};
+use std::{
+    fs::{File, OpenOptions},
+    io::Write as _,
+    time::Duration,
+};
 
 use p2p_node::{
     api::commands::ls::LsInsideRequest,
@@ -10,7 +14,7 @@ use p2p_node::{
 };
 use p2p_tests::process::tree::write_random;
 use serde_json::json;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::{
     household::{DESK, Household, NAS, PI, until},
@@ -166,6 +170,37 @@ async fn a_half_written_file_waits_until_it_is_closed_or_asked_for_or_overdue() 
 
         let _open = begin_anew("12").await;
         folder.until_stored("f", "12").await;
+    }
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test(start_paused = true)]
+async fn a_copy_in_progress_waits_once_for_each_opening_and_a_log_does_not() {
+    for two_way in [true, false] {
+        let folder = EitherFolder::begin(Household::found(3).await, two_way, "put replaced 1").await;
+        let begin = |name: &str, options: &mut OpenOptions| {
+            let mut file = options.create(true).open(folder.home.docs(DESK).join(name)).expect("a writable file");
+            file.write_all(b"half").expect("a writable file");
+            file
+        };
+        let mut new = begin("new", File::options().write(true));
+        let mut replaced = begin("replaced", File::options().write(true));
+        let _log = begin("log", File::options().append(true));
+        let _edited = begin("edited", File::options().read(true).write(true));
+        folder.until_stored("log", "half").await;
+        folder.until_stored("edited", "half").await;
+        assert!(folder.waits("new", WaitingReason::Unfinished).await);
+        assert_eq!(folder.line().await.state, SyncState::Saving);
+        assert_eq!((folder.stored("new").await, folder.stored("replaced").await), (None, Some("1".to_owned())));
+
+        replaced.write_all(b" and half").expect("a writable file");
+        drop(replaced);
+        folder.until_stored("replaced", "half and half").await;
+        folder.until_stored("new", "half").await;
+        let began = Instant::now();
+        new.write_all(b" more").expect("a writable file");
+        folder.until_stored("new", "half more").await;
+        assert!(began.elapsed() < Duration::from_secs(300), "it has waited again, in simulated time");
     }
 }
 

@@ -378,10 +378,21 @@ impl CatalogueSyncService {
     /// limits the read to one publisher. Takes at most 12 s. Cancel-safe.
     ///
     /// # Errors
-    /// Fails if too few members respond.
+    /// Fails if too few members respond, or if no peer has been reached since the start.
     #[boxed]
     pub async fn fresh_read(&self, publisher: Option<PeerId>, name: &str) -> Result<(), NoQuorum> {
         let deadline = Instant::now() + READ_TIMEOUT;
+        self.read_from_quorum(publisher, name, deadline).await?;
+        // This node can be a quorum by itself, but its data directory may be an older copy that lacks publications.
+        let silent = self.members();
+        let wait = deadline.saturating_duration_since(Instant::now()).min(PEER_TIMEOUT);
+        if silent.is_empty() || self.ledger.has_compared(wait).await {
+            return Ok(());
+        }
+        Err(NoQuorum { answered: 0, needed: 1, silent })
+    }
+
+    async fn read_from_quorum(&self, publisher: Option<PeerId>, name: &str, deadline: Instant) -> Result<(), NoQuorum> {
         let connected = capable_peers(&self.network.peers().borrow(), &self.protocol);
         let connected = connected.into_iter().map(|(peer, _)| peer);
         let mut quorum = ReadQuorum::new(publisher, &self.member_store.members(), connected);
@@ -431,7 +442,8 @@ impl CatalogueSyncService {
         if capable_peers(&self.network.peers().borrow(), &self.protocol).is_empty() {
             return self.is_complete() && self.members().is_empty();
         }
-        timeout(REFRESH_TIMEOUT, self.fresh_read(None, name)).await.is_ok_and(|read| read.is_ok())
+        let read = self.read_from_quorum(None, name, Instant::now() + READ_TIMEOUT);
+        timeout(REFRESH_TIMEOUT, read).await.is_ok_and(|read| read.is_ok())
     }
 
     /// Returns whether this node's responses count towards a quorum.

@@ -19,6 +19,8 @@ struct InventedTree {
     files: Vec<(FileStatus, u8)>,
     options: ReadOptions,
     reread_period: Duration,
+    /// The name of the directory that contains the files.
+    directory: &'static str,
 }
 
 impl InventedTree {
@@ -30,7 +32,13 @@ impl InventedTree {
             stat.id.inode += 1;
             (stat, 0)
         });
-        Self { records, files: files.collect(), options: ReadOptions::default(), reread_period: Duration::ZERO }
+        Self {
+            records,
+            files: files.collect(),
+            options: ReadOptions::default(),
+            reread_period: Duration::ZERO,
+            directory: "old",
+        }
     }
 
     fn scanned() -> Self {
@@ -47,6 +55,7 @@ impl InventedTree {
         // `elapsed` is zero for an instant in the future, which freezes the scan's clock.
         scan.began = (Instant::now() + Duration::from_secs(DAY), Duration::from_secs(WRITTEN + seconds));
         let (mut batch, mut read) = (IngestBatch::default(), Vec::new());
+        scan.enter(self.directory, 7);
         for (at, (stat, content)) in self.files.iter().enumerate() {
             if let Some((id, entry, stat)) = scan.unchanged(&at.to_string(), || Some(*stat)) {
                 scan.reuse(id, entry, &stat, &mut batch);
@@ -59,6 +68,7 @@ impl InventedTree {
                 read.push(at);
             }
         }
+        scan.leave();
         scan.commit();
         assert_eq!(batch.seen.len(), FILES);
         (read, batch.chunks.len())
@@ -83,6 +93,15 @@ fn a_file_is_read_if_any_attribute_differs_and_sent_if_its_content_does() {
     tree.files[4].1 = 1;
     assert_eq!(tree.scan(30), (vec![1, 2, 3, 4, 5, 6], 1));
     assert_eq!(tree.counts(40), (0, 0));
+}
+
+#[test]
+fn the_files_of_a_renamed_directory_are_read_only_if_their_attributes_differ() {
+    let mut tree = InventedTree::scanned();
+    tree.directory = "new";
+    tree.files[1].0.changed.1 += 1;
+    assert_eq!(tree.scan(20), (vec![1], 0));
+    assert_eq!(tree.counts(30), (0, 0));
 }
 
 #[test]

@@ -136,7 +136,7 @@ impl TreeReader {
         {
             parent.directory = None;
         }
-        self.scan.iter_mut().for_each(|scan| scan.enter(name));
+        self.scan.iter_mut().for_each(|scan| scan.enter(name, status.id.inode));
         let names = listing.entries().iter().filter_map(|entry| entry.raw.to_str());
         let logged = names.filter_map(database_of);
         self.frames.push(ReadFrame {

@@ -4,7 +4,7 @@
 //! The file system reports on the journal and the versions. This module adds the changes in synced folders that are not
 //! part of a version yet.
 
-use std::time::Duration;
+use std::{path::Path, time::Duration};
 
 use p2p_node_folder::sync::{FolderCondition, FolderSyncError, SyncCommand, SyncedFolder};
 use p2p_node_vfs::{Fs, GapKind, SaveCheck, SaveGap, SaveState};
@@ -16,6 +16,8 @@ use crate::report::{SyncLine, SyncState, WaitingReason};
 /// The time limit for a brief save. After a signal, a shutdown has 5 s for this save and its last status report
 /// together.
 const BRIEF_SAVE_TIME: Duration = Duration::from_secs(3);
+/// The time limit for saving a folder that is being stopped. The user may be stopping it in order to end a long upload.
+const LAST_SAVE_TIME: Duration = Duration::from_secs(10);
 
 impl NodeStatus<'_> {
     /// Returns the save state of the stored name `name`, or of the whole machine if it is `None`. `folders` is the
@@ -41,6 +43,40 @@ impl NodeStatus<'_> {
             let known = known_gaps(&self.services.fs, &self.folder_lines(), name);
             SaveState::Unknown("the last changes were not confirmed in time".to_owned()).with_gaps(known)
         })
+    }
+
+    /// Returns the save state of one synced folder after a command has scanned it. The changes of a paused folder count
+    /// as [`GapKind::Changed`], and a pause without changes is not a gap.
+    pub async fn folder_save_state(self, folder: &SyncLine, path: &Path) -> SaveState {
+        let name = Some(folder.name.as_str());
+        if folder.state != SyncState::Paused {
+            return self.save_state(std::slice::from_ref(folder), name, SaveCheck::Send).await;
+        }
+        let mut gaps = Vec::new();
+        if self.services.sync.has_changed_while_paused(path).await {
+            let reason = "the folder is paused".to_owned();
+            gaps.push(SaveGap { name: folder.name.clone(), kind: GapKind::Changed, reason });
+        }
+        self.save_state(&[], name, SaveCheck::Send).await.with_gaps(gaps)
+    }
+
+    /// Saves and sends the last changes of the folder at `path`, which is about to be stopped.
+    pub async fn save_before_stop(self, path: &Path) -> SaveState {
+        let saving = async {
+            let folder = self.services.sync.scan(path).await.ok()?;
+            let path = folder.path.clone();
+            let line = sync_line(&self.services.fs, folder, 1);
+            let mut state = self.folder_save_state(&line, &path).await;
+            // No later round will save what a question, a failure or a skipped file has left unsaved.
+            if let SaveState::LocalOnly(gaps) = &mut state
+                && (line.unsaved && !line.missing || !line.differing.is_empty())
+            {
+                gaps.iter_mut().filter(|gap| gap.kind == GapKind::Blocked).for_each(|gap| gap.kind = GapKind::Changed);
+            }
+            Some(state)
+        };
+        let saved = timeout(LAST_SAVE_TIME, saving).await.ok().flatten();
+        saved.unwrap_or_else(|| SaveState::Unknown("they were not saved in time".to_owned()))
     }
 
     /// Returns the synced folders as they are now.

@@ -145,7 +145,7 @@ finding_kinds! {
         /// A background task has been waiting a long time for offline machines.
         WorkWaits => "work",
 
-        /// A pin of this machine has been incomplete for a week.
+        /// This machine lacks part of a pinned version.
         PinIncomplete => "pin",
         /// A machine with a pin has not been heard from for a week.
         PinSilent => "pin",

@@ -322,18 +322,23 @@ impl FaultList<'_> {
     fn pins(&mut self) {
         let facts = self.facts;
         for pin in &facts.this().pins {
-            if facts.is_week_old(&pin.complete_as_of) && facts.is_pin_complete(&pin.name) != Some(true) {
-                let summary = format!("The pin {}{} has been incomplete for a week", pin.name, self.place);
-                // Check the local flag, because a light machine never has the state `Full`.
-                let lacks_room = facts.check.as_ref().is_some_and(|check| check.local.is_full);
-                let complete =
-                    if lacks_room { Remedy::new(make_space(&[self.this])) } else { facts.let_finish(UNTIL_COPIED) };
-                let unpin = Remedy::when("If you no longer need it", [Act::run(self.this, "unpin {}", &[&pin.name])]);
-                let stale = Finding::new(FindingKind::PinIncomplete, Warning, summary)
-                    .remedy(complete)
-                    .remedy(unpin.losing("deletes data that only the pin keeps"));
-                self.raise(stale, &pin.name, RepairDelay);
+            let is_stale = facts.is_week_old(&pin.complete_as_of);
+            // If nothing is known now, the pin counts as complete for a week after it was last seen to be.
+            if facts.is_pin_complete(&pin.name).unwrap_or(!is_stale) {
+                continue;
             }
+            let state = if is_stale { "has been incomplete for a week" } else { "is incomplete" };
+            let summary = format!("The pin {}{} {state}", pin.name, self.place);
+            // Check the local flag, because a light machine never has the state `Full`.
+            let lacks_room = facts.check.as_ref().is_some_and(|check| check.local.is_full);
+            let complete =
+                if lacks_room { Remedy::new(make_space(&[self.this])) } else { facts.let_finish(UNTIL_COPIED) };
+            let unpin = Remedy::when("If you no longer need it", [Act::run(self.this, "unpin {}", &[&pin.name])]);
+            let incomplete = Finding::new(FindingKind::PinIncomplete, Warning, summary)
+                .remedy(complete)
+                .remedy(unpin.losing("deletes data that only the pin keeps"));
+            // Each new version makes a pin incomplete until it is fetched, so the alert waits for a week.
+            self.raise(incomplete, &pin.name, if is_stale { RepairDelay } else { Endless });
         }
     }
 

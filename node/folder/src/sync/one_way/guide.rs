@@ -15,7 +15,7 @@ use p2p_node_platform::{FileStatus, OpenFiles};
 use p2p_node_vfs::tree::TreePath;
 
 use crate::sync::{
-    busy::{BusyFiles, BusySign, MAX_DISTRUSTED_BYTES, is_unfinished},
+    busy::{BusyFiles, BusySign, MAX_DISTRUSTED_BYTES, is_unfinished, may_be_copying},
     changes::{ChangeInbox, ChangedPaths, FolderWatcher},
     intake::{ChangedFile, FileIntake, IntakeVerdict, SMALL_BYTES, SmallAllowance},
     lock,
@@ -142,14 +142,23 @@ impl RoundGuide {
         advice
     }
 
-    fn postpones(&self, path: &[&str], found: &FoundFile<'_>, saved_size: Option<u64>) -> bool {
-        if !found.is_new
-            && let Some(before) = &self.postponed_before
-            && let Some(sign) = self.busy_sign(path, found, saved_size)
-        {
-            return lock(&self.found).postponed.postpone(owned(path), found.status.size, sign, before);
-        }
-        false
+    fn is_being_copied(&self, path: &[String], found: &FoundFile<'_>) -> bool {
+        may_be_copying(found.status.modified.0)
+            && found.file.is_some_and(|file| self.inbox.copies.holds_back(file, path, &lock(&self.open_files)))
+    }
+
+    /// Returns the advice for a file that waits because it is still being written.
+    fn postpone(&self, path: &[&str], found: &FoundFile<'_>, saved_size: Option<u64>) -> Option<FileAdvice> {
+        let before = self.postponed_before.as_ref()?;
+        // Unlike other busy files, a copy in progress waits even if it has no saved version.
+        let (sign, advice) = if self.is_being_copied(&owned(path), found) {
+            (BusySign::Unfinished, FileAdvice::Keep)
+        } else if found.is_new {
+            return None;
+        } else {
+            (self.busy_sign(path, found, saved_size)?, FileAdvice::Postpone)
+        };
+        lock(&self.found).postponed.postpone(owned(path), found.status.size, sign, before).then_some(advice)
     }
 
     fn note_verdict(&self, path: TreePath, verdict: IntakeVerdict) -> FileAdvice {
@@ -209,6 +218,7 @@ impl WalkGuide for RoundGuide {
 
     fn enter(&self, directory: &[&str], is_mount_point: bool, is_new: bool) -> Result<(), String> {
         let (mut mounts, path) = (lock(&self.mounts), owned(directory));
+        self.watcher.note_mount(&path, is_mount_point);
         let has_space = || mounts.iter().flatten().map(|name| name.len() + 3).sum::<usize>() < MAX_MOUNT_BYTES;
         match (mounts.contains(&path), is_mount_point, is_new || self.accepts_mounts) {
             (true, false, false) => return Err(UNMOUNTED.to_owned()),
@@ -243,8 +253,8 @@ impl WalkGuide for RoundGuide {
             return FileAdvice::Postpone;
         }
         self.follow_rename(&own_path, found.status.id.inode, saved_size, |saved_size| {
-            if self.postpones(path, found, saved_size) {
-                return FileAdvice::Postpone;
+            if let Some(advice) = self.postpone(path, found, saved_size) {
+                return advice;
             }
             let verdict = self.verdict(ChangedFile::new(path, found.status.size, saved_size, stamp_of(&found.status)));
             if let Some(file) = found.file.filter(|_| verdict == IntakeVerdict::Read) {

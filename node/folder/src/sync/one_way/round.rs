@@ -234,7 +234,7 @@ impl FolderWorker<OneWayRounds> {
             return Err(FolderSyncError::NewKey(name));
         }
         if deletes {
-            self.guard.confirm();
+            self.record.deleted.confirm();
         }
         // Files from uploads and in-place edits were never in a new folder, so their absence needs confirmation before
         // it counts as a deletion.
@@ -246,7 +246,7 @@ impl FolderWorker<OneWayRounds> {
             files: order.changed.is_everything().then_some(files),
             repositories: found.repositories.clone(),
             has_unread,
-            deleted_lately: self.guard.deleted_lately(),
+            deleted_lately: self.record.deleted.count(fs.running_seconds()),
         };
         let Some(deletions) = losses::decide(&self.record, changes) else {
             // The directory nodes built by this walk are in no version, so the next walk must resend them.
@@ -471,10 +471,10 @@ impl FolderWorker<OneWayRounds> {
     /// Counts committed deletions in the deletion guard, or marks the folder as waiting for the user to confirm them.
     fn count_deletions(&mut self, deletions: &RetainedEntries) {
         if deletions.waiting.is_empty() {
-            self.guard.count_deleted(deletions.vanished.count);
+            self.record.deleted.add(deletions.vanished.count, self.deps.fs.running_seconds());
         }
         self.record.deletions_wait = !deletions.waiting.is_empty();
-        self.guard.vanished = deletions.vanished.clone();
+        self.vanished = deletions.vanished.clone();
     }
 
     /// Copies the entries that must not count as deleted yet from the `previous` version into the transaction.

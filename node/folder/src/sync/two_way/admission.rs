@@ -17,7 +17,7 @@ use super::{
     send::FoundChanges,
 };
 use crate::sync::{
-    busy::{BusyFiles, BusySign, is_unfinished},
+    busy::{BusyFiles, BusySign, RunningCopies, is_unfinished, may_be_copying},
     intake::{ChangedFile, FileIntake, IntakeVerdict, SMALL_BYTES},
     renames::{FileInFolder, RenameTracker, ReportedRenames},
     save_watch::WaitCause,
@@ -49,26 +49,29 @@ impl OpenFolder {
         Some(self.record.file(scanned.key?, name)?.size)
     }
 
-    /// Returns those of the changed files that are open for writing, and shorter than their saved versions.
-    pub(super) fn unfinished_files(&self, found: &FoundChanges, renames: &RenameTracker) -> HashSet<(usize, String)> {
+    /// Returns those of the changed files that are being copied, or are open for writing and shorter than their saved
+    /// versions.
+    pub(super) fn unfinished_files(
+        &self,
+        found: &FoundChanges,
+        renames: &RenameTracker,
+        copies: &RunningCopies,
+    ) -> HashSet<(usize, String)> {
         let open_files = OpenFiles::default();
         let is_half_written = |(index, name): &&(usize, String)| {
             let scanned = &found.scan.directories[*index];
             let file = &scanned.files[name];
-            let open = || self.disk.open_path(&scanned.path, scanned.identity)?.open_file(name);
-            let size_before_rename = || {
-                let path = child_path(&scanned.path, name);
-                Some(
-                    renames
-                        .recall(FileInFolder { top: &self.watcher.root, path: &path, inode: file.inode })?
-                        .saved_size,
-                )
-            };
-            file.kind == StateKind::File
-                && size_before_rename()
-                    .or_else(|| self.saved_size(scanned, name))
-                    .is_some_and(|saved| file.size < saved)
-                && open().is_ok_and(|file| is_unfinished(&file, name, &open_files))
+            let path = child_path(&scanned.path, name);
+            let renamed = renames.recall(FileInFolder { top: &self.watcher.root, path: &path, inode: file.inode });
+            let saved_size = renamed.map(|tracked| tracked.saved_size).or_else(|| self.saved_size(scanned, name));
+            let has_shrunk = saved_size.is_some_and(|saved| file.size < saved);
+            if file.kind != StateKind::File || !has_shrunk && !may_be_copying(file.modified) {
+                return false;
+            }
+            let opened = self.disk.open_path(&scanned.path, scanned.identity).and_then(|above| above.open_file(name));
+            opened.is_ok_and(|file| {
+                copies.holds_back(&file, &path, &open_files) || has_shrunk && is_unfinished(&file, name, &open_files)
+            })
         };
         found.changed.iter().filter(is_half_written).cloned().collect()
     }

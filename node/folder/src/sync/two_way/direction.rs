@@ -340,8 +340,8 @@ impl TwoWayWorker {
             Err(why) => FolderCondition::Failed(why.clone()),
             Ok(outcome) if outcome.is_unrelated => FolderCondition::BegunAnew,
             Ok(outcome) if outcome.is_ahead => FolderCondition::Ahead,
-            Ok(_) if self.record.deletions_wait && self.guard.vanished.count > 0 => {
-                FolderCondition::DeletionsWait(self.guard.vanished.clone())
+            Ok(_) if self.record.deletions_wait && self.vanished.count > 0 => {
+                FolderCondition::DeletionsWait(self.vanished.clone())
             }
             Ok(_) if pending > self.view.borrow().skipped.len() as u64 || !is_done => FolderCondition::Saving,
             Ok(_) => FolderCondition::InStep,

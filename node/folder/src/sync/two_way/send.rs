@@ -171,11 +171,12 @@ impl TwoWayRound<'_> {
         let is_batch = self.order.batch.is_some();
         let renames = lock(&self.worker.intake).renames.clone();
         let reported = mem::take(&mut *lock(&self.worker.inbox.renames));
+        let inbox = self.worker.inbox.clone();
         let compared = self.folder.with(move |folder| {
             folder.track_renames(reported, &renames);
             folder.find_changed_files(&mut found, &closed, &layout);
             if is_background {
-                found.unfinished = folder.unfinished_files(&found, &renames);
+                found.unfinished = folder.unfinished_files(&found, &renames, &inbox.copies);
             }
             found.changed_slots = folder.examine_displaced(0);
             found.yields |= found.changed_slots.iter().any(|slot| folder.has_changed_silently(*slot));
@@ -379,10 +380,10 @@ impl TwoWayRound<'_> {
         if found.has_more || found.scan.directories.is_empty() {
             return LossHandling::Wait;
         }
-        worker.guard.vanished = losses.files.describe();
+        worker.vanished = losses.files.describe();
         let handling = losses.files.handling(GuardFacts {
             left: losses.left,
-            deleted_lately: worker.guard.deleted_lately(),
+            deleted_lately: worker.record.deleted.count(worker.deps.fs.running_seconds()),
             is_asking: worker.record.deletions_wait,
             answer: match self.order.answer {
                 Some(UserAnswer::Undo) => Some(LossHandling::Undo),
@@ -464,8 +465,8 @@ impl TwoWayRound<'_> {
             noted.await?;
         }
         match self.order.answer {
-            Some(UserAnswer::Delete) => self.worker.guard.confirm(),
-            _ => self.worker.guard.count_deleted(deleted),
+            Some(UserAnswer::Delete) => self.worker.record.deleted.confirm(),
+            _ => self.worker.record.deleted.add(deleted, self.worker.deps.fs.running_seconds()),
         }
         self.snapshot.layout = layout;
         self.snapshot.is_published = true;

@@ -16,7 +16,10 @@ use p2p_node_content::{
 use p2p_node_platform::{self as platform, Dir, FileHandle as _, FileId, FileKind, FileStatus};
 use p2p_node_util::{io_reason::reason, plain_text::composed, progress::JobProgress};
 use p2p_node_vfs::{StandInNames as _, StoredLeaves, StoredNode, ViewedEntry, tree::TreePath};
-use p2p_protocol::{dag::ChildLink, two_way::is_repository_name};
+use p2p_protocol::{
+    dag::ChildLink,
+    two_way::{DatabaseLog, is_repository_name},
+};
 use tokio::{
     sync::watch,
     task::spawn_blocking,
@@ -45,6 +48,8 @@ pub(super) enum Reading {
         number: u64,
         of: u64,
     },
+    /// Only the entries that have changed on disk at or after this Unix time are compared.
+    ChangedSince(i64),
     /// No file is read. Every file counts as different, so the walk only reports what each side has.
     Nothing,
 }
@@ -119,7 +124,7 @@ impl OpenPair {
         let stamp = file.map(|file| (file.size, file.modified, file.changed));
         let inode = file.map(|file| file.id.inode);
         let stored = link.map(|link| link.cid.to_string());
-        self.totals.differences.push(Difference { path: self.child(name), kind, stamp, inode, stored });
+        self.totals.differences.push(Difference { stamp, inode, stored, ..Difference::new(self.child(name), kind) });
     }
 
     fn entry_differs(&mut self, entry: &ComparedEntry, kind: DifferenceKind) {
@@ -173,7 +178,8 @@ impl FolderWalk {
     }
 
     pub(super) async fn run(self) -> Result<WalkTotals> {
-        let at_once = if self.reading == Reading::All { CONCURRENT_DIRECTORIES } else { 1 };
+        let is_awaited = matches!(self.reading, Reading::All | Reading::ChangedSince(_));
+        let at_once = if is_awaited { CONCURRENT_DIRECTORIES } else { 1 };
         let mut waiting = vec![DirectoryPair { path: Vec::new(), stored: Some(self.stored.clone()) }];
         let walk = Arc::new(self);
         let mut running = FuturesUnordered::new();
@@ -220,7 +226,7 @@ impl FolderWalk {
             }
             Err(why) => {
                 let kind = DifferenceKind::Unreadable(reason(&why));
-                let differences = vec![Difference { path, kind, stamp: None, inode: None, stored: None }];
+                let differences = vec![Difference::new(path, kind)];
                 return Ok((WalkTotals { differences, ..WalkTotals::default() }, Vec::new()));
             }
         };
@@ -279,14 +285,7 @@ impl FolderWalk {
         // A directory that is not stored counts as a difference here only if it is empty. One with only excluded
         // entries need not be stored.
         if links.is_none() && listing.entries().is_empty() {
-            let path = open.path.clone();
-            open.totals.differences.push(Difference {
-                path,
-                kind: DifferenceKind::OnlyOnDisk,
-                stamp: None,
-                inode: None,
-                stored: None,
-            });
+            open.totals.differences.push(Difference::new(open.path.clone(), DifferenceKind::OnlyOnDisk));
         }
         let wanted = self.scope.names_in(&open.path);
         let is_wanted = |name: &str| wanted.as_ref().is_none_or(|wanted| wanted.contains(name));
@@ -301,6 +300,13 @@ impl FolderWalk {
             }
             let looked = self.scanner(&open).look_at(listed);
             match looked.and_then(|verdict| self.admit(&open, &name, verdict)) {
+                Ok(Admitted::Compared { status, is_opaque }) if self.skips(&open, &name, &status, is_opaque) => {}
+                // Only its times can show whether a repository or a database has changed.
+                Ok(Admitted::Compared { status, is_opaque: true })
+                    if matches!(self.reading, Reading::ChangedSince(_)) =>
+                {
+                    open.differs(&name, DifferenceKind::Content, Some(status), link.map(|(_, link)| link));
+                }
                 Ok(Admitted::Compared { status, is_opaque }) => {
                     entries.push(ComparedEntry { name, status, is_opaque, stored: link });
                 }
@@ -314,6 +320,9 @@ impl FolderWalk {
                 }
             }
         }
+        if self.is_too_old(&open.directory.status()?) {
+            return Ok((open, entries));
+        }
         for (name, link) in stored.rest().filter(|(name, _)| is_wanted(name) && !is_two_way_directory(name)) {
             if database_of(&name).is_some_and(|database| open.is_database(database)) {
                 continue;
@@ -325,6 +334,19 @@ impl FolderWalk {
             }
         }
         Ok((open, entries))
+    }
+
+    fn is_too_old(&self, status: &FileStatus) -> bool {
+        matches!(self.reading, Reading::ChangedSince(time) if status.changed.0.max(status.modified.0) < time)
+    }
+
+    /// Returns whether an entry is not compared, because neither it nor its logs have changed recently enough. Blocks.
+    fn skips(&self, open: &OpenPair, name: &str, status: &FileStatus, is_opaque: bool) -> bool {
+        if !is_opaque {
+            return status.kind != FileKind::Directory && self.is_too_old(status);
+        }
+        let mut logs = DatabaseLog::ALL.into_iter().filter_map(|log| open.directory.status_of(log.beside(name)).ok());
+        self.is_too_old(status) && logs.all(|log| log.size == 0 || self.is_too_old(&log))
     }
 
     fn scanner<'a>(&'a self, open: &'a OpenPair) -> EntryScanner<'a> {
@@ -404,7 +426,13 @@ impl FolderWalk {
                     continue;
                 }
                 Ok(PageOutcome::Equal) => open.totals.equal += 1,
-                Ok(PageOutcome::Different) => open.entry_differs(&entry, DifferenceKind::Content),
+                Ok(PageOutcome::Different) => {
+                    open.entry_differs(&entry, DifferenceKind::Content);
+                    if let (Some(found), StoredNode::File(stored)) = (open.totals.differences.last_mut(), &node) {
+                        found.has_stored_stamp = entry.status.size == stored.size
+                            && stored.modified.is_none_or(|modified| modified == entry.status.modified);
+                    }
+                }
                 Err(why) => open.entry_differs(&entry, DifferenceKind::Unreadable(reason(&why))),
             }
             done_bytes += entry.status.size;

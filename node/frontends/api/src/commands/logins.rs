@@ -109,6 +109,7 @@ impl ApiCommand for LoginCodeRequest {
             }
             None => return Err(out_of_reach()),
         };
+        node.logins().check_space()?;
         let (code, until) = node.logins().new_code(web.login_salt(), label, scope.clone());
         let url = format!("{origin}/login?code={code}");
         Ok(single_item(LoginCode { url, until: rfc3339(until * 1000), scope, warnings }))

@@ -71,6 +71,7 @@ pub(super) fn catalogue_line(publication: &Publication, fs: &Fs) -> CatalogueLin
         version: publication.version,
         updated: rfc3339(publication.time_milliseconds),
         pinned: None,
+        incomplete: false,
         others: Vec::new(),
     }
 }

@@ -68,11 +68,15 @@ impl ApiCommand for LsPinnedRequest {
     type Answer = CatalogueLine;
 
     async fn execute(self, node: LocalNode, _: CommandContext) -> CommandResult<CatalogueLine> {
-        let pinned = node.fs().pins()?;
-        Ok(item_stream(pinned.into_iter().map(move |pinned| CatalogueLine {
-            pinned: Some(pinned_by(&pinned)),
-            ..catalogue_line(&pinned.content, node.fs())
-        })))
+        let mut lines = Vec::new();
+        for pinned in node.fs().pins()? {
+            lines.push(CatalogueLine {
+                pinned: Some(pinned_by(&pinned)),
+                incomplete: !node.fs().holds_all(&pinned.content).await,
+                ..catalogue_line(&pinned.content, node.fs())
+            });
+        }
+        Ok(item_stream(lines))
     }
 }
 

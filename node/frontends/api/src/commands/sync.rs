@@ -14,7 +14,7 @@ use p2p_node_daemon::{
 use p2p_node_folder::sync::{
     EarlierPatterns, FolderSyncError, RoundReport, SyncCommand, SyncDecision, SyncOptions, SyncedFolder,
 };
-use p2p_node_vfs::{FsError, GapKind, SaveCheck, SaveState, VersionRemark};
+use p2p_node_vfs::{FsError, GapKind, SaveState, VersionRemark};
 use p2p_protocol::catalogue::WriterKind;
 use serde::{Deserialize, Serialize};
 
@@ -135,9 +135,10 @@ async fn keep(
 ) -> Result<SyncLine> {
     let fs = node.fs();
     let is_one_way = !command.two_way;
+    let is_pausing = command.paused == Some(true);
     // Publishing journalled writes can take a while. Skip it if the command carries a decision, a pause or an exclude
     // pattern, which must reach a running sync round immediately.
-    if command.decision == SyncDecision::Scan && command.paused != Some(true) && command.options.exclude.is_empty() {
+    if command.decision == SyncDecision::Scan && !is_pausing && command.options.exclude.is_empty() {
         fs.publish_writes(&folder.1).await;
     }
     let (folder, RoundReport { receipt, mut notes, unmatched, warnings, withheld }) =
@@ -156,13 +157,13 @@ async fn keep(
         path: folder.path.join(repository).to_string_lossy().into_owned(),
         reason: "it is not saved until you answer the question about its git stash".to_owned(),
     }));
+    let path = folder.path.clone();
     let mut line = SyncLine { unmatched, ..sync_line(fs, folder, usize::MAX) };
     line.skipped.extend(unsaved);
     line.notes.extend(notes);
     line.warnings.extend(warnings);
-    if line.state != SyncState::Paused {
-        let state = node.status().save_state(std::slice::from_ref(&line), Some(&line.name), SaveCheck::Send).await;
-        line.short = shortfall(state);
+    if !is_pausing {
+        line.short = shortfall(node.status().folder_save_state(&line, &path).await);
         line.local_only = fs.known_gaps(Some(&line.name)).iter().any(|gap| gap.kind == GapKind::Unacknowledged);
     }
     let Some(mut receipt) = receipt else { return Ok(line) };
@@ -294,15 +295,13 @@ impl ApiCommand for SyncStopRequest {
 
     async fn execute(self, node: LocalNode, _: CommandContext) -> CommandResult<SyncLine> {
         let path = by_path_or_name(&node, self.path.0, self.typed).await;
+        let short = shortfall(node.status().save_before_stop(&path).await);
         let mut last = sync_line(node.fs(), node.folders().stop(&path).await?, 0);
         // These notes and warnings only apply to a folder that is still being synced.
         last.notes.clear();
         last.warnings.clear();
-        if matches!(last.state, SyncState::Saving | SyncState::Paused) || last.unsaved {
-            last.warnings.push(format!("The last changes in {} may not have been saved", last.path));
-        }
         let state = SyncState::Stopped;
         let summary = "no longer synced; its versions are kept".to_owned();
-        Ok(single_item(SyncLine { state, summary, since: rfc3339_in(Duration::ZERO), confirm: None, ..last }))
+        Ok(single_item(SyncLine { state, summary, since: rfc3339_in(Duration::ZERO), confirm: None, short, ..last }))
     }
 }

@@ -8,7 +8,7 @@ use std::{
 };
 
 use axum::{Router, body::Body, extract::State, http::StatusCode, response::IntoResponse as _, routing::post};
-use futures::TryStreamExt as _;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 use p2p_node_content::inspect::ReadError;
 use p2p_node_daemon::{
     error::{Error, Result},
@@ -155,7 +155,10 @@ async fn stage_archive(
     job: &UploadJob,
     body: Body,
 ) -> Result<Vec<StagedUpload>> {
-    let mut archive = Archive::new(StreamReader::new(body.into_data_stream().map_err(io::Error::other)));
+    // The reader stops at the archive's end marker, but would also accept a stream that ends between two entries.
+    let cut_off = stream::iter([Err(io::Error::other("it ends before its end marker"))]);
+    let bytes = body.into_data_stream().map_err(io::Error::other).chain(cut_off);
+    let mut archive = Archive::new(StreamReader::new(bytes));
     let mut entries = archive.entries().map_err(invalid)?;
     let mut stages = BTreeMap::new();
     let mut count = 0;
