@@ -594,11 +594,11 @@ impl SyncService {
         Ok(verifier.scanned_folder().await)
     }
 
-    /// Returns whether the paused folder at `path` has unsaved changes, or may have some. Cancel-safe.
+    /// Returns whether the folder at `path`, which is not being scanned, may have unsaved changes. Cancel-safe.
     #[boxed]
-    pub async fn has_changed_while_paused(&self, path: &Path) -> bool {
+    pub async fn may_have_changed(&self, path: &Path) -> bool {
         match self.verifier(path) {
-            Ok(verifier) => verifier.has_changed_while_paused().await,
+            Ok(verifier) => verifier.may_have_changed().await,
             Err(_) => true,
         }
     }

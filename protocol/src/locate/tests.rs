@@ -32,7 +32,8 @@ fn unlabelled(peer: PeerId) -> (PeerId, Label) {
 fn storing_peer_counts_until_an_hour_after_disconnect() {
     let (mut now, mut table) = (Instant::now(), LocateTable::new(peer(1), true));
     assert!(table.on_handshake(now, unlabelled(peer(2)), 1, true, STORING), "a storing peer appeared");
-    assert!(!table.on_handshake(now, unlabelled(peer(3)), 1, true, CLIENT), "a client is not a storing peer");
+    assert!(table.on_handshake(now, unlabelled(peer(3)), 1, true, CLIENT), "an unknown client may have been storing");
+    assert!(!table.on_handshake(now, unlabelled(peer(3)), 2, true, CLIENT), "a known client is not a storing peer");
     assert!(!table.on_handshake(now, unlabelled(peer(2)), 1, true, STORING), "a repeated greeting changes nothing");
     assert!(table.on_handshake(now, unlabelled(peer(2)), 2, true, STORING), "a reconnected peer may have lost chunks");
     assert_eq!((table.reachable(), table.recent_count(now), table.missing(now)), (1, 2, vec![]));

@@ -138,8 +138,8 @@ impl StateLayout {
 
     /// Returns the files of the directory with index `number`, by their visible names.
     ///
-    /// If names collide, a subdirectory takes precedence over a file, and among files the highest dot does. The other
-    /// files are shown as conflict copies.
+    /// If names collide, a subdirectory takes precedence over a file, and among files the highest real write does. The
+    /// other files are shown as conflict copies.
     pub fn files(&self, number: usize) -> BTreeMap<String, ShownFile> {
         let directory = &self.directories[number];
         let mut entries: Vec<_> = directory.parts.iter().flat_map(|part| part.files()).collect();
@@ -164,7 +164,8 @@ impl StateLayout {
         // minute would take quadratic time.
         let mut last_numbers = HashMap::new();
         for copy in copies {
-            let name = |number| copy_name(copy.entry(), self.state.seen.label(copy.entry().dot.writer), number);
+            let name =
+                |number| copy_name(copy.entry(), self.state.seen.label(copy.entry().real_write().writer), number);
             let first = u64::from(copy.entry().serial.max(1));
             let last = last_numbers.entry(name(first)).or_insert(first - 1);
             *last = (*last + 1..).find(|number| show(name(*number), &copy)).unwrap_or_default();
@@ -173,7 +174,7 @@ impl StateLayout {
     }
 }
 
-/// Groups the sorted entries of one name by their content, and returns the groups with the highest dot first.
+/// Groups the sorted entries of one name by their content, and returns the groups with the newest write first.
 fn by_content(entries: &[Arc<StateFile>]) -> Vec<ShownFile> {
     if let [only] = entries {
         return vec![ShownFile(vec![only.clone()])];
@@ -182,7 +183,7 @@ fn by_content(entries: &[Arc<StateFile>]) -> Vec<ShownFile> {
     entries.sort_by_key(|entry| entry.content.id);
     let groups = entries.chunk_by(|a, b| a.content.id == b.content.id && a.content.kind == b.content.kind);
     let mut files: Vec<_> = groups.map(|group| ShownFile(group.to_vec())).collect();
-    files.sort_by_key(|file| std::cmp::Reverse(file.entry().dot));
+    files.sort_by_key(|file| std::cmp::Reverse(file.0.iter().map(|entry| entry.real_write()).max()));
     files
 }
 

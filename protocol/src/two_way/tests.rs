@@ -282,3 +282,10 @@ proptest! {
         crate::decoders::two_way(&framed(&state));
     }
 }
+
+#[test]
+fn a_minor_change_neither_wins_a_conflict_nor_renames_its_copy() {
+    let plain = shown(&meet("put a 0", "put a 1", "put a 2"));
+    assert_eq!(shown(&meet("put a 0", "put a 1; chmod a 600", "put a 2")), plain);
+    assert_eq!(shown(&meet("put a 0", "put a 1", "put a 2; chmod a 600")), plain);
+}

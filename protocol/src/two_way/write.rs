@@ -75,20 +75,14 @@ impl StateWrite {
 
     /// Adds an entry to `directory`, which must exist in the base or have been created or revived in this commit.
     pub fn add_file(&mut self, directory: Dot, name: &str, content: EntryContent) -> Arc<StateFile> {
-        self.add_entry(directory, name, content, None)
-    }
-
-    fn add_entry(
-        &mut self,
-        directory: Dot,
-        name: &str,
-        content: EntryContent,
-        minor: Option<MinorMark>,
-    ) -> Arc<StateFile> {
         let dot = self.dot();
         let time = self.writer.time;
-        let file = Arc::new(StateFile { dot, directory, name: name.to_owned(), time, serial: 1, content, minor });
-        self.edit(directory).files.push(file.clone());
+        self.add_entry(StateFile { dot, directory, name: name.to_owned(), time, serial: 1, content, minor: None })
+    }
+
+    fn add_entry(&mut self, file: StateFile) -> Arc<StateFile> {
+        let file = Arc::new(file);
+        self.edit(file.directory).files.push(file.clone());
         file
     }
 
@@ -100,7 +94,9 @@ impl StateWrite {
         old.retain(|old| old.real_write() == beneath && self.amended.insert(old.dot));
         let allowed = |old: &Arc<StateFile>| old.content.mode.unwrap_or(0) | old.minor.map_or(0, |mark| mark.cleared);
         let cleared = old.iter().map(allowed).reduce(|one, other| one | other)? & !content.mode.unwrap_or(u32::MAX);
-        Some(self.add_entry(file.directory, &file.name, content, Some(MinorMark { beneath, cleared })))
+        // The time and the serial number stay, because the name of a conflict copy is made from them.
+        let dot = self.dot();
+        Some(self.add_entry(StateFile { dot, content, minor: Some(MinorMark { beneath, cleared }), ..file.clone() }))
     }
 
     /// Clears permission bits of `file` as a minor change, and returns whether it had any of them.
@@ -177,11 +173,11 @@ impl StateWrite {
             for named in directory.files.chunk_by_mut(|a, b| a.name == b.name).filter(|named| named.len() > 1) {
                 let is_alike = |old: &&Arc<StateFile>| {
                     self.base.seen.has_seen(old.dot)
-                        && self.base.seen.label(old.dot.writer) == self.writer.label
+                        && self.base.seen.label(old.real_write().writer) == self.writer.label
                         && old.time.seconds / 60 == self.writer.time.seconds / 60
                 };
                 let serial = named.iter().filter(is_alike).map(|old| old.serial.saturating_add(1)).max().unwrap_or(1);
-                let new = named.iter_mut().filter(|file| !self.base.seen.has_seen(file.dot));
+                let new = named.iter_mut().filter(|file| !self.base.seen.has_seen(file.real_write()));
                 new.for_each(|file| Arc::make_mut(file).serial = serial);
             }
             state.directories.insert(id, StateDirectory::new(directory.head, &directory.files).into());

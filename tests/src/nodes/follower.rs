@@ -326,7 +326,11 @@ impl<'a> Follower<'a> {
             let file = self.machines.recovery_file();
             arguments.push(format!("--recovery-file={}", file.display()));
         }
-        self.run(machine, &Vec::from_iter(arguments.iter().map(String::as_str))).await.map(drop)
+        match self.run(machine, &Vec::from_iter(arguments.iter().map(String::as_str))).await {
+            // A folder with unsaved changes is stopped all the same.
+            Err(why) if why.message.contains(r#""state":"stopped""#) => Ok(()),
+            outcome => outcome.map(drop),
+        }
     }
 
     fn find(&self, named: &NamedMachine) -> Answer<Machine> {

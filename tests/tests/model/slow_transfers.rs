@@ -100,7 +100,9 @@ pub async fn never_quiet(world: &mut World, step: &Step) -> Verdict {
     slow_line(world, step).await?;
     let name = format!("recording-{}", world.record.next_number());
     let mut text = film_text(world);
-    let mut file = fs::File::create(world.machines.home(user(step), NAME).join(&name)).expect("a writable directory");
+    // A file that is not opened for appending would count as a copy in progress.
+    let path = world.machines.home(user(step), NAME).join(&name);
+    let mut file = fs::File::options().create(true).append(true).open(path).expect("a writable directory");
     file.write_all(text.as_bytes()).expect("a writable file");
     let client = world.machines.client(user(step));
     let mut is_saved = false;

@@ -93,7 +93,7 @@ async fn start_with_chunks(seed: u64, chunks: u32) -> DriftFixture {
         parent: Default::default(),
     };
     let publication_id = services.publisher.publish(draft).await.expect("it is published");
-    assert!(matches!(publication_id.listing, ChunkListing::Manifest(_)));
+    assert!(matches!(publication_id.listing, ChunkListing::PrefixTree(_)));
     let (root, published) = (publication_id.root, publication_id);
     let held = services.store.usage().chunks as usize;
     eventually("every chunk is referenced", TIMEOUT, || {
@@ -407,7 +407,7 @@ async fn check_uses_manifest_for_chunks_under_a_missing_node() {
     assert_eq!(found.listing, Some(ListingDiff { unlisted: 0, surplus: 0, unreadable: false }));
     assert_eq!(found.holders.values().sum::<u64>(), node.chunks.len() as u64 - 1, "the others were asked for");
     // A manifest without its root is unreadable, and the root counts as missing.
-    let ChunkListing::Manifest(manifest) = node.published.listing else { panic!("it has over eight chunks") };
+    let ChunkListing::PrefixTree(manifest) = node.published.listing else { panic!("it has over eight chunks") };
     node.services.store.remove(vec![manifest.hash]).await.expect("it is removed");
     let found = check(&node).await;
     assert_eq!(found.missing, 2);

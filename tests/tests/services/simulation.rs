@@ -572,7 +572,7 @@ async fn each_lost_copy_is_replaced_exactly_once(seed: u64) {
     net.join(10).await;
     net.wait_for_handshakes(9).await;
     let (publication, hashes) = add_file(&net, 0, &mut rng, 300 * 1024).await;
-    assert!(matches!(publication.listing, ChunkListing::Manifest(_)) && is_placed(&net, &hashes));
+    assert!(matches!(publication.listing, ChunkListing::PrefixTree(_)) && is_placed(&net, &hashes));
     let copies = |net: &Simulation| hashes.iter().map(|hash| net.holders(hash).len()).sum::<usize>();
     let (lost, before) = (net.node(3).store.scan(None, 10_000).expect("the store is readable").len(), copies(&net));
     // All nodes index the manifest within this time.

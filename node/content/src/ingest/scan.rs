@@ -160,7 +160,10 @@ impl TreeScan {
         }
         let (before, status) = (entry.stamp?, status()?);
         let stamp = FileStamp::of(&status);
-        let is_renumbered = before.attributes == stamp.attributes && self.renumbered >= Some(RENUMBERED_FILES);
+        // If inode numbers are unstable, a directory that seems renamed may be a different one.
+        let is_in_place = self.directories.last().is_some_and(|directory| directory.old_id == directory.id);
+        let is_renumbered =
+            is_in_place && before.attributes == stamp.attributes && self.renumbered >= Some(RENUMBERED_FILES);
         (status.kind == FileKind::File && (before == stamp || is_renumbered)).then_some((id, entry, status))
     }
 

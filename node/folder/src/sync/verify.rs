@@ -234,8 +234,8 @@ impl FolderVerifier {
         folder
     }
 
-    /// Returns whether a paused folder has unsaved changes, or cannot be compared with the store. Sends nothing.
-    pub(super) async fn has_changed_while_paused(&self) -> bool {
+    /// Returns whether the folder has unsaved changes, or cannot be compared with the store. Sends nothing.
+    pub(super) async fn may_have_changed(&self) -> bool {
         let since = Reading::ChangedSince(self.view.borrow().record.saved_until.unwrap_or(0));
         let compared = self.compare(ChangedPaths::everything(), since, &watch::Sender::default()).await;
         !compared.is_ok_and(|totals| totals.differences.is_empty())
@@ -291,7 +291,7 @@ impl FolderVerifier {
         comparison.unexplained.extend(known);
         comparison.unexplained.sort_by(|one, other| one.path.cmp(&other.path));
         self.report(&comparison.unexplained).await;
-        if comparison.waiting == 0 && comparison.unexplained == self.reported() {
+        if !first.is_cut && comparison.unexplained == self.reported() {
             self.end_overflow(reading).await;
         }
         Ok(comparison)
@@ -303,7 +303,7 @@ impl FolderVerifier {
 
     /// Records that every difference is listed, if the verification that has just listed them read every file.
     async fn end_overflow(&self, reading: Reading) {
-        if reading == Reading::All && self.has_overflowed() {
+        if matches!(reading, Reading::All | Reading::ALL_THROTTLED) && self.has_overflowed() {
             self.save(|record| record.has_more = false).await;
         }
     }
@@ -372,13 +372,13 @@ impl FolderVerifier {
             let has_reported = !self.reported().is_empty();
             let has_unlisted = !has_reported && self.has_overflowed();
             tokio::select! {
-                            () = sleep(left), if period > 0 => {}
-                            () = self.found.notified() => {}
-                            () = sleep(RECHECK_INTERVAL), if has_reported => drop(self.drop_resolved().await),
-                            () = sleep(RETRY_PAUSE), if has_unlisted => {
-            self.run_slice(Reading::All).await;
+                () = sleep(left), if period > 0 => {}
+                () = self.found.notified() => {}
+                () = sleep(RECHECK_INTERVAL), if has_reported => drop(self.drop_resolved().await),
+                () = sleep(RETRY_PAUSE), if has_unlisted => {
+                    self.run_slice(Reading::ALL_THROTTLED).await;
+                }
             }
-                        }
         }
     }
 

@@ -8,7 +8,7 @@ use std::collections::{BTreeSet, HashSet};
 
 use p2p_node_util::boxed;
 use p2p_protocol::{
-    catalogue::{Publication, Timeline},
+    catalogue::{Publication, ShortPublisher, Timeline},
     dag::{ChildLink, DiffDepth, attribute_path},
 };
 
@@ -34,7 +34,7 @@ pub(super) struct Handover {
 
 /// What is known about the writers of the files that a version replaced.
 enum WriterEvidence {
-    /// Versions in between are pruned, so any file may have changed hands in them.
+    /// The versions that would show the writers are pruned, so any file may have changed hands.
     Missing,
     Entries(ChangedWriters),
     /// The last version by another machine. A file that it lacks was written afterwards.
@@ -76,6 +76,11 @@ impl Past<'_> {
         let earlier =
             line.versions().iter().chain(&snapshots).filter(|of| of.is_content() && of.version <= old.version);
         let of_other = earlier.filter(|of| of.publisher != next.publisher).max_by_key(|of| of.version);
+        let own = ShortPublisher::from(&next.publisher);
+        let mut replaced = old.lineage.continues.iter().filter(|(publisher, _)| **publisher != own);
+        if replaced.any(|(_, number)| of_other.is_none_or(|retained| retained.version < *number)) {
+            return Ok(Some(WriterEvidence::Missing));
+        }
         of_other.map(|version| Ok(WriterEvidence::LastOfOther(self.fs.view_of(version)?.into()))).transpose()
     }
 

@@ -277,6 +277,10 @@ impl TreeAbsorber<'_> {
         if old.get(name).is_some_and(has_new_mode)
             && let Some(seen) = old.remove(name)
         {
+            let cleared = seen.content().mode.zip(content.mode).map_or(0, |(before, after)| before & !after);
+            for edited in there.get(name).into_iter().flat_map(ShownFile::entries) {
+                write.clear_mode_bits(edited, cleared);
+            }
             let amended =
                 seen.entries().iter().map(|entry| write.amend(entry, content.clone()).unwrap_or(entry.clone()));
             return amended.collect();
@@ -311,8 +315,8 @@ impl TreeAbsorber<'_> {
         };
         let ids: HashSet<_> = directory.heads.iter().map(|head| head.id).collect();
         let parts = ids.iter().filter_map(|id| self.seen.layout.state.directories.get(id));
-        let seen: HashSet<_> = parts.flat_map(|part| part.files()).map(|file| file.dot).collect();
-        let is_unseen = |entry: &Arc<StateFile>| ids.contains(&entry.directory) && !seen.contains(&entry.dot);
+        let seen: HashSet<_> = parts.flat_map(|part| part.files()).map(|file| file.real_write()).collect();
+        let is_unseen = |entry: &Arc<StateFile>| ids.contains(&entry.directory) && !seen.contains(&entry.real_write());
         let mut files = self.now.files(number);
         files.retain(|_, file| file.entries().iter().all(is_unseen));
         files

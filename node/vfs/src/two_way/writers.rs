@@ -45,13 +45,13 @@ impl ChangedWriters {
     }
 }
 
-/// Returns the root of each file in these `blocks` of a state, by its dot.
+/// Returns the root of each file in these `blocks` of a state, by the dot of its last real write.
 async fn files_in(nodes: &DraftNodes<FetchJob>, blocks: Vec<ChildLink>) -> Result<HashMap<Dot, Cid>> {
     let mut files = HashMap::new();
     for block in blocks {
         let part = StatePart::decode(nodes.read(block.cid).await?.bytes())?;
         let entries = part.files.iter().filter(|file| file.content.kind != StateKind::Repository);
-        files.extend(entries.map(|file| (file.dot, file.content.node.cid)));
+        files.extend(entries.map(|file| (file.real_write(), file.content.node.cid)));
     }
     Ok(files)
 }

@@ -105,3 +105,25 @@ async fn a_file_that_is_added_over_another_machines_can_be_restored() {
     run(&mut home, PI, "restore notes@1/text").await;
     home.wait_for_file("notes/text", "work").await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_replaced_file_is_kept_although_the_version_that_added_it_is_pruned_first() {
+    let mut home = household().await;
+    home.save(DESK, "notes", "work").await;
+    home.wait_for_file("notes/text", "work").await;
+    home.check_out(PI, "notes").await;
+    home.write(PI, "notes/other", "");
+    home.add(PI, "notes", json!({ "name": "notes" })).await;
+    home.save(PI, "notes", "over").await;
+    home.wait_for_file("notes/text", "over").await;
+    home.machines.kill(PI).await;
+    for number in 0..LATER_VERSIONS {
+        home.check_out(DESK, "notes").await;
+        home.write(DESK, &format!("notes/{number}"), "");
+        home.add(DESK, "notes", json!({ "name": "notes" })).await;
+    }
+    home.machines.start(PI).await;
+    home.settled().await;
+    prune(&mut home, [DESK, PI]).await;
+    assert_eq!(contents(&home, "notes", "text").await, ["over", "work"]);
+}

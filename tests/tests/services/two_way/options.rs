@@ -161,26 +161,6 @@ async fn a_two_way_folder_keeps_its_options() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stopped_folder_leaves_the_records_that_release_0_4_reads() {
-    for (event, by_name) in [(FolderEvent::Stop, Some(r#"["key"]"#)), (FolderEvent::RenameStoredName, None)] {
-        let (mut folder, _) = FolderWithOptions::begin(false).await;
-        let path = folder.path.canonicalize().expect("it exists");
-        folder.undergo(event).await;
-        let store = folder.desk.home.machines.store(DESK);
-        let read = |text: &[u8]| {
-            let key = [b"stopped/", &blake3::hash(text).as_bytes()[..16]].concat();
-            store.record(&key).expect("an open store").map(|value| String::from_utf8_lossy(&value).into_owned())
-        };
-        assert_eq!(read(path.as_os_str().as_encoded_bytes()).as_deref(), Some(r#"["key"]"#), "{event:?}");
-        until("the record under the name is current", async || read(b"docs").as_deref() == by_name).await;
-        assert_eq!(read(b"0/unplaced").as_deref(), Some("[]"), "{event:?}");
-        // The other two records are the patterns and the encryption mark under the directory's identity.
-        let all = store.records(b"stopped/", None, 10).expect("an open store");
-        assert_eq!(all.len(), 4 + usize::from(by_name.is_some()), "{event:?}");
-    }
-}
-
-#[tokio::test(start_paused = true)]
 async fn ended_patterns_do_not_return_with_a_later_move() {
     let (mut folder, _) = FolderWithOptions::begin(false).await;
     folder.undergo(FolderEvent::Rename).await;

@@ -4,7 +4,7 @@
 //! The file system reports on the journal and the versions. This module adds the changes in synced folders that are not
 //! part of a version yet.
 
-use std::{path::Path, time::Duration};
+use std::{path::Path, pin::pin, time::Duration};
 
 use p2p_node_folder::sync::{FolderCondition, FolderSyncError, SyncCommand, SyncedFolder};
 use p2p_node_vfs::{Fs, GapKind, SaveCheck, SaveGap, SaveState};
@@ -53,7 +53,7 @@ impl NodeStatus<'_> {
             return self.save_state(std::slice::from_ref(folder), name, SaveCheck::Send).await;
         }
         let mut gaps = Vec::new();
-        if self.services.sync.has_changed_while_paused(path).await {
+        if self.services.sync.may_have_changed(path).await {
             let reason = "the folder is paused".to_owned();
             gaps.push(SaveGap { name: folder.name.clone(), kind: GapKind::Changed, reason });
         }
@@ -62,21 +62,38 @@ impl NodeStatus<'_> {
 
     /// Saves and sends the last changes of the folder at `path`, which is about to be stopped.
     pub async fn save_before_stop(self, path: &Path) -> SaveState {
-        let saving = async {
-            let folder = self.services.sync.scan(path).await.ok()?;
-            let path = folder.path.clone();
-            let line = sync_line(&self.services.fs, folder, 1);
-            let mut state = self.folder_save_state(&line, &path).await;
-            // No later round will save what a question, a failure or a skipped file has left unsaved.
-            if let SaveState::LocalOnly(gaps) = &mut state
-                && (line.unsaved && !line.missing || !line.differing.is_empty())
-            {
-                gaps.iter_mut().filter(|gap| gap.kind == GapKind::Blocked).for_each(|gap| gap.kind = GapKind::Changed);
+        let late = || SaveState::Unknown("they were not saved in time".to_owned());
+        let Some(folder) = self.scan_before_stop(path).await else { return late() };
+        let path = folder.path.clone();
+        let line = sync_line(&self.services.fs, folder, 1);
+        let Ok(mut state) = timeout(LAST_SAVE_TIME, self.folder_save_state(&line, &path)).await else { return late() };
+        // No later round will save what a question, a failure or a skipped file has left unsaved. A folder whose name
+        // is gone or taken is not scanned, so its changes are unknown.
+        let is_unscanned = matches!(line.state, SyncState::Removed | SyncState::Apart | SyncState::Waiting);
+        if let SaveState::LocalOnly(gaps) = &mut state
+            && (line.unsaved && !line.missing
+                || !line.differing.is_empty()
+                || is_unscanned && self.services.sync.may_have_changed(&path).await)
+        {
+            gaps.iter_mut().filter(|gap| gap.kind == GapKind::Blocked).for_each(|gap| gap.kind = GapKind::Changed);
+        }
+        state
+    }
+
+    /// Scans the folder at `path`. Gives up after `LAST_SAVE_TIME`, unless the folder is merely large and no change has
+    /// turned up.
+    async fn scan_before_stop(self, path: &Path) -> Option<SyncedFolder> {
+        let sync = &self.services.sync;
+        let mut scanning = pin!(sync.scan(path));
+        loop {
+            if let Ok(scanned) = timeout(LAST_SAVE_TIME, &mut scanning).await {
+                return scanned.ok();
             }
-            Some(state)
-        };
-        let saved = timeout(LAST_SAVE_TIME, saving).await.ok().flatten();
-        saved.unwrap_or_else(|| SaveState::Unknown("they were not saved in time".to_owned()))
+            let folder = sync.list().into_iter().find(|folder| folder.path == path)?;
+            if folder.has_unsaved || matches!(folder.condition, FolderCondition::Failed(_)) {
+                return None;
+            }
+        }
     }
 
     /// Returns the synced folders as they are now.

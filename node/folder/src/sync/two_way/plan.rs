@@ -227,16 +227,17 @@ impl<'a> CommitPlan<'a> {
     ) -> FileNote {
         let stored = Vec::from_iter(old.stored_entries(disk_name, self.layout));
         let content = EntryContent { id: note.id, mode: note.mode, ..read.content.clone() };
-        let amended = Vec::from_iter(stored.iter().filter_map(|entry| self.write.amend(entry, content.clone())));
-        if !amended.is_empty() {
-            return FileNote { dots: dots_of_entries(&amended), ..note };
-        }
-        // Another machine has replaced or deleted the file. With its old dots, it follows that change.
-        if let Some(winner) = there.filter(|there| !old.has_bytes_of(there)) {
-            let cleared = old.mode.zip(note.mode).map_or(0, |(before, after)| before & !after);
-            for entry in winner.entries() {
-                self.write.clear_mode_bits(entry, cleared);
+        if stored.iter().all(|entry| entry.minor.is_none() || entry.content.mode == old.mode) {
+            let amended = Vec::from_iter(stored.iter().filter_map(|entry| self.write.amend(entry, content.clone())));
+            if !amended.is_empty() {
+                return FileNote { dots: dots_of_entries(&amended), ..note };
             }
+        }
+        // Another machine has replaced or deleted the file, or changed its mode. With its old dots, the file follows
+        // that change.
+        let cleared = old.mode.zip(note.mode).map_or(0, |(before, after)| before & !after);
+        for entry in there.into_iter().flat_map(ShownFile::entries) {
+            self.write.clear_mode_bits(entry, cleared);
         }
         FileNote { dots: old.dots.clone(), id: old.id, mode: old.mode, ..note }
     }

@@ -3,7 +3,13 @@
 //! The walk reads the pattern files itself, and shares only the pattern matcher with the sync engine. It keeps in
 //! memory only the directories that are being compared, and the paths of those still to compare.
 
-use std::{collections::BTreeMap, io, mem, path::PathBuf, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    fs::{DirEntry, read_dir},
+    io, mem,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use futures::{StreamExt as _, TryStreamExt as _, stream, stream::FuturesUnordered};
 use p2p_node_content::{
@@ -39,6 +45,9 @@ const REST_FACTOR: u32 = 3;
 /// Maximum number of paths in each list of a result, because an API response line is limited to 4 MiB.
 const MAX_LISTED: usize = 4096;
 
+/// The entries of a git repository in which every commit, tag and branch leaves a trace.
+const GIT_REFERENCES: [&str; 4] = ["HEAD", "packed-refs", "refs", "reftable"];
+
 /// The files whose content a walk reads.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Reading {
@@ -52,6 +61,10 @@ pub(super) enum Reading {
     ChangedSince(i64),
     /// No file is read. Every file counts as different, so the walk only reports what each side has.
     Nothing,
+}
+
+impl Reading {
+    pub(super) const ALL_THROTTLED: Self = Self::Slice { number: 0, of: 1 };
 }
 
 #[derive(Default, Debug)]
@@ -95,6 +108,8 @@ pub(super) struct FolderWalk {
 struct DirectoryPair {
     path: TreePath,
     stored: Option<ViewedEntry>,
+    /// Whether the directory above was [moved in](OpenPair::is_moved_in).
+    is_moved_in: bool,
 }
 
 /// An entry on the disk that is not excluded.
@@ -111,6 +126,9 @@ struct ComparedEntry {
 struct OpenPair {
     path: TreePath,
     directory: Dir,
+    /// Whether the directory, or one above it, may have been moved here since the time of [`Reading::ChangedSince`]. A
+    /// move leaves the times of the entries unchanged.
+    is_moved_in: bool,
     totals: WalkTotals,
 }
 
@@ -180,7 +198,8 @@ impl FolderWalk {
     pub(super) async fn run(self) -> Result<WalkTotals> {
         let is_awaited = matches!(self.reading, Reading::All | Reading::ChangedSince(_));
         let at_once = if is_awaited { CONCURRENT_DIRECTORIES } else { 1 };
-        let mut waiting = vec![DirectoryPair { path: Vec::new(), stored: Some(self.stored.clone()) }];
+        let mut waiting =
+            vec![DirectoryPair { path: Vec::new(), stored: Some(self.stored.clone()), is_moved_in: false }];
         let walk = Arc::new(self);
         let mut running = FuturesUnordered::new();
         let mut totals = WalkTotals::default();
@@ -213,13 +232,13 @@ impl FolderWalk {
 
     /// Compares the entries of one directory, and returns the directories below it.
     async fn compare_directory(self: Arc<Self>, pair: DirectoryPair) -> Result<(WalkTotals, Vec<DirectoryPair>)> {
-        let DirectoryPair { path, stored } = pair;
+        let DirectoryPair { path, stored, is_moved_in } = pair;
         let links = match &stored {
             Some(stored) => Some(stored.links().await?),
             None => None,
         };
         let listed_path = path.clone();
-        let (mut open, mut entries) = match self.block(move |walk| walk.list(listed_path, links)).await? {
+        let (mut open, mut entries) = match self.block(move |walk| walk.list(listed_path, links, is_moved_in)).await? {
             Ok(listed) => listed,
             Err(why) if path.is_empty() => {
                 return Err(FolderSyncError::Unreadable { path: self.top.clone(), why: reason(&why) });
@@ -252,7 +271,8 @@ impl FolderWalk {
                             Some((stored, (name, link))) => Some(stored.child(name, link).await?),
                             None => None,
                         };
-                        below.push(DirectoryPair { path: open.child(&entry.name), stored: child });
+                        let path = open.child(&entry.name);
+                        below.push(DirectoryPair { path, stored: child, is_moved_in: open.is_moved_in });
                     }
                     (_, None) => open.entry_differs(&entry, DifferenceKind::OnlyOnDisk),
                     (FileKind::Directory, Some(StoredNode::Directory)) => open.totals.equal += 1,
@@ -277,10 +297,15 @@ impl FolderWalk {
         &self,
         path: TreePath,
         links: Option<Vec<(String, ChildLink)>>,
+        is_below_moved: bool,
     ) -> io::Result<(OpenPair, Vec<ComparedEntry>)> {
         let directory = Dir::open(&self.top.join(path.join("/")))?;
         let listing = DirectoryListing::read(&directory)?;
-        let mut open = OpenPair { path, directory, totals: WalkTotals::default() };
+        let status = directory.status()?;
+        // Moving a directory sets its change time, but not its modification time.
+        let is_moved = !self.is_too_old(&status) && (links.is_none() || self.is_before_pause(status.modified.0));
+        let is_moved_in = is_below_moved || is_moved;
+        let mut open = OpenPair { path, directory, is_moved_in, totals: WalkTotals::default() };
         self.scanner(&open).read_patterns(&listing, &self.top, Vec::new())?;
         // A directory that is not stored counts as a difference here only if it is empty. One with only excluded
         // entries need not be stored.
@@ -320,7 +345,7 @@ impl FolderWalk {
                 }
             }
         }
-        if self.is_too_old(&open.directory.status()?) {
+        if !is_moved_in && self.is_too_old(&status) {
             return Ok((open, entries));
         }
         for (name, link) in stored.rest().filter(|(name, _)| is_wanted(name) && !is_two_way_directory(name)) {
@@ -337,13 +362,37 @@ impl FolderWalk {
     }
 
     fn is_too_old(&self, status: &FileStatus) -> bool {
-        matches!(self.reading, Reading::ChangedSince(time) if status.changed.0.max(status.modified.0) < time)
+        self.is_before_pause(status.changed.0.max(status.modified.0))
+    }
+
+    fn is_before_pause(&self, seconds: i64) -> bool {
+        matches!(self.reading, Reading::ChangedSince(time) if seconds < time)
+    }
+
+    /// Returns whether `path` is absent, or it and everything below it is too old. Blocks.
+    fn is_tree_too_old(&self, path: &Path) -> bool {
+        match platform::link_status(path) {
+            Ok(status) if status.kind == FileKind::Directory => {
+                let is_old = |entry: io::Result<DirEntry>| entry.is_ok_and(|entry| self.is_tree_too_old(&entry.path()));
+                self.is_too_old(&status) && read_dir(path).is_ok_and(|mut entries| entries.all(is_old))
+            }
+            Ok(status) => self.is_too_old(&status),
+            Err(why) => why.kind() == io::ErrorKind::NotFound,
+        }
     }
 
     /// Returns whether an entry is not compared, because neither it nor its logs have changed recently enough. Blocks.
     fn skips(&self, open: &OpenPair, name: &str, status: &FileStatus, is_opaque: bool) -> bool {
+        if open.is_moved_in || !matches!(self.reading, Reading::ChangedSince(_)) {
+            return false;
+        }
         if !is_opaque {
             return status.kind != FileKind::Directory && self.is_too_old(status);
+        }
+        if status.kind == FileKind::Directory {
+            // The times of the repository's own directory say nothing, because even `git status` sets them.
+            let repository = self.top.join(open.child(name).join("/"));
+            return GIT_REFERENCES.iter().all(|entry| self.is_tree_too_old(&repository.join(entry)));
         }
         let mut logs = DatabaseLog::ALL.into_iter().filter_map(|log| open.directory.status_of(log.beside(name)).ok());
         self.is_too_old(status) && logs.all(|log| log.size == 0 || self.is_too_old(&log))
