@@ -151,11 +151,12 @@ fn verification_error(found: &VerifyReport) -> Option<Error> {
         (None, missing) => problems.push(format!("{} missing on this machine", chunks_are(missing))),
         (Some(_), missing) => problems.push(format!("{} missing on all reachable machines", chunks_are(missing))),
     }
-    let differs = |dag: &VerifyDagReport| dag.manifest == ManifestCheck::Differs;
-    let manifest_differs = found.dag.as_ref().is_some_and(differs);
-    if manifest_differs {
-        problems.push("the published list of chunks does not match the content".to_owned());
-    }
+    let manifest_fault = match found.dag.as_ref().map(|dag| &dag.manifest) {
+        Some(ManifestCheck::Differs) => Some("does not match the content"),
+        Some(ManifestCheck::Unreadable) => Some("cannot be fully read"),
+        _ => None,
+    };
+    problems.extend(manifest_fault.map(|fault| format!("the published list of chunks {fault}")));
     if problems.is_empty() {
         return None;
     }
@@ -223,6 +224,7 @@ mod tests {
             (found(1, 0, 1), "1 chunk is damaged here; 1 chunk is missing"),
             (dag_report(ManifestCheck::Equal, 2), "2 chunks are missing on all reachable"),
             (dag_report(ManifestCheck::Differs, 0), "does not match the content"),
+            (dag_report(ManifestCheck::Unreadable, 0), "cannot be fully read"),
         ] {
             let error = verification_error(&found).expect("something is wrong");
             assert!(error.kind == Kind::Failed && error.message.contains(expected) && error.hint.is_some(), "{error}");

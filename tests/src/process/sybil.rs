@@ -90,6 +90,7 @@ const RENEWED: u8 = 0x37;
 /// Frame kinds for set comparison, in audits and catalogue sync.
 const COMPARE: u8 = 0x10;
 const COMPARED: u8 = 0x11;
+const COMPARE_NOTES: u8 = 0x18;
 /// Frame kinds of the audit protocol.
 const PROVE: u8 = 0x20;
 const PROOFS: u8 = 0x21;
@@ -130,7 +131,7 @@ pub(super) async fn acknowledge_all(
                 // Each proof is 16 arbitrary bytes.
                 frame(PROOFS, request, &[1; 17].repeat(count))
             }
-            ("catalogue", COMPARE) => frame(COMPARED, request, &EQUAL),
+            ("catalogue", COMPARE | COMPARE_NOTES) => frame(COMPARED, request, &EQUAL),
             ("catalogue", WANT_ENTRIES) => frame(ENTRIES, request, &((body.len() / 32) as u16).to_be_bytes()),
             ("catalogue", PUSH) => frame(TAKEN, request, &count_entries(&body).to_be_bytes()),
             _ => frame(UNSUPPORTED, request, &[]),

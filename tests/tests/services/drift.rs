@@ -399,18 +399,18 @@ async fn check_uses_manifest_for_chunks_under_a_missing_node() {
     assert_eq!((healthy.chunks, healthy.missing), (1100 + 3, 0), "leaves, two nodes of the file, its root");
     assert_eq!(healthy.listing, Some(ListingDiff::default()), "the listing spans several batches");
     let nodes = node.chunks.iter().map(|(_, entry)| *entry).filter(|entry| entry.cid.codec == Codec::DagPb);
-    // The largest node belongs to the file and has 1024 links; the manifest's root has nine.
+    // The largest node belongs to the file and has 1024 links.
     let inner = nodes.max_by_key(|entry| entry.length).expect("it has nodes");
     node.services.store.remove(vec![inner.cid.hash]).await.expect("it is removed");
     let found = check(&node).await;
     assert_eq!((found.missing, found.chunks), (1, healthy.chunks - 1024), "only reachable chunks are counted");
     assert_eq!(found.listing, Some(ListingDiff { unlisted: 0, surplus: 0, unreadable: false }));
     assert_eq!(found.holders.values().sum::<u64>(), node.chunks.len() as u64 - 1, "the others were asked for");
-    // A manifest without its root is unreadable, and the root counts as missing.
+    // A manifest without its root is unreadable.
     let ChunkListing::PrefixTree(manifest) = node.published.listing else { panic!("it has over eight chunks") };
     node.services.store.remove(vec![manifest.hash]).await.expect("it is removed");
     let found = check(&node).await;
-    assert_eq!(found.missing, 2);
+    assert_eq!(found.missing, 1);
     assert!(found.listing.is_some_and(|listing| listing.unreadable), "{found:?}");
 }
 

@@ -71,7 +71,7 @@ impl NodeStatus<'_> {
         // is gone or taken is not scanned, so its changes are unknown.
         let is_unscanned = matches!(line.state, SyncState::Removed | SyncState::Apart | SyncState::Waiting);
         if let SaveState::LocalOnly(gaps) = &mut state
-            && (line.unsaved && !line.missing
+            && (line.unsaved && tokio::fs::try_exists(&path).await.unwrap_or(true)
                 || !line.differing.is_empty()
                 || is_unscanned && self.services.sync.may_have_changed(&path).await)
         {
