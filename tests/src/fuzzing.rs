@@ -2,6 +2,7 @@
 //!
 //! They are here rather than in `fuzz/` so that CI compiles them and replays their seeds.
 
+mod database_log;
 mod git;
 mod patterns;
 mod pictures;
@@ -10,6 +11,7 @@ mod webdav;
 pub use p2p_node::net::fuzz_yamux as yamux;
 
 pub use self::{
+    database_log::database_log,
     git::{git_config, git_objects},
     patterns::patterns,
     pictures::pictures,

@@ -3,6 +3,7 @@
 
 pub mod archive;
 pub mod attributes;
+pub mod database_log;
 pub mod distinct_chunks;
 pub mod export;
 pub mod import;

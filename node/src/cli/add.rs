@@ -2,7 +2,6 @@
 
 mod photo_dates;
 
-use std::collections::HashSet;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
@@ -311,26 +310,11 @@ pub(super) async fn run(args: AddArgs, global: &GlobalOptions, output: &mut Prin
     {
         photo_dates::mention(&args, client).await;
     }
-    warn_of_left_logs(&args.paths);
     warn_unmatched(&args.exclude, |pattern| is_in_all(&unmatched, pattern));
     if let Some(client) = client.filter(|_| !staged.is_empty()) {
         first_error = first_error.or(put_staged(&client, &staged, options, output).await?);
     }
     first_error.map_or(Ok(()), |kind| Err(CliFailure::Reported(kind)))
-}
-
-/// Warns about each database in `paths` whose log file holds part of its data but is not in `paths`.
-fn warn_of_left_logs(paths: &[PathBuf]) {
-    let given: HashSet<_> = paths.iter().collect();
-    for path in paths {
-        for log in p2p_node_content::scanner::logs_beside(path).iter().filter(|log| !given.contains(log)) {
-            output::warn(&super::text::escape(&format!(
-                "The database {} is incomplete without {}. Add their folder, or both with --into.",
-                path.display(),
-                log.display()
-            )));
-        }
-    }
 }
 
 /// Puts the staged adds into their folder and prints a line for each. Returns the kind of the first failure.

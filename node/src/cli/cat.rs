@@ -12,8 +12,7 @@ use p2p_node_daemon::{error::Result, settings::units::parse_size};
 
 use super::{
     help, others,
-    output::{self, CliFailure, content_checked, raw_stdout},
-    text,
+    output::{CliFailure, content_checked, raw_stdout},
 };
 
 /// Arguments of `cat`.
@@ -40,7 +39,6 @@ pub(super) async fn run(args: CatArgs, client: &ApiClient) -> Result<(), CliFail
     while let Some(bytes) = content.next().await? {
         stdout.write_all(&bytes).map_err(CliFailure::stdout)?;
     }
-    warn_of_logs(client, &request.reference).await;
     others::warn(&others::query(client, &request.reference).await);
     Ok(())
 }
@@ -48,14 +46,4 @@ pub(super) async fn run(args: CatArgs, client: &ApiClient) -> Result<(), CliFail
 /// Asks the daemon for the log files of a database. Returns `None` if it has none.
 pub(super) async fn database_logs(client: &ApiClient, reference: &str) -> Result<Option<ReferencedLogs>> {
     client.call(&DatabaseLogsRequest { reference: reference.to_owned() }).await?.next(|_| {}).await
-}
-
-/// Warns if `reference` is a database that is incomplete without its log files.
-pub(super) async fn warn_of_logs(client: &ApiClient, reference: &str) {
-    let Ok(Some(found)) = database_logs(client, reference).await else { return };
-    let names = Vec::from_iter(found.logs.iter().filter_map(|log| log.reference.rsplit('/').next()));
-    output::warn(&text::escape(&format!(
-        "This database is incomplete without {}. Use `p2p-node get` to download them together into a folder.",
-        names.join(" and ")
-    )));
 }

@@ -131,7 +131,6 @@ async fn stream_to_special(
     let request = CatRequest { reference: reference.clone(), offset: 0, length: None, fresh };
     let content = content_checked(client, &request).await?;
     let size = special.write(content).await?;
-    super::cat::warn_of_logs(client, &reference).await;
     others::warn(&others::query(client, &reference).await);
     let Some(path) = special.path else { return Ok(()) };
     if !output.is_json() {

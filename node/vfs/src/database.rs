@@ -2,8 +2,8 @@
 //!
 //! `NAME-wal` holds the latest transactions of `NAME`, and `NAME-journal` rolls back an unfinished one. SQLite applies
 //! them to whatever file it finds under that name, so a log must never be left beside a different database. [`edits`]
-//! extends the edits of a database to its logs, [`arrivals`] pairs files that a frontend uploads separately, and
-//! [`references`] finds the logs for a reader.
+//! extends the edits of a database to its logs, [`arrivals`] pairs files that a frontend uploads separately,
+//! [`references`] finds the logs for a reader, and [`whole`] applies them for a reader that takes only one file.
 //!
 //! The mount is exempt. SQLite itself creates and removes these files there, and must see the behaviour of a normal
 //! disk.
@@ -11,6 +11,7 @@
 mod arrivals;
 mod edits;
 mod references;
+mod whole;
 
 use p2p_node_cluster::copies::fetch::FetchJob;
 use p2p_node_content::{
@@ -20,6 +21,7 @@ use p2p_node_content::{
 use p2p_node_util::boxed;
 use p2p_protocol::{Cid, catalogue::ContentKind, dag::ChildLink, two_way::DatabaseLog};
 
+pub use self::whole::WholeFile;
 pub(crate) use self::{arrivals::DatabaseArrivals, edits::keep_databases_whole};
 use crate::{
     Fs, FsEntry, Result, View,

@@ -92,7 +92,7 @@ pub use self::{
     commit::{CopyWait, Receipt, VersionRemark},
     conflicted_copy::original_name,
     copy_count::CopyCount,
-    database::{DatabaseLogs, database_of},
+    database::{DatabaseLogs, WholeFile, database_of},
     error::FsError,
     fate::{FolderFate, FolderTrace},
     journal::{UnpublishedWrites, protect_unpublished},

@@ -132,7 +132,6 @@ print(*[row[0] for query in ['pragma integrity_check', 'select x from t'] for ro
     assert_eq!(lap.shell("git -C docs log --all --format=%s | sort"), "desk\nfirst\nlap");
 
     assert!(lap.run("conflicts docs/a.db --keep nobody").expect_code(4).to_string().contains("desk and on lap"));
-    assert!(lap.run("cat docs/a.db").ok().to_string().contains("incomplete without a.db-wal"));
     assert_eq!(lap.fields("conflicts ./docs/a.db --keep desk", &["path", "label"]), ["a.db desk"]);
     lap.run("conflicts docs/.git --keep-both").ok();
     lap.run("conflicts docs/.git --keep-both").expect_code(4);

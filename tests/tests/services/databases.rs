@@ -1,6 +1,8 @@
 //! Tests that a database and its logs are kept together through commands, uploads and WebDAV, in both ordinary and
 //! two-way folders.
 
+mod whole;
+
 use std::fs;
 
 use p2p_node::api::commands::{

@@ -6,8 +6,8 @@
 //! command does (sqlite.org/lockingv3.html and walformat.html). The database file itself, which is the large one, is
 //! read in place if it has not been modified recently.
 //!
-//! An encrypted database is recognised only if it has a log file. A database that is added without its folder is read
-//! like any other file, with a warning if it has a log.
+//! An encrypted database is recognised only if it has a log file. A database that is added without its folder gets
+//! its log applied.
 
 use std::{
     fs::File,
@@ -19,8 +19,10 @@ use std::{
 };
 
 use p2p_node_platform::{self as platform, Dir, FileHandle as _, FileKind, FileStatus, OpenFiles, PositionedIo as _};
+use p2p_protocol::two_way::DatabaseLog;
 
 use crate::{
+    database_log::LoggedPages,
     record::FileStamp,
     scanner::{DATABASE_INDEX, companions, may_be_database},
 };
@@ -73,6 +75,29 @@ pub fn capture_database(directory: &Dir, name: &str, scratch: &Path) -> io::Resu
     let mut files = files.ok_or_else(|| io::Error::other(super::open_file::KEEPS_CHANGING))?;
     files.retain(|file| file.name == name || file.status.size > 0 && !file.name.ends_with(DATABASE_INDEX));
     Ok(files)
+}
+
+/// Returns a copy of the database at `path` to which its log is applied, with the status of the original. Blocks.
+pub(super) fn copy_with_log(path: &Path, scratch: &Path) -> io::Result<(File, FileStatus)> {
+    let name = path.file_name().and_then(|name| name.to_str()).ok_or(io::ErrorKind::InvalidFilename)?;
+    let directory = &Dir::open(path.parent().unwrap_or(path))?;
+    let files = DatabaseCapture { directory, name, in_place: false, scratch, is_recorded: &|_, _| false }.run()?;
+    let mut files = files.unwrap_or_default().into_iter();
+    let Some(DatabaseFile { content: Some(mut copy), status, .. }) = files.next() else {
+        return Err(io::Error::other(super::open_file::KEEPS_CHANGING));
+    };
+    for file in files {
+        if let Some(kind) = DatabaseLog::ALL.into_iter().find(|kind| kind.beside(name) == file.name)
+            && let Some(log) = &file.content
+            && let Some(logged) = LoggedPages::read(kind, log, status.size)?
+        {
+            logged.write_into(log, &copy)?;
+            break;
+        }
+    }
+    // A positioned write moves the cursor on Windows.
+    copy.rewind()?;
+    Ok((copy, status))
 }
 
 /// One file of a database.

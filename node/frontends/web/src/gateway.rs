@@ -296,6 +296,8 @@ impl Gateway {
         let fs = self.api.node.fs();
         let mut tag = format!("\"{}\"", found.chunk.cid());
         let mut name = found.label.clone();
+        // A path under `/ipfs` is an address of the stored bytes, whereas `/content` is the dashboard's download.
+        let is_download = request.uri.path().starts_with("/content/") && !found.node().is_directory();
         if found.node().is_directory() {
             let path = request.uri.path();
             if !path.ends_with('/') {
@@ -325,20 +327,25 @@ impl Gateway {
                 Err(why) => return Err(why.into()),
             }
         }
+        let target = if let DagNode::Symlink { target, .. } = found.node() { Some(target.clone()) } else { None };
+        let file = if is_download {
+            fs.whole_file(found, &request.reference).await?
+        } else {
+            fs.plain_file(found, &request.reference)
+        };
+        if is_download {
+            tag = format!("\"{}\"", file.tag());
+        }
         if request.has_cached(&tag) {
             return Ok(not_modified(&tag));
         }
-        let mut response = if let DagNode::Symlink { target, .. } = found.node() {
-            target.clone().into_response()
+        let mut response = if let Some(target) = target {
+            target.into_response()
         } else {
-            let size = found.node().file_size().unwrap_or(0);
-            let part = request.byte_range(&tag, size);
-            let reference = &request.reference;
-            let read_range = |offset, length| {
-                let bytes = fs.read(found, reference, offset, Some(length))?;
-                Ok(bytes.map_ok(ContentPiece).err_into().boxed())
-            };
-            self.respond_with_range(part, size, read_range).await?
+            let size = file.size();
+            let read_range =
+                |offset, length| Ok(file.read(offset, Some(length))?.map_ok(ContentPiece).err_into().boxed());
+            self.respond_with_range(request.byte_range(&tag, size), size, read_range).await?
         };
         if !response.status().is_success() {
             return Ok(response);

@@ -13,10 +13,11 @@ use axum::{
     response::{IntoResponse as _, Response},
     routing::get,
 };
+use futures::{FutureExt as _, future::ready};
 use p2p_node_api::{
     http::{
         content::{attachment, inline},
-        files::{HttpResult, decode_path, failure, file_response, header_text},
+        files::{HttpResult, content_response, decode_path, failure, header_text},
     },
     routes::ApiState,
 };
@@ -146,13 +147,15 @@ impl ShareServer {
 
     async fn file(&self, request: &Parts, secret: &str, found: &ViewedEntry, downloads: bool) -> HttpResult {
         let file = &found.entry;
+        let whole = found.whole_file().await?;
         // The entity tag must not reveal the CID, with which a gateway would still serve the file after the link has
         // expired.
-        let tag =
-            format!("\"{:.32}\"", blake3::hash(format!("{secret}{}", file.content.cid).as_bytes()).to_hex().as_str());
+        let tag = format!("\"{:.32}\"", blake3::hash(format!("{secret}{}", whole.tag()).as_bytes()).to_hex().as_str());
         let is_same = header_text(&request.headers, "if-range").is_none_or(|known| known == tag);
         let range = header_text(&request.headers, "range").filter(|_| is_same);
-        let response = file_response(&self.api, file, &request.method, range).await?;
+        let size = whole.size();
+        let open = |offset, length| ready(whole.read(offset, Some(length))).boxed();
+        let response = content_response(&self.api, &file.name, size, &request.method, range, open).await?;
         let disposition = if downloads { attachment(&file.name) } else { inline(&file.name) };
         Ok((disposition.map(|value| [(header::CONTENT_DISPOSITION, value)]), [(header::ETAG, tag)], response)
             .into_response())

@@ -72,7 +72,7 @@ impl Fs {
     }
 
     /// Returns a reference to the same content that is fixed to its version, so that later versions do not affect it.
-    fn with_fixed_version(&self, reference: &str) -> String {
+    pub(super) fn with_fixed_version(&self, reference: &str) -> String {
         let reference = self.deps.inspect.normalise(reference);
         let has_key = !split_key(&reference).1.is_empty();
         match self.find_version(&reference) {

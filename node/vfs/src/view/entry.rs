@@ -135,7 +135,7 @@ impl View {
 
 impl FsEntry {
     /// Reads the root of its content.
-    pub(super) async fn resolve(&self) -> Result<ResolvedNode, ReadError> {
+    pub(crate) async fn resolve(&self) -> Result<ResolvedNode, ReadError> {
         let root = ChunkSource::chunk(&self.source, self.content.cid, ROOT_BYTES).await;
         let (root, from) = root.map_err(|why| fetch_error(&self.name, &why))?;
         ResolvedNode::new(root, from, self.name.clone(), None, self.source.clone())

@@ -23,7 +23,7 @@ use crate::{
         open_file::{FileReadStep, KEEPS_CHANGING, OpenFile},
     },
     record::{PathId, RecordedEntry},
-    scanner::{check_git_file, companions, may_be_database},
+    scanner::{check_git_file, companions, logs_beside, may_be_database},
 };
 
 impl TreeReader {
@@ -32,6 +32,9 @@ impl TreeReader {
         if has_log {
             self.begin_database(entry, name, true);
             return Ok(());
+        }
+        if self.frames.is_empty() && !self.options.dry_run && !logs_beside(&self.top).is_empty() {
+            return self.begin_single_database(entry, name);
         }
         if let Some(unchanged) = self.unchanged(name, || self.status_of(&entry.listed.raw).ok()) {
             return self.reuse(&entry.listed.raw, name, unchanged, batch);
@@ -56,6 +59,17 @@ impl TreeReader {
             let attributes = self.attributes_of(&status, Some(&file))?;
             self.start_reading(name, &status, attributes, (file, status));
         }
+        Ok(())
+    }
+
+    /// Starts reading a database that is added without its folder, so that its log cannot be stored beside it.
+    fn begin_single_database(&mut self, entry: &WalkEntry, name: &str) -> io::Result<()> {
+        // The file's stamp does not cover its log.
+        self.scan = None;
+        let (copy, status) = database::copy_with_log(&self.top, &self.scratch)?;
+        let attributes = self.attributes_of(&status, Some(&self.open_file(&entry.listed.raw)?))?;
+        let copy_status = copy.status()?;
+        self.start_reading(name, &status, attributes, (copy, copy_status));
         Ok(())
     }
 

@@ -31,7 +31,8 @@ impl ApiCommand for CatRequest {
     async fn execute(self, node: LocalNode, _: CommandContext) -> CommandResult<ContentPiece> {
         let Self { reference, offset, length, fresh } = self;
         let file = node.fs().resolve(&reference, fresh).await?;
-        Ok(node.fs().read(file, &reference, offset, length)?.map_ok(ContentPiece).err_into().boxed())
+        let file = node.fs().whole_file(file, &reference).await?;
+        Ok(file.read(offset, length)?.map_ok(ContentPiece).err_into().boxed())
     }
 }
 

@@ -9,7 +9,7 @@ use axum::{
     http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header},
     response::{IntoResponse, Response},
 };
-use futures::{StreamExt as _, TryStreamExt as _, stream};
+use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, future::BoxFuture, stream, stream::BoxStream};
 use hyper::ext::ReasonPhrase;
 use p2p_node_content::{
     export::ExportError,
@@ -244,7 +244,19 @@ pub async fn file_response(
     method: &Method,
     range: Option<&str>,
 ) -> HttpResult {
-    let size = file.content.size;
+    let open = |offset, length| api.node.fs().open(file, offset, length).boxed();
+    content_response(api, &file.name, file.content.size, method, range, open).await
+}
+
+/// Like [`file_response`], for content of `size` bytes. `open` streams it, given an offset and a length.
+pub async fn content_response<'a>(
+    api: &ApiState<LocalNode>,
+    name: &str,
+    size: u64,
+    method: &Method,
+    range: Option<&str>,
+    open: impl FnOnce(u64, u64) -> BoxFuture<'a, Result<BoxStream<'static, Result<Bytes, ExportError>>, ExportError>>,
+) -> HttpResult {
     let (status, offset, length) = match parse_range(range, size) {
         HttpRange::Whole => (StatusCode::OK, 0, size),
         HttpRange::Part(offset, length) => (StatusCode::PARTIAL_CONTENT, offset, length),
@@ -255,7 +267,7 @@ pub async fn file_response(
     };
     let mut response = Response::default();
     if method != Method::HEAD && length > 0 {
-        let mut pieces = api.node.fs().open(file, offset, length).await?;
+        let mut pieces = open(offset, length).await?;
         // Read the first piece before responding, so that its error can set the status. A later error aborts the
         // connection.
         let first = pieces.try_next().await?.unwrap_or_default();
@@ -270,8 +282,8 @@ pub async fn file_response(
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_LENGTH, length.into());
     headers.insert(header::ACCEPT_RANGES, HeaderValue::from_static("bytes"));
-    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(safe_content_type(&file.name)));
-    headers.insert(header::CONTENT_SECURITY_POLICY, content_policy(&file.name));
+    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(safe_content_type(name)));
+    headers.insert(header::CONTENT_SECURITY_POLICY, content_policy(name));
     if status == StatusCode::PARTIAL_CONTENT {
         let range = HeaderValue::try_from(format!("bytes {offset}-{}/{size}", offset + length - 1));
         headers.extend(range.map(|range| (header::CONTENT_RANGE, range)));
