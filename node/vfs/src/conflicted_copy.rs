@@ -1,10 +1,15 @@
-//! Recognises the "conflicted copy" files that a Nextcloud client uploads when its edit loses a conflict.
+//! Names and recognises "conflicted copy" files. A Nextcloud client uploads one when its edit loses a conflict, and the
+//! mount saves one outside two-way folders.
 //!
 //! They are stored as ordinary files.
 
 use std::collections::BTreeMap;
 
-use p2p_protocol::catalogue::{ContentKind, Publication};
+use p2p_node_cluster::names::catalogue::local_date_time;
+use p2p_protocol::{
+    catalogue::{ContentKind, Publication},
+    two_way::copy_name::{label_in_name, name_with_note, split_extension},
+};
 
 use crate::{
     Fs, Result,
@@ -34,6 +39,15 @@ impl<'a> ConflictedCopy<'a> {
         let is_copy = !stem.is_empty() && time.replace(|c: char| c.is_ascii_digit(), "0") == TIME_PATTERN;
         is_copy.then(|| Self { original: [stem, extension].concat(), device })
     }
+}
+
+/// Returns the name for the conflicted copy of `name` that `machine` saves at a Unix time.
+pub(crate) fn copy_name(name: &str, machine: &str, seconds: u64) -> String {
+    let time = local_date_time(seconds.saturating_mul(1000));
+    let machine = label_in_name(machine).replace(['(', ')'], "_");
+    let note =
+        format!("conflicted copy {machine} {} {:02}{:02}{:02}", time.date(), time.hour(), time.minute(), time.second());
+    name_with_note(split_extension(name), &note, 1, false)
 }
 
 /// Returns the original file name if `name` is a conflicted copy, and otherwise `name` itself.

@@ -86,6 +86,15 @@ pub struct DriveEntry {
     pub target: Option<Vec<u8>>,
 }
 
+/// The result of a save.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct SavedFile {
+    /// The file as it was saved.
+    pub entry: DriveEntry,
+    /// The name under which it was saved instead, because another writer had changed the file.
+    pub copy_name: Option<String>,
+}
+
 /// The entries of a directory.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct DriveListing {

@@ -12,7 +12,7 @@ use p2p_node_util::{boxed, recent::RecentValues};
 use p2p_protocol::{
     Cid, Codec, PeerId,
     catalogue::Publication,
-    dag::{DagError, DagLink, DagNode, MAX_DEPTH, decode},
+    dag::{ChildLink, DagError, DagLink, DagNode, MAX_DEPTH, decode},
     seal::{ContentKey, WrappedKey},
 };
 use serde::{Deserialize, Serialize};
@@ -75,6 +75,10 @@ impl FileToken {
 
     pub(crate) fn root(&self) -> Result<Cid> {
         self.parsed(Cid::from_bytes(&self.root))
+    }
+
+    pub(crate) fn link(&self) -> Result<ChildLink> {
+        Ok(ChildLink { cid: self.root()?, tsize: self.tsize })
     }
 
     /// Returns the file's root if it is committed, and otherwise the committed root that it was derived from.

@@ -206,15 +206,27 @@ async fn drives_keep_their_own_writes_until_the_heads_are_merged() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn save_that_an_open_file_overwrites_is_in_a_version() {
-    let home = Household::found(1).await;
-    home.save(NAS, "docs", "text").await;
-    let mounted = Mounted::on(&home.on(NAS)).await;
-    let file = mounted.open("docs/text", OpenMode::Write).await.unwrap();
-    home.on(NAS).http(Login::Drive, "PUT /dav/docs/text", "between").await.unwrap();
-    mounted.rewrite(file, "last").await.unwrap();
-    assert_eq!(home.on(NAS).cat("docs/text").await.unwrap(), "last");
-    assert_eq!(home.on(NAS).cat("docs@2/text").await.unwrap(), "between");
+async fn open_file_that_another_writer_changes_is_saved_as_one_copy() {
+    for (file_name, between) in [("text", "between"), ("new", "between"), ("text", "text")] {
+        let home = Household::found(1).await;
+        home.save(NAS, "docs", "text").await;
+        let client = home.on(NAS);
+        let mounted = Mounted::on(&client).await;
+        let path = format!("docs/{file_name}");
+        let file = mounted.open(&path, OpenMode::Write).await.unwrap();
+        for (offset, text) in [(0, "first"), (5, " second")] {
+            client.http(Login::Drive, &format!("PUT /dav/{path}"), between).await.unwrap();
+            mounted.tree.write(file, offset, text.into()).await.unwrap();
+            mounted.tree.save(file).await.unwrap();
+        }
+        mounted.tree.close_file(file, true).await.unwrap();
+        let mut files = Vec::new();
+        for name in client.tree("docs").await.unwrap().into_keys().filter(|name| name.starts_with(file_name)) {
+            let is_copy = name.starts_with(&format!("{file_name} (conflicted copy nas "));
+            files.push((is_copy, client.cat(&format!("docs/{name}")).await.unwrap()));
+        }
+        assert_eq!(files, [(false, between.to_owned()), (true, "first second".to_owned())], "{file_name} {between}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

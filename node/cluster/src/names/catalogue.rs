@@ -73,7 +73,7 @@ pub use self::{
     changes::{CatalogueChange, ChangeKind, ChangeStream, LiveChange, ReplayError},
     publish::{PublicationDraft, PublishError, now_milliseconds},
     recovery::retire_identity,
-    snapshots::{local_date, local_offset_minutes},
+    snapshots::{local_date, local_date_time, local_offset_minutes},
     trash_trees::trash_tree_name,
 };
 use crate::{names::trash_clock::OverdueTrash, peers::member_list::SharedMemberList};

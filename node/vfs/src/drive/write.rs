@@ -8,13 +8,17 @@ use std::time::Duration;
 use p2p_node_platform::FileTime;
 use p2p_node_util::{boxed, plain_text::composed};
 use p2p_protocol::{
+    Cid,
     catalogue::ContentKind,
     dag::{FileAnnotation, FileMetadata},
 };
 
-use super::{Drive, DriveEntry, DriveKind, DrivePath, DriveStatus, FileDraft, FileToken, file_time_now, tag_of};
+use super::{
+    Drive, DriveEntry, DriveKind, DrivePath, DriveStatus, FileDraft, FileToken, SavedFile, file_time_now, tag_of,
+};
 use crate::{
     Author, Durability, FsEntry, FsError, If, Result, StagedFile, Transaction,
+    conflicted_copy::copy_name,
     file::FileStanding,
     tree::{check_new_path, composed_path},
 };
@@ -129,13 +133,39 @@ impl Drive {
         Ok(FileToken::new(head, at.shown(), file.link))
     }
 
-    /// Saves a file at its path, and recreates its parent folders if they were removed. It is safe to retry.
+    /// Returns whether `old`, which is at `at`, has other content than the draft has seen. If in doubt, it has.
+    async fn is_by_other_writer(&self, at: &DrivePath, old: &FsEntry, draft: &FileDraft) -> Result<bool> {
+        let Some(seen) = draft.seen.as_ref().map(FileToken::link).transpose()? else { return Ok(true) };
+        if old.link.cid == seen.cid {
+            return Ok(false);
+        }
+        let (view, _) = self.view(at).await?;
+        Ok(!view.describe(old.name.clone(), seen).await.is_ok_and(|seen| seen.content.cid == old.content.cid))
+    }
+
+    /// Returns a place beside `at` that is free, or has `root` from an earlier attempt to save the draft.
+    async fn place_for_copy(&self, at: &DrivePath, draft: &FileDraft, root: Cid) -> Result<DrivePath> {
+        let machine = self.fs.machine_name(&self.fs.local());
+        let mut seconds = draft.modified.0.clamp(0, u32::MAX.into()).cast_unsigned();
+        loop {
+            let mut copy = at.clone();
+            let name = copy.path.pop().unwrap_or_default();
+            copy.path.push(copy_name(&name, &machine, seconds));
+            if self.find(&copy).await?.is_none_or(|taken| taken.link.cid == root) {
+                return Ok(copy);
+            }
+            seconds += 1;
+        }
+    }
+
+    /// Saves a file at its path, and recreates its parent folders if they were removed. If another writer has changed
+    /// the file since the draft saw it, both are kept. It is safe to retry.
     ///
     /// # Errors
     /// Fails as [`stage`](Self::stage) does. A change of only the mode or time also fails if the file has changed since
     /// it was opened or last saved.
     #[boxed]
-    pub async fn save(&self, at: &DrivePath, draft: &FileDraft) -> Result<DriveEntry> {
+    pub async fn save(&self, at: &DrivePath, draft: &FileDraft) -> Result<SavedFile> {
         let (mut transaction, path) = self.begin_file(at).await?;
         let seen = draft.seen.as_ref().map(FileToken::root).transpose()?;
         let old = self.find(at).await?;
@@ -156,7 +186,21 @@ impl Drive {
             modified: draft.modified,
             tag: tag_of(root),
         };
-        let content = Some(self.token_of(&transaction, at, &file)?);
+        let entry = DriveEntry { status, content: Some(self.token_of(&transaction, at, &file)?), target: None };
+        // In a two-way name, the merge makes the conflict copy.
+        let is_two_way = transaction.previous().is_some_and(|head| self.fs.is_in_two_way(head));
+        if let Some(old) = &old
+            && !is_two_way
+            && !draft.has_same_content()
+            && old.link.cid != root
+            && self.is_by_other_writer(at, old, draft).await?
+        {
+            let copy = self.place_for_copy(at, draft, root).await?;
+            transaction.put_file(&copy.path[1..], file);
+            transaction.touch_parent(path);
+            transaction.commit(Durability::Journal).await?;
+            return Ok(SavedFile { entry, copy_name: copy.path.last().cloned() });
+        }
         match seen {
             // This is a retry. The first attempt may have ended before its write was durable, so commit again.
             _ if old.as_ref().is_some_and(|old| old.link.cid == root) => {}
@@ -177,7 +221,7 @@ impl Drive {
             transaction.touch_parent(path);
         }
         transaction.commit(Durability::Journal).await?;
-        Ok(DriveEntry { status, content, target: None })
+        Ok(SavedFile { entry, copy_name: None })
     }
 
     /// Creates a directory, or a name if it is in the root directory. Fails if the path exists or cannot be written.

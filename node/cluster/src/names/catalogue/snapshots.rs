@@ -8,7 +8,11 @@
 
 use std::{cmp::Reverse, collections::HashSet};
 
-use jiff::{Timestamp, civil::Date, tz::TimeZone};
+use jiff::{
+    Timestamp,
+    civil::{Date, DateTime},
+    tz::TimeZone,
+};
 use p2p_node_util::boxed;
 use p2p_protocol::catalogue::{EntrySubject, Lineage, Publication, SharedName, Timeline};
 
@@ -69,8 +73,13 @@ pub(super) fn hidden_name(of: &str, kind: &str) -> String {
 
 /// Returns the date of a publication's time in this machine's time zone.
 pub fn local_date(time_milliseconds: u64) -> Date {
+    local_date_time(time_milliseconds).date()
+}
+
+/// Like [`local_date`], but with the time of day.
+pub fn local_date_time(time_milliseconds: u64) -> DateTime {
     let time = i64::try_from(time_milliseconds).ok().and_then(|time| Timestamp::from_millisecond(time).ok());
-    time.unwrap_or(Timestamp::UNIX_EPOCH).to_zoned_datetime(TimeZone::system()).date()
+    time.unwrap_or(Timestamp::UNIX_EPOCH).to_zoned_datetime(TimeZone::system()).datetime()
 }
 
 /// Returns how far this machine's time zone is ahead of UTC at a Unix time.

@@ -6,7 +6,7 @@
 
 use p2p_node_content::scanner::is_database_size;
 use p2p_node_daemon::error::Error;
-use p2p_node_vfs::drive::DriveEntry;
+use p2p_node_vfs::drive::SavedFile;
 
 use super::{
     MountState, MountedTree,
@@ -126,7 +126,7 @@ impl MountedTree {
         for (member, ending) in [(database, ""), (log, "-wal")] {
             let draft = self.state().file(member)?.copy();
             let at = self.path(Entry(parent, &format!("{name}{ending}")))?;
-            self.change::<DriveEntry>(MountRequest::Save(at, draft)).await?;
+            self.change::<SavedFile>(MountRequest::Save(at, draft)).await?;
         }
         Ok(name)
     }

@@ -207,10 +207,13 @@ impl MountedTree {
         let id = self.state().inodes.child(old_parent, from).ok_or(MountFaultKind::Stale)?;
         // Save pending writes first, so that a file never replaces another before its own content is stored.
         self.save_in_turn(id).await?;
-        let request = MountRequest::Rename { from: self.path(places[0])?, to: self.path(places[1])?, replaces };
+        let request = MountRequest::Rename { from: self.saved_path(id)?, to: self.path(places[1])?, replaces };
         self.change::<()>(request).await?;
         let mut state = self.state();
         state.note_change(id);
+        if let Some(file) = state.files.get_mut(&id) {
+            file.copy_name = None;
+        }
         state.inodes.rename(id, new_parent, to)
     }
 }

@@ -7,7 +7,8 @@ use bytes::Bytes;
 use p2p_node_platform::FileTime;
 use p2p_node_util::boxed;
 use p2p_node_vfs::drive::{
-    DriveEntry, DriveKind, DriveStatus, FileDraft, FilePatch, FileToken, LEAF_BYTES, MAX_FILE_BYTES, file_time_now,
+    DriveEntry, DriveKind, DrivePath, DriveStatus, FileDraft, FilePatch, FileToken, LEAF_BYTES, MAX_FILE_BYTES,
+    SavedFile, file_time_now,
 };
 use tokio::time::{Instant, sleep};
 
@@ -72,6 +73,8 @@ pub(super) struct MountedFile {
     seen: Option<FileToken>,
     base: Option<Arc<FileToken>>,
     patch: FilePatch,
+    /// The conflicted copy that receives this file's saves, because another writer has changed the file itself.
+    pub(super) copy_name: Option<String>,
 }
 
 impl MountedFile {
@@ -86,6 +89,7 @@ impl MountedFile {
             base: content.clone().map(Arc::new),
             seen: content,
             patch: FilePatch::new(status.size),
+            copy_name: None,
         }
     }
 
@@ -298,6 +302,13 @@ impl MountedTree {
         self.save_in_turn(id).await
     }
 
+    /// Returns the path on the drive at which an inode is saved.
+    pub(super) fn saved_path(&self, id: InodeId) -> Result<DrivePath> {
+        let copy_name = self.state().files.get(&id).and_then(|file| file.copy_name.clone());
+        let parent = self.state().inodes.get(id)?.parent;
+        self.path(copy_name.as_deref().map_or(Inode(id), |name| Entry(parent, name)))
+    }
+
     pub(super) async fn save_in_turn(&self, id: InodeId) -> Result<()> {
         let draft = {
             let state = self.state();
@@ -307,9 +318,14 @@ impl MountedTree {
             }
             file.draft()
         };
-        let saved: DriveEntry = self.change(MountRequest::Save(self.path(Inode(id))?, draft)).await?;
+        let request = MountRequest::Save(self.saved_path(id)?, draft);
+        let SavedFile { entry: saved, copy_name } = self.change(request).await?;
         let mut state = self.state();
         state.inodes.get_mut(id)?.tag = saved.status.tag;
+        if copy_name.is_some() {
+            state.inodes.unlink(id, InodeStanding::Superseded);
+            state.file(id)?.copy_name = copy_name;
+        }
         let file = state.file(id)?;
         self.rebase(file, saved.content.clone().ok_or(MountFaultKind::Io)?);
         file.seen = saved.content;
