@@ -10,6 +10,7 @@
 mod blind_spots;
 mod busy;
 mod changes;
+mod handling;
 mod intake;
 mod interrupt;
 pub(crate) mod known;
@@ -708,6 +709,9 @@ impl SyncService {
             None => self.recorded_name(path).await.is_some_and(|recorded| composed(&recorded) == composed(name)),
         };
         if command.two_way && !was_two_way {
+            if let Ok(verifier) = self.verifier(path) {
+                verifier.check_unwritten(&watch::Sender::default()).await;
+            }
             verify::check_resolved(&self.deps.store, name, path).await?;
         }
         let target = canonical(path).await;

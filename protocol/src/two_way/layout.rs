@@ -179,9 +179,14 @@ fn by_content(entries: &[Arc<StateFile>]) -> Vec<ShownFile> {
     if let [only] = entries {
         return vec![ShownFile(vec![only.clone()])];
     }
+    // Concurrent minor changes to one write are one file, although fetches into a repository differ in content.
+    let mut shown = HashMap::new();
+    for entry in entries {
+        shown.entry(entry.real_write()).or_insert((entry.content.id, entry.content.kind));
+    }
     let mut entries = entries.to_vec();
-    entries.sort_by_key(|entry| entry.content.id);
-    let groups = entries.chunk_by(|a, b| a.content.id == b.content.id && a.content.kind == b.content.kind);
+    entries.sort_by_key(|entry| shown[&entry.real_write()].0);
+    let groups = entries.chunk_by(|a, b| shown[&a.real_write()] == shown[&b.real_write()]);
     let mut files: Vec<_> = groups.map(|group| ShownFile(group.to_vec())).collect();
     files.sort_by_key(|file| std::cmp::Reverse(file.0.iter().map(|entry| entry.real_write()).max()));
     files

@@ -86,8 +86,8 @@ impl StateWrite {
         file
     }
 
-    /// Gives `file` a new mode or time as a minor change, and returns its new entry. `content` must have the same
-    /// bytes. Returns `None` if the base has replaced or deleted those bytes.
+    /// Makes a minor change to `file`, and returns its new entry. `content` may differ only in its mode, its time, or
+    /// what a repository has fetched. Returns `None` if the base has replaced or deleted the file.
     pub fn amend(&mut self, file: &StateFile, content: EntryContent) -> Option<Arc<StateFile>> {
         let beneath = file.real_write();
         let mut old = self.base.named(file.directory, &file.name);

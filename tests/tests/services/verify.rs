@@ -181,6 +181,42 @@ fn rot(home: &Household, file: &str) {
     home.sh(DESK, &format!("touch -r {file} ../time; put {file} rotten; touch -r ../time {file}"));
 }
 
+/// Changes a file's bytes without any watch event in the folder, through a second link that is then removed.
+fn rot_unseen(home: &Household, file: &str) {
+    home.sh(DESK, &format!("ln {file} ../link; put ../link rotten; touch -d 2020-01-01 ../link; rm ../link"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn damage_is_not_saved_with_a_rename_a_mode_or_a_new_option() {
+    for (options, script, then, path, expected) in [
+        ("", "mv d/photo d/new", "", "d/new", "stored"),
+        ("", "mv d/photo new; chmod 600 new; mv new d/last", "", "d/last", "stored"),
+        ("", "chmod 600 d/photo", "", "d/photo", "stored"),
+        ("", "chmod 600 d/photo", "--preserve", "d/photo", "stored"),
+        ("", "touch d/photo", "", "d/photo", "rotten"),
+        ("", ": >>d/photo; mv d/photo d/new", "", "d/new", "rotten"),
+        ("--two-way", "mv d/photo d/new", "", "d/new", "stored"),
+        ("--two-way", "mv d/photo d/new; mv d e", "", "e/new", "stored"),
+        ("--two-way", "chmod 600 d/photo", "", "d/photo", "stored"),
+        ("--two-way", "touch d/photo; chmod 600 d/photo", "", "d/photo", "rotten"),
+    ] {
+        let mut home = Household::found(2).await;
+        home.sh(DESK, "put d/photo stored; touch -d 2020-01-01 d/photo");
+        run(&mut home, DESK, &format!("sync ~/docs {options}")).await;
+        rot_unseen(&home, "d/photo");
+        home.sh(DESK, script);
+        flush_watches();
+        for _ in 0..2 {
+            let synced = try_run(&mut home, DESK, &format!("sync ~/docs {then}")).await;
+            assert_eq!(synced.is_ok(), expected == "rotten", "{options} {script}: {synced:?}");
+            home.wait_for_file(&format!("docs/{path}"), &format!("{expected}\n")).await;
+        }
+        home.sh(DESK, &format!("touch {path}"));
+        run(&mut home, DESK, "sync ~/docs").await;
+        home.wait_for_file(&format!("docs/{path}"), "rotten\n").await;
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_question_about_other_files_excuses_no_damage() {
     for options in ["", "--two-way"] {

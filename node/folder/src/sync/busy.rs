@@ -25,9 +25,6 @@ const UNFINISHED_PATIENCE: Duration = Duration::from_secs(600);
 /// Maximum number of files that are postponed for their recent times. Further files are saved in their current state.
 /// The number of unfinished files is bounded by the descriptors that programs may open.
 const MAX_FILES: usize = 4096;
-/// Files up to this size are read again whenever a program has had them open for writing. Larger files are read only if
-/// their metadata has changed.
-pub(super) const MAX_DISTRUSTED_BYTES: u64 = 256 << 20;
 
 /// Evidence that a file is still being written and should not be saved yet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

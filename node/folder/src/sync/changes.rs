@@ -20,7 +20,7 @@ use p2p_node_platform::{PolledFiles, WATCH_MISSES_OPEN_FILES, WATCHES_TREES, is_
 use p2p_node_vfs::tree::TreePath;
 use tokio::{sync::Notify, time::Instant};
 
-use super::{busy::RunningCopies, lock, open_writers::OpenWriters, renames::ReportedRenames};
+use super::{busy::RunningCopies, handling::HandledPaths, lock, open_writers::OpenWriters, renames::ReportedRenames};
 
 /// Maximum number of changed paths that are tracked. If there are more, the whole folder is scanned instead.
 const MAX_PATHS: usize = 4096;
@@ -118,6 +118,7 @@ pub(super) struct ChangeInbox {
     pub(super) pattern_events: Mutex<HashSet<TreePath>>,
     pub(super) pattern_event: Notify,
     pub(super) renames: Mutex<ReportedRenames>,
+    pub(super) handled: Mutex<HandledPaths>,
     pub(super) writers: OpenWriters,
     pub(super) copies: RunningCopies,
 }
@@ -129,8 +130,7 @@ impl ChangeInbox {
         paths.retain(|path| !self.filter.hides(path));
         if event.kind == EventKind::Access(AccessKind::Close(AccessMode::Write)) {
             paths.iter().for_each(|path| self.copies.end(path));
-            let closed = &mut lock(&self.pending).closed;
-            closed.extend(paths.iter().take(MAX_PATHS.saturating_sub(closed.len())).cloned());
+            lock(&self.pending).closed.extend(paths.iter().cloned());
         }
         if event.kind == EventKind::Modify(ModifyKind::Name(RenameMode::Both))
             && let [from, to] = &paths[..]
@@ -145,8 +145,15 @@ impl ChangeInbox {
             }
         }
         if !paths.is_empty() {
-            self.report(paths);
+            self.report(paths.clone());
+            lock(&self.handled).note(event.kind, &paths);
         }
+    }
+
+    /// Reports that events may have been missed.
+    pub(super) fn report_unknown(&self) {
+        self.report([Vec::new()]);
+        lock(&self.handled).note_written(&[]);
     }
 
     pub(super) fn report(&self, paths: impl IntoIterator<Item = TreePath>) {
@@ -232,7 +239,7 @@ impl FolderWatcher {
                 }
                 inbox.receive(&top, &event);
             }
-            _ => inbox.report([Vec::new()]),
+            _ => inbox.report_unknown(),
         };
         #[cfg(feature = "simulated")]
         let (barrier, handler) = barrier::WatchBarrier::around(handler);

@@ -4,32 +4,61 @@
 //! when the file is closed, but not while the daemon is stopped or the folder is paused. The folder's record therefore
 //! lists these files.
 
-use std::{collections::BTreeSet, fs::File, mem, sync::Mutex};
+use std::{
+    collections::{BTreeSet, HashMap},
+    fs::File,
+    mem,
+    sync::Mutex,
+    time::Duration,
+};
 
 use p2p_node_platform as platform;
 use p2p_node_util::lock;
 use p2p_node_vfs::tree::TreePath;
+use tokio::time::Instant;
 
 use super::{
     FolderCondition,
-    busy::MAX_DISTRUSTED_BYTES,
     worker::{FolderWorker, SyncDirection},
 };
 
-/// Maximum total size of the remembered paths, in bytes. They must fit into the folder's record. Changes to further
-/// files are found by the periodic verification.
+/// Maximum total size of the remembered paths, in bytes. They must fit into the folder's record. After a restart or a
+/// pause, changes to further files are reported by the periodic verification.
 const MAX_PATH_BYTES: usize = 16 << 10;
+/// Files up to this size are read again whenever a program has had them open for writing.
+const MAX_UNPACED_BYTES: u64 = 256 << 20;
+/// The average rate at which a larger file is read again if a program keeps reopening it.
+const REREAD_BYTES_PER_SECOND: u64 = 4 << 20;
 
-/// The files that the running round has found open for writing.
 #[derive(Default, Debug)]
-pub(super) struct OpenWriters(Mutex<BTreeSet<TreePath>>);
+pub(super) struct OpenWriters {
+    /// The files that the running round has found open for writing, or has not read again yet.
+    unread: Mutex<BTreeSet<TreePath>>,
+    /// The large files that the running round reads again, with their sizes.
+    reread: Mutex<HashMap<TreePath, u64>>,
+    /// For each large file that was recently read again, the earliest time at which that happens next.
+    next_rereads: Mutex<HashMap<TreePath, Instant>>,
+}
 
 impl OpenWriters {
-    /// Records a file of `size` bytes that is about to be read, if a program has it open for writing. Blocks.
-    pub(super) fn note(&self, file: &File, size: u64, path: impl FnOnce() -> TreePath) {
-        if size <= MAX_DISTRUSTED_BYTES && platform::has_writer(file) == Some(true) {
-            lock(&self.0).insert(path());
+    /// Records a file that is about to be read, if a program has it open for writing. Blocks.
+    pub(super) fn note(&self, file: &File, path: impl FnOnce() -> TreePath) {
+        if platform::has_writer(file) == Some(true) {
+            lock(&self.unread).insert(path());
         }
+    }
+
+    /// Returns whether a closed file with an unchanged stamp may be read again now. If not, a later round is asked to.
+    pub(super) fn may_reread(&self, path: TreePath, size: u64) -> bool {
+        if size <= MAX_UNPACED_BYTES {
+            return true;
+        }
+        if lock(&self.next_rereads).get(&path).is_some_and(|next| Instant::now() < *next) {
+            lock(&self.unread).insert(path);
+            return false;
+        }
+        lock(&self.reread).insert(path, size);
+        true
     }
 }
 
@@ -37,6 +66,7 @@ impl<D: SyncDirection> FolderWorker<D> {
     /// Makes the next round reread the files in `record.open_files` that have since been closed, or all of them if
     /// `is_command` is set. Returns the closed files.
     pub(super) async fn distrust_open_files(&mut self, is_command: bool) -> BTreeSet<TreePath> {
+        lock(&self.inbox.writers.next_rereads).retain(|_, next| !is_command && Instant::now() < *next);
         if self.record.open_files.is_empty() {
             return BTreeSet::new();
         }
@@ -60,8 +90,13 @@ impl<D: SyncDirection> FolderWorker<D> {
     pub(super) async fn note_open_files(&mut self, mut closed: BTreeSet<TreePath>) {
         let has_read = matches!(self.view.borrow().condition, FolderCondition::InStep | FolderCondition::Saving);
         closed.retain(|path| has_read && !lock(&self.inbox.pending).closed.contains(path) && !self.busy.has(path));
+        let writers = &self.inbox.writers;
+        for (path, size) in mem::take(&mut *lock(&writers.reread)) {
+            let pause = Duration::from_secs(size / REREAD_BYTES_PER_SECOND);
+            lock(&writers.next_rereads).insert(path, Instant::now() + pause);
+        }
         let mut open = &self.record.open_files - &closed;
-        open.extend(mem::take(&mut *lock(&self.inbox.writers.0)));
+        open.extend(mem::take(&mut *lock(&writers.unread)));
         let mut bytes = 0;
         open.retain(|path| {
             bytes += path.iter().map(|name| name.len() + 3).sum::<usize>();

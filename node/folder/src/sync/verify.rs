@@ -5,19 +5,20 @@
 //! not synced yet. The folder therefore gets a full scan, and a difference is *unexplained* if it is exactly the same
 //! afterwards and the folder's status gives no reason for it. The cause is then bit rot, an edit that did not change
 //! the file's times, or a bug. Such a difference is reported but never saved, because only the user knows which side is
-//! right. It belongs to the file on disk, not to a path or a stored entry, so it follows the file through a rename of
-//! its directory, a new key or a stop.
+//! right. It belongs to the file on disk, not to a path or a stored entry, so it follows the file through a rename,
+//! a new key or a stop. A sync round also reports [`damage`] that it would otherwise save.
 
 mod compare;
+mod damage;
 mod excuses;
+mod reported;
 
-use std::{io, path::Path, sync::Arc, time::Duration};
+use std::{io, path::Path, time::Duration};
 
-use bytes::Bytes;
 use p2p_node_content::scanner::{SearchStep, search};
 use p2p_node_platform::{FileStatus, FileTime, link_status, machine::is_on_battery};
-use p2p_node_store::{RecordKind, RecordTable, Store, StoredFormats};
-use p2p_node_util::{lock, plain_text::composed, progress::JobProgress};
+use p2p_node_store::Store;
+use p2p_node_util::{lock, progress::JobProgress};
 use p2p_node_vfs::tree::TreePath;
 use serde::{Deserialize, Serialize};
 use tokio::{
@@ -25,18 +26,17 @@ use tokio::{
     time::sleep,
 };
 
+pub(crate) use self::reported::FORMATS;
+pub(super) use self::reported::{ReportedDifferences, follow_rename};
 use self::{
     compare::{FolderWalk, Reading},
     excuses::Excuses,
+    reported::CheckRecord,
 };
 use super::{
     FolderCondition, FolderSyncError, Result, SyncCommand, SyncDeps, SyncedFolder, WaitCause, changes::ChangedPaths,
     unblock, view::WorkerView, worker::RoundRequest,
 };
-
-/// The verification state of each folder, keyed by the hash of its stored name. It outlasts a stop or a move.
-const CHECKS: RecordTable<CheckRecord> = RecordTable::json(RecordKind::FolderCheck);
-pub(crate) const FORMATS: StoredFormats = &[&CHECKS];
 
 /// The verification period is split into slices of about a day. Each slice reads its share of the files, so a restart
 /// loses little progress.
@@ -46,9 +46,6 @@ const RETRY_PAUSE: Duration = Duration::from_secs(600);
 /// How often the reported files are checked to see whether the user has resolved their differences. The check reads a
 /// file only if its path or its stored entry has changed.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// Maximum total size of the remembered differences, in bytes. They must fit into one record. Once they are resolved,
-/// the folder is verified again to find the others.
-const MAX_REMEMBERED_BYTES: usize = 48 << 10;
 
 /// How the disk differs from the store at a path.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -76,6 +73,9 @@ pub struct Difference {
     /// The file's inode number, which tells it from a file with the same name and stamp in another directory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     inode: Option<u64>,
+    /// The file's name on disk, if it was renamed and no version has the new name yet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    new_name: Option<String>,
     /// The CID of the stored entry.
     stored: Option<String>,
     /// Whether the file has the size and the modification time of its stored entry, as it does after bit rot.
@@ -85,7 +85,7 @@ pub struct Difference {
 
 impl Difference {
     fn new(path: TreePath, kind: DifferenceKind) -> Self {
-        Self { path, kind, stamp: None, inode: None, stored: None, has_stored_stamp: false }
+        Self { path, kind, stamp: None, inode: None, new_name: None, stored: None, has_stored_stamp: false }
     }
 
     /// Returns whether both differences describe the same file on disk and the same stored entry.
@@ -93,10 +93,14 @@ impl Difference {
         (&self.path, self.stamp, &self.stored) == (&other.path, other.stamp, &other.stored)
     }
 
+    pub(super) fn name_on_disk(&self) -> Option<&String> {
+        self.new_name.as_ref().or(self.path.last())
+    }
+
     /// Returns whether the file at `path` is the one that differs, and is unchanged. It may be in another directory,
     /// because renaming a directory does not change the stamps of its files.
     pub(super) fn is_about(&self, path: &[String], status: &FileStatus) -> bool {
-        let has_moved = self.path.last() == path.last() && self.inode == Some(status.id.inode);
+        let has_moved = self.name_on_disk() == path.last() && self.inode == Some(status.id.inode);
         (self.path == path || has_moved) && self.stamp == Some((status.size, status.modified, status.changed))
     }
 
@@ -124,81 +128,30 @@ pub struct FolderComparison {
     pub stored_but_excluded: Vec<TreePath>,
 }
 
-#[derive(Clone, Default, Debug, Serialize, Deserialize)]
-#[serde(default)]
-struct CheckRecord {
-    /// When the last slice ended, in seconds of running time.
-    checked_at: u64,
-    /// The number of slices that have been verified so far.
-    slices: u64,
-    unexplained: Vec<Difference>,
-    /// Whether there were more differences than `unexplained` could list.
-    has_more: bool,
-}
-
 /// Verifies one folder. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(super) struct FolderVerifier {
     deps: SyncDeps,
     view: watch::Receiver<WorkerView>,
     requests: mpsc::Sender<RoundRequest>,
-    /// Notified when a command has found differences.
-    found: Arc<tokio::sync::Notify>,
+    reported: ReportedDifferences,
 }
 
 impl FolderVerifier {
     pub(super) fn new(deps: SyncDeps, view: watch::Receiver<WorkerView>, requests: mpsc::Sender<RoundRequest>) -> Self {
-        let verifier = Self { deps, view, requests, found: Arc::default() };
-        let unexplained = verifier.load().unwrap_or_default().unexplained;
-        *lock(&verifier.view.borrow().differences) = unexplained;
-        verifier
+        let reported = ReportedDifferences::new(deps.clone(), view.clone());
+        *lock(&view.borrow().differences) = reported.load().unwrap_or_default().unexplained;
+        Self { deps, view, requests, reported }
+    }
+
+    /// See [`ReportedDifferences::check_unwritten`].
+    pub(super) async fn check_unwritten(&self, progress: &watch::Sender<JobProgress>) {
+        self.reported.check_unwritten(progress).await;
     }
 
     pub(super) fn folder(&self) -> SyncedFolder {
         let view = self.view.borrow().clone();
         view.describe(&self.deps.fs)
-    }
-
-    fn reported(&self) -> Vec<Difference> {
-        lock(&self.view.borrow().differences).clone()
-    }
-
-    fn load(&self) -> Option<CheckRecord> {
-        let key = key_of(&self.view.borrow().record.name);
-        CHECKS.get_readable(&self.deps.store, &key).ok().flatten()
-    }
-
-    async fn save(&self, change: impl FnOnce(&mut CheckRecord)) {
-        let mut record = self.load().unwrap_or(CheckRecord { checked_at: self.now(), ..CheckRecord::default() });
-        change(&mut record);
-        record.unexplained = self.reported();
-        let key = key_of(&self.view.borrow().record.name);
-        if let Err(error) = CHECKS.put(&self.deps.store, &key, &record).await {
-            tracing::debug!(%error, "cannot save the result of a verification");
-        }
-    }
-
-    /// Shows as many of these differences in the folder's status as fit into a record, and saves them so that they
-    /// survive a restart.
-    async fn report(&self, differences: &[Difference]) {
-        let mut bytes = 0;
-        let fits = |difference: &&Difference| {
-            bytes += serde_json::to_vec(difference).map_or(0, |json| json.len() + 1);
-            bytes <= MAX_REMEMBERED_BYTES
-        };
-        let kept: Vec<_> = differences.iter().take_while(fits).cloned().collect();
-        if kept.len() < differences.len() {
-            self.save(|record| record.has_more = true).await;
-        }
-        if kept != self.reported() {
-            *lock(&self.view.borrow().differences) = kept;
-            self.found.notify_one();
-            self.save(|_| ()).await;
-        }
-    }
-
-    fn now(&self) -> u64 {
-        self.deps.fs.running_seconds()
     }
 
     async fn compare(
@@ -260,7 +213,7 @@ impl FolderVerifier {
             ..FolderComparison::default()
         };
         let suspects = first.differences;
-        if suspects.is_empty() && self.reported().is_empty() {
+        if suspects.is_empty() && self.reported.list().is_empty() {
             self.end_overflow(reading).await;
             return Ok(comparison);
         }
@@ -272,7 +225,7 @@ impl FolderVerifier {
         self.scan().await?;
         let excuses = Excuses::of(&self.deps, &self.folder());
         // A difference that was already unexplained stays so, even if the folder now gives a reason such as a pause.
-        let known = self.remaining(self.reported(), Reading::All).await?;
+        let known = self.remaining(self.reported.list(), Reading::All).await?;
         let paths = suspects.iter().map(|suspect| suspect.path.clone()).collect();
         let second = self.compare_at(paths, Reading::All).await?;
         comparison.equal += suspects.len().saturating_sub(second.len()) as u64;
@@ -290,21 +243,21 @@ impl FolderVerifier {
         }
         comparison.unexplained.extend(known);
         comparison.unexplained.sort_by(|one, other| one.path.cmp(&other.path));
-        self.report(&comparison.unexplained).await;
-        if !first.is_cut && comparison.unexplained == self.reported() {
+        self.reported.replace(&comparison.unexplained).await;
+        if !first.is_cut && comparison.unexplained == self.reported.list() {
             self.end_overflow(reading).await;
         }
         Ok(comparison)
     }
 
     fn has_overflowed(&self) -> bool {
-        self.load().is_some_and(|record| record.has_more)
+        self.reported.load().is_some_and(|record| record.has_more)
     }
 
     /// Records that every difference is listed, if the verification that has just listed them read every file.
     async fn end_overflow(&self, reading: Reading) {
         if matches!(reading, Reading::All | Reading::ALL_THROTTLED) && self.has_overflowed() {
-            self.save(|record| record.has_more = false).await;
+            self.reported.save(|record| record.has_more = false).await;
         }
     }
 
@@ -329,14 +282,14 @@ impl FolderVerifier {
 
     /// Stops reporting the differences that are resolved, and returns the remaining ones.
     pub(super) async fn drop_resolved(&self) -> Vec<Difference> {
-        let reported = self.reported();
+        let reported = self.reported.list();
         // A verification may report further differences in the meantime, and those must not be overwritten.
         if let Ok(remaining) = self.remaining(reported.clone(), Reading::Nothing).await
-            && self.reported() == reported
+            && self.reported.list() == reported
         {
-            self.report(&remaining).await;
+            self.reported.replace(&remaining).await;
         }
-        self.reported()
+        self.reported.list()
     }
 
     /// Verifies each file once per verification period, for as long as the folder is synced.
@@ -345,35 +298,37 @@ impl FolderVerifier {
         let slices = (period / SLICE_SECONDS).max(1);
         let interval = Duration::from_secs(period / slices);
         let mut view = self.view.clone();
+        let changed = view.borrow().differences_changed.clone();
         if view.wait_for(|view| view.record.version.is_some()).await.is_err() {
             return;
         }
-        if self.load().is_none() {
-            self.save(|_| ()).await;
+        if self.reported.load().is_none() {
+            self.reported.save(|_| ()).await;
         }
-        let CheckRecord { checked_at, slices: mut done, .. } = self.load().unwrap_or_default();
+        let CheckRecord { checked_at, slices: mut done, .. } = self.reported.load().unwrap_or_default();
         // `checked_at` can be in the future, because the running time goes back if the store's index is rebuilt.
-        let mut due = checked_at.min(self.now()) + interval.as_secs();
+        let mut due = checked_at.min(self.deps.fs.running_seconds()) + interval.as_secs();
         loop {
-            let left = Duration::from_secs(due.saturating_sub(self.now()));
+            let left = Duration::from_secs(due.saturating_sub(self.deps.fs.running_seconds()));
             if period > 0 && left.is_zero() {
                 let has_run = self.run_slice(Reading::Slice { number: done % slices, of: slices }).await;
-                due = self.now() + if has_run { interval } else { interval.min(RETRY_PAUSE) }.as_secs();
+                due = self.deps.fs.running_seconds()
+                    + if has_run { interval } else { interval.min(RETRY_PAUSE) }.as_secs();
                 if has_run {
                     done += 1;
                     let note_slice = |record: &mut CheckRecord| {
-                        record.checked_at = self.now();
+                        record.checked_at = self.deps.fs.running_seconds();
                         record.slices = done;
                     };
-                    self.save(note_slice).await;
+                    self.reported.save(note_slice).await;
                 }
                 continue;
             }
-            let has_reported = !self.reported().is_empty();
+            let has_reported = !self.reported.list().is_empty();
             let has_unlisted = !has_reported && self.has_overflowed();
             tokio::select! {
                 () = sleep(left), if period > 0 => {}
-                () = self.found.notified() => {}
+                () = changed.notified() => {}
                 () = sleep(RECHECK_INTERVAL), if has_reported => drop(self.drop_resolved().await),
                 () = sleep(RETRY_PAUSE), if has_unlisted => {
                     self.run_slice(Reading::ALL_THROTTLED).await;
@@ -393,18 +348,6 @@ impl FolderVerifier {
     }
 }
 
-fn key_of(name: &str) -> Bytes {
-    [CHECKS.prefix(), &blake3::hash(composed(name).as_bytes()).as_bytes()[..16]].concat().into()
-}
-
-/// Moves the verification state of the stored folder `old`, which has been renamed to `new`.
-pub(super) async fn follow_rename(store: &Store, old: &str, new: &str) -> Result<()> {
-    if let Some(record) = CHECKS.get_readable(store, &key_of(old))? {
-        store.change_records(vec![(key_of(old), None), (key_of(new), Some(CHECKS.encode(&record)))]).await?;
-    }
-    Ok(())
-}
-
 /// Returns the current paths of the unchanged files that `differences` are about, in the folder at `top`.
 async fn find_files(top: &Path, differences: Vec<Difference>) -> io::Result<Vec<TreePath>> {
     if differences.is_empty() {
@@ -414,7 +357,7 @@ async fn find_files(top: &Path, differences: Vec<Difference>) -> io::Result<Vec<
     let finding = unblock(move || {
         let mut paths = Vec::new();
         search(&top, &[], |path, _| {
-            if differences.iter().any(|known| known.path.last() == path.last())
+            if differences.iter().any(|known| known.name_on_disk() == path.last())
                 && let Ok(status) = link_status(&top.join(path.join("/")))
                 && differences.iter().any(|known| known.is_about(path, &status))
             {
@@ -430,7 +373,7 @@ async fn find_files(top: &Path, differences: Vec<Difference>) -> io::Result<Vec<
 /// Fails if the folder at `top` still has a file that was reported to differ from `name`. Call this before work that
 /// reads every file again and cannot keep a stored entry, because it would save the damage.
 pub(super) async fn check_resolved(store: &Store, name: &str, top: &Path) -> Result<()> {
-    let record = CHECKS.get_readable(store, &key_of(name))?.unwrap_or_default();
+    let record = CheckRecord::of(store, name)?.unwrap_or_default();
     match find_files(top, record.unexplained).await?.first() {
         Some(path) => Err(FolderSyncError::Unresolved(top.join(path.join("/")))),
         None if record.has_more => Err(FolderSyncError::Unresolved(top.to_owned())),

@@ -13,10 +13,11 @@ use p2p_node_util::{
 };
 use p2p_node_vfs::Fs;
 use p2p_protocol::catalogue::Publication;
-use tokio::time::Instant;
+use tokio::{sync::Notify, time::Instant};
 
 use super::{
     FolderCondition, FolderSyncError, SyncedFolder, VanishedFiles,
+    changes::ChangeInbox,
     one_way::standing::{FolderStanding, NameDispute},
     record::SyncRecord,
     save_watch::{STALL_MINUTES, SaveWatch},
@@ -52,6 +53,9 @@ pub(super) struct WorkerView {
     pub(super) filter: FolderFilter,
     /// The differences that the last [verification](super::verify) could not explain.
     pub(super) differences: Arc<Mutex<Vec<Difference>>>,
+    /// Notified when `differences` changes.
+    pub(super) differences_changed: Arc<Notify>,
+    pub(super) inbox: Arc<ChangeInbox>,
     /// The heads of a two-way name whose state is malformed or unavailable, each with the cause.
     pub(super) unmerged: Vec<(Publication, String)>,
 }

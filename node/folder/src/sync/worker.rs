@@ -5,6 +5,7 @@ use std::{
     collections::HashSet,
     mem,
     panic::AssertUnwindSafe,
+    path::Path,
     sync::{Arc, Mutex},
     time::{Duration, UNIX_EPOCH},
 };
@@ -23,7 +24,7 @@ use tokio::{
 use super::{
     FolderCondition, FolderSyncError, Result, SyncCommand, SyncDecision, SyncDeps,
     busy::BusyFiles,
-    changes::{ChangeInbox, ChangedPaths, FolderWatcher, PendingChanges},
+    changes::{ChangeInbox, ChangedPaths, FolderWatcher, PendingChanges, changed_path},
     intake::FileIntake,
     interrupt::{RequestQueue, RoundInterrupter},
     known,
@@ -33,6 +34,7 @@ use super::{
     record::SyncRecord,
     save_watch::{RoundAccount, SaveWatch},
     schedule::{MAX_RETRY_PAUSE, RoundPace, RoundSchedule, WorkLeft},
+    verify::ReportedDifferences,
     view::WorkerView,
 };
 
@@ -179,6 +181,7 @@ impl<D: SyncDirection> FolderWorker<D> {
         let save_watch = view.borrow().save_watch.clone();
         let record = view.borrow().record.clone();
         let inbox = Arc::<ChangeInbox>::default();
+        view.send_modify(|view| view.inbox = inbox.clone());
         Self {
             watcher: FolderWatcher::new(&record.path(), inbox.clone()),
             place: None,
@@ -336,7 +339,7 @@ impl<D: SyncDirection> FolderWorker<D> {
     /// Removes all watches. The next full scan sets them again.
     fn end_watches(&mut self) {
         self.watcher = FolderWatcher::new(&self.watcher.root, self.inbox.clone());
-        self.inbox.report([Vec::new()]);
+        self.inbox.report_unknown();
     }
 
     /// Moves the watches if the folder's path now resolves to a different directory.
@@ -352,7 +355,7 @@ impl<D: SyncDirection> FolderWorker<D> {
         self.place = place;
         if is_replaced || target != self.watcher.root {
             self.watcher = FolderWatcher::new(&target, self.inbox.clone());
-            self.inbox.report([Vec::new()]);
+            self.inbox.report_unknown();
         }
     }
 
@@ -459,6 +462,11 @@ impl<D: SyncDirection> FolderWorker<D> {
         self.report_busy();
         let lacks_room = lock(&self.intake).space.is_short;
         let seems_well = matches!(end.condition, FolderCondition::Saving | FolderCondition::InStep);
+        if unwatched.is_some() || !self.watcher.sees_everything(&self.record.mounts) {
+            lock(&self.inbox.handled).note_written(&[]);
+        } else if seems_well && !end.has_failed && end.left != WorkLeft::More {
+            self.note_all_saved();
+        }
         let is_working_through = end.left == WorkLeft::More && end.has_version;
         let is_excused = !seems_well || is_working_through || self.deps.is_offline();
         lock(&self.save_watch).end_round(RoundAccount { is_finished: !end.has_failed, is_excused }, &self.busy);
@@ -469,6 +477,21 @@ impl<D: SyncDirection> FolderWorker<D> {
             view.show_overdue();
             view.show_patterns(&self.inbox.filter);
         });
+    }
+
+    /// Records that every file has its saved content, unless it is known to be waiting or skipped.
+    fn note_all_saved(&self) {
+        let skipped = self.view.borrow().skipped.clone();
+        let top = self.record.path();
+        let skipped = skipped.iter().map(|entry| changed_path(&top, Path::new(&entry.path)));
+        let pending = lock(&self.inbox.pending);
+        lock(&self.inbox.handled).note_saved(skipped.chain(self.revisit.paths().cloned()), &pending.paths);
+    }
+
+    /// Reports the files that were renamed or given a new mode, but have lost their saved content. Call this before a
+    /// round reads files.
+    pub(super) async fn check_for_damage(&self) {
+        ReportedDifferences::new(self.deps.clone(), self.view.subscribe()).check_relabelled().await;
     }
 
     /// Saves the record. From the first call on, the folder is resumed after a restart.

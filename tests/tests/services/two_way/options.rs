@@ -9,7 +9,7 @@ use p2p_node::{
 use serde_json::{Value, json};
 
 use super::{held_patterns::DeskFolder, summary};
-use crate::household::{DESK, Household, NAS, until};
+use crate::household::{DESK, Household, NAS};
 
 /// What happens to a folder before it is synced again without any option.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -56,23 +56,58 @@ async fn a_fetch_yields_to_a_commit_and_leaves_a_copy_of_what_cannot_be_repeated
     }
 }
 
+/// Returns a script that commits `message` to `branch` of the remote that `with_repository` has made.
+fn on_server(branch: &str, message: &str) -> String {
+    format!(
+        "(cd $(git -C p remote get-url origin); tree=$(echo \"100644 blob $(echo {message} | git hash-object -w --stdin)\t\
+         {message}\" | git mktree); git branch -f {branch} $(git -c user.name=u -c user.email=u@example.org \
+         commit-tree -p main -m {message} $tree))"
+    )
+}
+
 #[tokio::test(start_paused = true)]
-async fn a_fetch_alone_is_not_sent_and_travels_with_the_next_commit() {
-    let mut home = with_repository("", "git -C ../../server branch news").await;
-    let before = home.version().await;
-    home.change(DESK, "git -C p fetch -q").await;
-    assert_eq!(home.version().await, before);
+async fn a_fetch_is_sent_and_survives_whatever_replaces_it() {
+    let commit = "git -C p commit -q --allow-empty -m two";
+    let fetch_other = format!("{}; git -C p fetch -q origin other", on_server("other", "other"));
+    let pack = format!("{commit}; git -C p gc -q --prune=now");
+    for (other, other_branch) in [("", "one"), (commit, "one"), (&pack, "one"), (&fetch_other, "other")] {
+        for is_sent_first in [false, true] {
+            let mut home = with_repository("", "git push -q origin main:other main:old").await;
+            let news = [on_server("news", "news"), on_server("old", "moved")].join("; ");
+            let fetch = format!("{news}; git -C p fetch -q origin news old");
+            if is_sent_first {
+                home.pause_docs(PI).await;
+                home.sh(PI, other);
+                home.change(DESK, &fetch).await;
+                home.sync_with(PI, json!({ "paused": false })).await.expect("it resumes");
+            } else {
+                home.apart(&fetch, other).await;
+            }
+            let moved = home.sh(DESK, "git -C $(git -C p remote get-url origin) rev-parse old");
+            home.meet().await;
+            for machine in [DESK, PI] {
+                let shown = format!(
+                    "cd p; git fsck >&2; for it in origin/news origin/other {moved}; do git log -1 --format=%s $it; done"
+                );
+                assert_eq!(home.sh(machine, &shown), format!("news\n{other_branch}\nmoved"), "{other} {is_sent_first}");
+                assert_eq!(home.sh(machine, "git -C p log --format=%s").contains("two"), other.contains("two"));
+                assert_eq!(home.sync(machine).await.conflicts, 0);
+            }
+        }
+    }
+}
 
-    // The other machine commits without having received the result of the fetch.
-    home.apart("", "git -C p commit -q --allow-empty -m two").await;
+#[tokio::test(start_paused = true)]
+async fn what_another_machine_prunes_stays_pruned() {
+    let mut home = with_repository("", "git push -q origin main:old").await;
+    home.change(DESK, &format!("{}; git -C p fetch -q", on_server("main2", "news"))).await;
+    home.sync(PI).await;
+    home.change(PI, "git -C p commit -q --allow-empty -m two").await;
+    home.sync(DESK).await;
+    home.change(PI, "cd p; git branch -qrd origin/old origin/main2; git gc -q --prune=now").await;
     home.meet().await;
-    assert_eq!(home.sync(DESK).await.conflicts, 0);
-    assert_eq!(home.sh(DESK, "git -C p fsck && git -C p log -1 --format=%s"), "two");
-
-    home.change(DESK, "git -C p fetch -q").await;
-    home.change(DESK, "git -C p commit -q --allow-empty -m three").await;
-    home.meet().await;
-    assert_eq!(home.sh(PI, "git -C p fsck && git -C p log -1 --format=%s origin/news"), "one");
+    let left = "cd p; git branch -r --format='%(refname:short)'; git count-objects";
+    assert_eq!(home.sh(DESK, left), "origin/main\n0 objects, 0 kilobytes");
 }
 
 #[tokio::test(start_paused = true)]

@@ -15,7 +15,7 @@ use p2p_node_platform::{FileStatus, OpenFiles};
 use p2p_node_vfs::tree::TreePath;
 
 use crate::sync::{
-    busy::{BusyFiles, BusySign, MAX_DISTRUSTED_BYTES, is_unfinished, may_be_copying},
+    busy::{BusyFiles, BusySign, is_unfinished, may_be_copying},
     changes::{ChangeInbox, ChangedPaths, FolderWatcher},
     intake::{ChangedFile, FileIntake, IntakeVerdict, SMALL_BYTES, SmallAllowance},
     lock,
@@ -258,7 +258,7 @@ impl WalkGuide for RoundGuide {
             }
             let verdict = self.verdict(ChangedFile::new(path, found.status.size, saved_size, stamp_of(&found.status)));
             if let Some(file) = found.file.filter(|_| verdict == IntakeVerdict::Read) {
-                self.inbox.writers.note(file, found.status.size, || own_path.clone());
+                self.inbox.writers.note(file, || own_path.clone());
             }
             self.note_verdict(own_path.clone(), verdict)
         })
@@ -289,7 +289,9 @@ impl WalkGuide for RoundGuide {
     }
 
     fn distrusts(&self, file: &[&str], status: &FileStatus) -> bool {
-        !self.closed.is_empty() && status.size <= MAX_DISTRUSTED_BYTES && self.closed.contains(&owned(file))
+        !self.closed.is_empty()
+            && self.closed.contains(&owned(file))
+            && self.inbox.writers.may_reread(owned(file), status.size)
     }
 
     fn notice(&self, path: &[&str], finding: WalkFinding) {

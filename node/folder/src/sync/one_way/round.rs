@@ -38,7 +38,7 @@ use crate::sync::{
     check_folder, lock,
     loss_watch::LossSigns,
     plan::is_unusual,
-    verify::check_resolved,
+    verify::{ReportedDifferences, check_resolved},
     worker::FolderWorker,
 };
 
@@ -182,6 +182,10 @@ impl FolderWorker<OneWayRounds> {
         if order.overtakes && is_whole {
             return Err(FsError::Changed(name).into());
         }
+        if is_whole && begun.standing.is_exact {
+            ReportedDifferences::new(self.deps.clone(), self.view.subscribe()).check_unwritten(&order.progress).await;
+        }
+        self.check_for_damage().await;
         if begun.previous.is_none() && begun.standing.previous.is_some() {
             check_resolved(&self.deps.store, &name, &path).await?;
         }

@@ -1,5 +1,5 @@
-//! Removes from a two-way round the changed files that are [still being written](crate::sync::busy), or that the
-//! [intake](crate::sync::intake) defers to a later round.
+//! Removes from a two-way round the changed files that are [still being written](crate::sync::busy) or
+//! [damaged](crate::sync::verify), or that the [intake](crate::sync::intake) defers to a later round.
 
 use std::{collections::HashSet, mem};
 
@@ -22,6 +22,7 @@ use crate::sync::{
     renames::{FileInFolder, RenameTracker, ReportedRenames},
     save_watch::WaitCause,
     space::NO_SPACE,
+    verify::Difference,
 };
 
 /// Identifies the small changed entries, which may be saved before the others.
@@ -106,6 +107,28 @@ impl OpenFolder {
             }
         }
         renamed
+    }
+
+    /// Assigns to each changed file that is reported as damaged its saved content, so that only its new name or mode is
+    /// sent.
+    pub(super) fn keep_saved_content(&self, found: &mut FoundChanges, reported: &[Difference], layout: &StateLayout) {
+        let saved_content = |scanned: &DirectoryOnDisk, name: &String| {
+            let mut namesakes = reported.iter().filter(|known| known.name_on_disk() == Some(name)).peekable();
+            namesakes.peek()?;
+            let status = self.disk.open_path(&scanned.path, scanned.identity).ok()?.status_of(name).ok()?;
+            let known = namesakes.find(|known| known.is_about(&child_path(&scanned.path, name), &status))?;
+            let (saved_name, note) = self.note_at(&known.path)?;
+            as_saved(saved_name, note, layout)
+        };
+        found.changed.retain(|(index, name)| {
+            let scanned = &mut found.scan.directories[*index];
+            let Some(mut saved) = saved_content(scanned, name) else { return true };
+            let Some(file) = scanned.files.get_mut(name) else { return true };
+            saved.content.mode = file.mode;
+            saved.stamp = file.stamp;
+            file.read = Some(saved.into());
+            false
+        });
     }
 
     /// Passes the `reported` renames of files that are in the record to the rename tracker.

@@ -19,8 +19,9 @@ use super::{
 /// `BLIND_STAY` applies instead if the system cannot tell whether the file is open.
 pub(super) const MIN_STAY: Duration = Duration::from_secs(1);
 const BLIND_STAY: Duration = Duration::from_secs(86_400);
-/// If the displaced files exceed this many bytes in total, the oldest are deleted early.
-const MAX_BYTES: u64 = 1 << 30;
+/// The displaced files may take this many bytes, or as many as are free on their disk if that is more. Beyond that, the
+/// oldest are deleted early.
+const MIN_BUDGET_BYTES: u64 = 1 << 30;
 
 /// The result of examining a displaced file.
 enum DisplacedFate {
@@ -36,7 +37,11 @@ impl OpenFolder {
         // Slot numbers increase over time, so the oldest files come first.
         let sizes: Vec<_> = self.record.displaced.iter().map(|(slot, file)| (*slot, file.note.size)).collect();
         let total_bytes = sizes.iter().map(|(_, size)| *size).fold(0, u64::saturating_add);
-        let mut excess = needed_bytes.max(total_bytes.saturating_sub(MAX_BYTES));
+        let mut excess = needed_bytes;
+        if total_bytes > MIN_BUDGET_BYTES {
+            let budget = self.available_bytes().unwrap_or(u64::MAX).max(MIN_BUDGET_BYTES);
+            excess = excess.max(total_bytes.saturating_sub(budget));
+        }
         let open_files = OpenFiles::default();
         let mut changed = Vec::new();
         for (slot, size) in sizes {
@@ -91,7 +96,7 @@ impl OpenFolder {
         let is_final = age >= MIN_STAY && !entry.has_writer(place, &name, open_files).unwrap_or(age < blind_stay);
         let stamp = entry.settled_stamp(&self.disk);
         let must_read = is_final || stamp.is_none() || stamp != file.note.stamp;
-        if must_read && !entry.has_digest(place, &name, file.note.digest)? {
+        if must_read && !entry.has_work_of(place, &name, file.note.digest)? {
             return self.withhold(slot, &entry);
         }
         file.note.stamp = stamp;

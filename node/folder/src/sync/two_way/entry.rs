@@ -179,19 +179,22 @@ impl DiskEntry {
     }
 
     /// Returns whether the entry has the `noted` digest, which may be in the format of release 0.2.
-    ///
-    /// A repository that has only fetched counts as unchanged. Editors fetch automatically on idle machines, so sending
-    /// a fetch would conflict with commits made elsewhere. The fetched data is sent with the next real change.
     pub(super) fn has_digest(&self, directory: &Dir, name: &str, noted: Option<EntryDigest>) -> io::Result<bool> {
         Ok(match noted {
-            Some(noted) if repository::is_marked(&noted) => {
-                let now = self.digest(directory, name)?;
-                noted == now || repository::has_only_fetched(&noted, &now)
+            Some(noted) if repository::is_marked(&noted) || checkpoint::is_marked(&noted) => {
+                noted == self.digest(directory, name)?
             }
-            Some(noted) if checkpoint::is_marked(&noted) => noted == self.digest(directory, name)?,
             Some(noted) => noted == self.plain_digest(directory, name)?,
             None => false,
         })
+    }
+
+    /// Like [`has_digest`](Self::has_digest), but ignores what a repository has [fetched](super::git_fetches).
+    pub(super) fn has_work_of(&self, directory: &Dir, name: &str, noted: Option<EntryDigest>) -> io::Result<bool> {
+        match noted.filter(repository::is_marked) {
+            Some(noted) => Ok(repository::has_only_fetched(&noted, &self.digest(directory, name)?)),
+            None => self.has_digest(directory, name, noted),
+        }
     }
 
     fn plain_digest(&self, directory: &Dir, name: &str) -> io::Result<EntryDigest> {

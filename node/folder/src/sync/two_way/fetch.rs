@@ -1,6 +1,6 @@
 //! Downloads an entry into a *slot*: a numbered staging file or directory in the folder's `.p2p-sync` directory.
 
-use std::{fs::File, io, sync::Arc};
+use std::{collections::HashSet, fs::File, io, sync::Arc};
 
 use bytes::Bytes;
 use futures::{
@@ -27,6 +27,7 @@ use super::{
     FolderDisk,
     disk::RESERVED,
     entry::{DiskEntry, EntryDigest, MemberDirectory, locate_member},
+    git_fetches::OwnFetches,
     metadata::Inheritance,
     partial::{PartialStem, open_partial},
     record::MIN_REUSED_BYTES,
@@ -64,6 +65,8 @@ pub(super) struct SlotWriter {
     pub(super) equal: Option<Arc<LocalSource>>,
     /// The local entry that this one replaces, or of which it is a conflict copy.
     pub(super) replaced: Option<Arc<LocalSource>>,
+    /// What the new entry takes over from `replaced`.
+    pub(super) fetches: OwnFetches,
     /// The name stem of the partial files from which an interrupted download can resume. `None` in a round for small
     /// files, which may be overtaking a download to the same path.
     pub(super) partial: Option<PartialStem>,
@@ -73,9 +76,16 @@ pub(super) struct SlotWriter {
     pub(super) syncs: bool,
 }
 
-/// A file of an entry that has been completely written to disk.
+/// An entry that has been completely written to disk.
 #[derive(Debug)]
-pub(super) struct WrittenMember {
+pub(super) struct WrittenEntry {
+    members: Vec<WrittenMember>,
+    /// See [`OwnFetches::earlier_paths`].
+    earlier_paths: Option<HashSet<String>>,
+}
+
+#[derive(Debug)]
+struct WrittenMember {
     path: String,
     digest: EntryDigest,
     /// The name of the partial file that has the content, if that is not in the slot yet.
@@ -84,9 +94,10 @@ pub(super) struct WrittenMember {
 
 impl SlotWriter {
     /// Writes all files of `content`. The slot is complete only after [`fill_slot`](Self::fill_slot).
-    pub(super) async fn write(&self, content: &EntryContent) -> io::Result<Vec<WrittenMember>> {
+    pub(super) async fn write(&self, content: &EntryContent) -> io::Result<WrittenEntry> {
         if content.kind != StateKind::Repository {
-            return self.write_members(content.links("").collect(), content.mode).await;
+            let members = self.write_members(content.links("").collect(), content.mode).await?;
+            return Ok(WrittenEntry { members, earlier_paths: None });
         }
         let listed = self.reader.list(content.node).await.map_err(io::Error::other)?;
         let objects = stored_objects(&self.reader, &listed).await;
@@ -96,11 +107,13 @@ impl SlotWriter {
         let checks = stream::iter(linked).map(|(path, stored)| self.unlink_if_different(path, stored));
         let different: Vec<_> = checks.buffer_unordered(CONCURRENT_MEMBERS).try_collect().await?;
         missing.extend(different.into_iter().flatten());
-        self.write_members(missing, None).await
+        let members = self.write_members(missing, None).await?;
+        Ok(WrittenEntry { members, earlier_paths: self.fetches.earlier_paths(&self.reader).await })
     }
 
-    /// Moves the `members` from their partial files into the slot, and returns the entry's digest. Blocks.
-    pub(super) fn fill_slot(&self, members: &[WrittenMember]) -> io::Result<EntryDigest> {
+    /// Moves an entry's files from their partial files into the slot, and returns the digest of what has arrived.
+    /// Blocks.
+    pub(super) fn fill_slot(&self, WrittenEntry { members, earlier_paths }: &WrittenEntry) -> io::Result<EntryDigest> {
         for member in members {
             if let Some(partial) = &member.partial {
                 let (above, name) = self.locate(&member.path)?;
@@ -119,10 +132,15 @@ impl SlotWriter {
             };
             let replaced = self.locate_in(&self.replaced, "").and_then(|(above, name)| above.open_directory(name)).ok();
             disk.adapt_repository(&private.open_directory(&slot)?, replaced.as_ref())?;
-        } else if let [only] = members {
+        } else if let [only] = &members[..] {
             return Ok(group_id([(&*only.path, only.digest)]));
         }
-        DiskEntry::at(&private, &slot)?.ok_or(io::ErrorKind::NotFound)?.digest(&private, &slot)
+        let entry = DiskEntry::at(&private, &slot)?.ok_or(io::ErrorKind::NotFound)?;
+        let digest = entry.digest(&private, &slot)?;
+        if let Some(earlier) = earlier_paths {
+            self.keep_fetched(&entry, earlier)?;
+        }
+        Ok(digest)
     }
 
     /// Writes the `members` concurrently. `mode` applies only to the entry's main file.
@@ -134,13 +152,13 @@ impl SlotWriter {
         written.buffer_unordered(CONCURRENT_MEMBERS).try_collect().await
     }
 
-    fn locate(&self, path: &str) -> io::Result<(MemberDirectory<'_>, String)> {
+    pub(super) fn locate(&self, path: &str) -> io::Result<(MemberDirectory<'_>, String)> {
         locate_member(self.kind, &self.disk.private, &self.slot.to_string(), path)
     }
 
     /// Returns the directory and name of the member `path` of a local `source`. Fails for a cloud placeholder, because
     /// reading it would download it.
-    fn locate_in(&self, source: &Option<Arc<LocalSource>>, path: &str) -> io::Result<(Dir, String)> {
+    pub(super) fn locate_in(&self, source: &Option<Arc<LocalSource>>, path: &str) -> io::Result<(Dir, String)> {
         let source = source.as_ref().ok_or(io::ErrorKind::NotFound)?;
         let directory = source.directory.as_ref().map(|path| self.disk.open_path(path, None)).transpose()?;
         let (above, name) =

@@ -14,12 +14,13 @@ use p2p_protocol::two_way::{Dot, EntryContent, ShownFile, StateKind, StateLayout
 
 use super::{
     child_path,
+    git_fetches::RepositoryBase,
     losses::{FolderLosses, is_emptied, live_dots},
     read::ReadEntry,
     record::{
         DirectoryKey, DirectoryNote, DisplacedFile, FileNote, RecordChange, TOP, TwoWayRecord, dots_of, dots_of_entries,
     },
-    repository::changed_id,
+    repository::{changed_id, has_only_fetched},
     scan::{DirectoryOnDisk, FolderScan},
 };
 use crate::sync::plan::{DeletionPlan, LossHandling};
@@ -174,6 +175,10 @@ impl<'a> CommitPlan<'a> {
             let mut note = note_of(read, old.or(origin.map(|(_, note)| note)));
             note.stands_for = (*name != **disk_name).then(|| name.to_string());
             let has_bytes = |old: &&FileNote| old.kind == note.kind && (old.digest == note.digest || old.id == note.id);
+            let has_fetched = |old: &&FileNote| {
+                note.kind == StateKind::Repository && old.digest.is_some_and(|old| has_only_fetched(&old, &read.digest))
+            };
+            let beneath = old.filter(|old| has_bytes(old) || has_fetched(old));
             // A dot may belong to only one file on a disk, or deleting either file would delete both.
             let equal = there.get(&*name).filter(|there| note.has_bytes_of(there)).map(dots_of);
             let equal = equal.filter(|dots| dots.iter().all(|dot| is_here(dot.0) && shown.insert(*dot)));
@@ -183,6 +188,11 @@ impl<'a> CommitPlan<'a> {
                 Some(old) => old.earliest_date.map(|earliest| earliest.min(modified)),
                 None => Some(modified),
             };
+            let stored = match there.get(&*name) {
+                Some(there) if equal.is_some() => there.content(),
+                _ => &read.content,
+            };
+            note.base = beneath.map_or_else(|| RepositoryBase::of(stored, read.digest), |old| old.base.clone());
 
             if let Some(old) = old.filter(has_bytes).filter(has_metadata) {
                 note = FileNote { dots: old.dots.clone(), mode: old.mode, ..note };
@@ -200,7 +210,7 @@ impl<'a> CommitPlan<'a> {
                 // stamp and the date, so that the next scan checks whether the user has set the time back.
                 note = FileNote { id: stored.content.id, stamp: None, earliest_date: None, ..note };
                 note.dots = self.write_file(id, &name, &stored.content, &note);
-            } else if let Some(old) = old.filter(has_bytes)
+            } else if let Some(old) = beneath
                 && read.is_stored
             {
                 note = self.amend(disk_name, old, note, read, there.get(&*name));
@@ -215,8 +225,8 @@ impl<'a> CommitPlan<'a> {
         }
     }
 
-    /// Sends the new mode or time of a file as a minor change, and returns its `note` with the right dots. `there` is
-    /// the file that the state shows under its name.
+    /// Sends a new mode, a new time or a git fetch as a minor change, and returns the file's `note` with the right dots.
+    /// `there` is the file that the state shows under its name.
     fn amend(
         &mut self,
         disk_name: &str,
@@ -315,5 +325,6 @@ fn note_of(read: &ReadEntry, old: Option<&FileNote>) -> FileNote {
         stamp: read.stamp,
         is_hidden: false,
         earliest_date: None,
+        base: None,
     }
 }

@@ -35,7 +35,7 @@ use super::{
     send::FoundChanges,
     swap::displaced_name,
 };
-use crate::sync::{busy::MAX_DISTRUSTED_BYTES, changes::ChangeInbox, view::WorkerView};
+use crate::sync::{changes::ChangeInbox, open_writers::OpenWriters, view::WorkerView};
 
 /// The result of reading an entry from disk.
 #[derive(Clone, Debug)]
@@ -100,14 +100,15 @@ impl OpenFolder {
         &mut self,
         FoundChanges { scan, changed, touched, .. }: &mut FoundChanges,
         closed: &HashSet<TreePath>,
+        writers: &OpenWriters,
         layout: &StateLayout,
     ) {
         for (index, scanned) in scan.directories.iter().enumerate().filter(|(_, scanned)| !scanned.files.is_empty()) {
             self.renew_unstored(scanned, layout);
             for (name, file) in &scanned.files {
-                let is_distrusted = !closed.is_empty()
-                    && file.size <= MAX_DISTRUSTED_BYTES
-                    && closed.contains(&child_path(&scanned.path, name));
+                let path = || child_path(&scanned.path, name);
+                let is_distrusted =
+                    !closed.is_empty() && closed.contains(&path()) && writers.may_reread(path(), file.size);
                 let (Some(key), Some(digest)) = (scanned.key, self.digest_if_unchanged(scanned, name, is_distrusted))
                 else {
                     self.findings.has_changed_link |= file.has_other_names && !scan.is_whole;
@@ -369,7 +370,7 @@ impl EntryFeed {
                 let is_plain = captured.is_none() && path.is_empty();
                 let file = captured.map_or_else(|| directory.open_file(name), Ok)?;
                 if is_plain && let ReadPlace::Scanned(index) = job.place {
-                    self.inbox.writers.note(&file, status.size, || child_path(&self.directories[index].0, &job.name));
+                    self.inbox.writers.note(&file, || child_path(&self.directories[index].0, &job.name));
                 }
                 repository::check_finished(path, &file, status.size)?;
                 return Ok(Some(file));

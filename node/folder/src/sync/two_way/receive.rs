@@ -19,7 +19,8 @@ use super::{
     directories::MAX_SINGLE_SYNCS,
     disk::DirectoryCursor,
     entry::EntryDigest,
-    fetch::{LocalSource, SlotWriter, WrittenMember},
+    fetch::{LocalSource, SlotWriter, WrittenEntry},
+    git_fetches::{OwnFetches, RepositoryBase},
     metadata::Inheritance,
     overtake::LongTransfer,
     partial::PartialStem,
@@ -63,7 +64,7 @@ struct StagedStep {
 }
 
 type UnfetchedStep = (StagedStep, (SlotWriter, EntryContent));
-type WrittenStep = (StagedStep, (SlotWriter, io::Result<Vec<WrittenMember>>));
+type WrittenStep = (StagedStep, (SlotWriter, io::Result<WrittenEntry>));
 type FetchedStep = Result<StagedStep, (WantedFile, String)>;
 
 impl StagedStep {
@@ -80,9 +81,11 @@ impl StagedStep {
             slot: self.slot,
             directory: *directory,
             disk_name: disk_name.clone(),
-            new: file
-                .as_ref()
-                .map(|(name, file)| FileNote { digest: self.digest, ..FileNote::of(file, name, disk_name) }),
+            new: file.as_ref().map(|(name, file)| FileNote {
+                digest: self.digest,
+                base: self.digest.and_then(|digest| RepositoryBase::of(file.content(), digest)),
+                ..FileNote::of(file, name, disk_name)
+            }),
             logs: file.iter().flat_map(|(_, file)| &file.content().logs).map(|(log, _)| *log).collect(),
         }
     }
@@ -342,6 +345,7 @@ impl TwoWayRound<'_> {
                 progress: self.order.progress.clone(),
                 equal: sources.get(&content.id).filter(|_| content.kind == StateKind::File).cloned(),
                 replaced: (!is_small).then(|| lock(&self.folder.0).replaced_by(&staged.step)).flatten(),
+                fetches: lock(&self.folder.0).fetches_at(&staged.step),
                 partial: (!is_small && !is_overtaking).then(|| PartialStem::of(&staged.step)),
                 is_bulk: bytes >= SMALL_BYTES,
                 kind: content.kind,
@@ -410,6 +414,10 @@ fn batch_length(steps: &[WantedFile]) -> usize {
 impl OpenFolder {
     fn dots_at(&self, step: &WantedFile) -> Option<Vec<(Dot, Dot)>> {
         self.record.file(step.directory, &step.disk_name).map(|note| note.dots.clone())
+    }
+
+    fn fetches_at(&self, step: &WantedFile) -> OwnFetches {
+        self.record.file(step.directory, &step.disk_name).map(OwnFetches::of).unwrap_or_default()
     }
 
     /// Returns the local entry that is likely to share content with the step's new entry.

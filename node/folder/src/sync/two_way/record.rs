@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 
 use self::rows::{DISPLACED, INTENT, RecordStorage, numbered};
 pub(super) use self::{file::RecordFile, rows::MIN_REUSED_BYTES};
-use super::{entry::EntryDigest, scan::DirectoryOnDisk, swap::FileSwap};
+use super::{entry::EntryDigest, git_fetches::RepositoryBase, scan::DirectoryOnDisk, swap::FileSwap};
 
 /// Identifies a directory in the record. The key does not change when the directory moves, so a move does not touch the
 /// entries inside it.
@@ -73,6 +73,9 @@ pub(super) struct FileNote {
     /// is known. It is saved after the note in the file's row.
     #[serde(skip)]
     pub(super) earliest_date: Option<i64>,
+    /// Set for a repository, if it is known. It is saved after `earliest_date`.
+    #[serde(skip)]
+    pub(super) base: Option<Box<RepositoryBase>>,
 }
 
 impl FileNote {
@@ -91,6 +94,7 @@ impl FileNote {
             stamp: None,
             is_hidden: false,
             earliest_date: None,
+            base: None,
         }
     }
 
@@ -127,7 +131,12 @@ impl FileNote {
     /// encryption key has changed.
     pub(super) fn has_bytes_of(&self, file: &ShownFile) -> bool {
         let is_same = self.id == file.content().id && self.kind == file.content().kind;
-        is_same || file.entries().iter().any(|entry| self.dots.contains(&(entry.directory, entry.real_write())))
+        let has_seen = |entry: &StateFile, dot| self.dots.contains(&(entry.directory, dot));
+        if self.kind == StateKind::Repository {
+            // A fetch changes the content, although it is a minor change.
+            return is_same || has_seen(file.entry(), file.entry().dot);
+        }
+        is_same || file.entries().iter().any(|entry| has_seen(entry, entry.real_write()))
     }
 }
 

@@ -37,6 +37,8 @@ const FETCHED: Range<usize> = 20..26;
 const OBJECTS: Range<usize> = 26..32;
 /// Maximum number of bytes read from a git configuration or index. An index of a million files has about 100 MB.
 const MAX_PARSED_BYTES: u64 = 128 << 20;
+/// The directory of the remote-tracking references.
+pub(super) const TRACKING: &str = "refs/remotes/";
 const SHA1_BYTES: usize = 20;
 const SHA256_BYTES: usize = 32;
 /// How many root chunks are read concurrently.
@@ -70,8 +72,8 @@ fn is_own_file(path: &str, name: &str) -> bool {
 
 /// Returns whether a fetch would recreate this reference. That requires its remote to be configured; otherwise the
 /// reference may be all that keeps its commits alive.
-fn is_fetched(path: &str, config: &str) -> bool {
-    let tracking = path.strip_prefix("logs/").unwrap_or(path).strip_prefix("refs/remotes/");
+pub(super) fn is_fetched(path: &str, config: &str) -> bool {
+    let tracking = path.strip_prefix("logs/").unwrap_or(path).strip_prefix(TRACKING);
     let remote = tracking.and_then(|rest| rest.split('/').next());
     remote.is_some_and(|remote| config.contains(&format!("[remote \"{remote}\"]")))
 }
@@ -99,18 +101,24 @@ fn hash_staging(index: &[u8], id_bytes: usize) -> Option<blake3::Hash> {
     Some(hasher.finalize())
 }
 
+/// Returns the content of the file `path` in the repository `name`, or nothing if there is no such file. Blocks.
+fn read_member(entry: &DiskEntry, directory: &Dir, name: &str, path: &str) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    if entry.files().any(|(member, status)| member == path && status.kind == FileKind::File) {
+        let (above, name) = locate_member(entry.kind, directory, name, path)?;
+        above.open_file(name)?.take(MAX_PARSED_BYTES).read_to_end(&mut bytes)?;
+    }
+    Ok(bytes)
+}
+
+pub(super) fn read_text(entry: &DiskEntry, directory: &Dir, name: &str, path: &str) -> io::Result<String> {
+    Ok(String::from_utf8_lossy(&read_member(entry, directory, name, path)?).into_owned())
+}
+
 /// Computes the digest of the repository `name`, without reading its objects. Blocks.
 pub(super) fn digest(entry: &DiskEntry, directory: &Dir, name: &str) -> io::Result<EntryDigest> {
     let files: BTreeMap<_, _> = entry.files().map(|(path, status)| (path.as_str(), status)).collect();
-    let read = |path: &str| {
-        let mut bytes = Vec::new();
-        if files.get(path).is_some_and(|status| status.kind == FileKind::File) {
-            let (above, name) = locate_member(entry.kind, directory, name, path)?;
-            above.open_file(name)?.take(MAX_PARSED_BYTES).read_to_end(&mut bytes)?;
-        }
-        io::Result::Ok(bytes)
-    };
-    let config = String::from_utf8_lossy(&read("config")?).into_owned();
+    let config = read_text(entry, directory, name, "config")?;
     let id_bytes = if config.contains("objectformat = sha256") { SHA256_BYTES } else { SHA1_BYTES };
     // A split index is not hashed, because `git status` moves entries between its two files.
     let is_split = files.keys().any(|path| path.contains("sharedindex."));
@@ -121,7 +129,7 @@ pub(super) fn digest(entry: &DiskEntry, directory: &Dir, name: &str) -> io::Resu
         } else if is_own_file(path, "FETCH_HEAD") || is_own_file(path, "index") && is_split {
             continue;
         } else if is_own_file(path, "index") {
-            let Some(staging) = hash_staging(&read(path)?, id_bytes) else { continue };
+            let Some(staging) = hash_staging(&read_member(entry, directory, name, path)?, id_bytes) else { continue };
             (&mut work, staging)
         } else {
             let part = match path {
@@ -150,9 +158,9 @@ pub(super) fn is_marked(digest: &EntryDigest) -> bool {
     digest.starts_with(WHOLE) || is_gutted(digest)
 }
 
-/// Returns whether a fetch or a push explains the difference between two digests.
+/// Returns whether two digests differ at most in objects and remote-tracking references, as after a fetch or a push.
 pub(super) fn has_only_fetched(old: &EntryDigest, new: &EntryDigest) -> bool {
-    old[..REST.end] == new[..REST.end] && old[FETCHED] != new[FETCHED]
+    is_marked(old) && old[..REST.end] == new[..REST.end]
 }
 
 /// Returns whether nothing was committed, checked out or staged between two digests.

@@ -165,6 +165,8 @@ impl TwoWayRound<'_> {
             self.worker.direction.placeholders =
                 found.scan.directories.iter().map(|scanned| scanned.placeholders).sum();
         }
+        self.worker.check_for_damage().await;
+        let differences = lock(&self.worker.view.borrow().differences).clone();
         let closed = self.order.closed.clone();
         let layout = self.snapshot.layout.clone();
         let is_background = self.order.is_background;
@@ -174,7 +176,8 @@ impl TwoWayRound<'_> {
         let inbox = self.worker.inbox.clone();
         let compared = self.folder.with(move |folder| {
             folder.track_renames(reported, &renames);
-            folder.find_changed_files(&mut found, &closed, &layout);
+            folder.find_changed_files(&mut found, &closed, &inbox.writers, &layout);
+            folder.keep_saved_content(&mut found, &differences, &layout);
             if is_background {
                 found.unfinished = folder.unfinished_files(&found, &renames, &inbox.copies);
             }

@@ -1,10 +1,10 @@
-//! Makes incidental changes (*side effects*) lose against real edits. A new mode or time, a new empty file or an SQLite
-//! checkpoint must neither win a conflict with an edit nor undo a deletion.
+//! Makes incidental changes (*side effects*) lose against real edits. A new mode or time, a git fetch, a new empty file
+//! or an SQLite checkpoint must neither win a conflict with an edit nor undo a deletion.
 //!
-//! A new mode or time is sent as a minor change, which the merge itself makes yield. The merge cannot distinguish the
-//! other side effects from edits, so the writer sends one only after it has heard from the other machines, and only if
-//! the entry that it changed is still current. An offline machine defers minor changes too, so that they do not fill its
-//! outbox.
+//! A new mode or time and a fetch are sent as minor changes, which the merge itself makes yield. The merge cannot
+//! distinguish the other side effects from edits, so the writer sends one only after it has heard from the other
+//! machines, and only if the entry that it changed is still current. An offline machine defers minor changes too, so
+//! that they do not fill its outbox.
 
 use p2p_node_util::lock;
 use p2p_protocol::two_way::StateKind;
@@ -13,7 +13,7 @@ use super::{
     OpenFolder, checkpoint,
     entry::{DiskEntry, EntryDigest},
     record::FileNote,
-    repository::has_same_work,
+    repository::{has_only_fetched, has_same_work},
     round::TwoWayRound,
     scan::DirectoryOnDisk,
     send::FoundChanges,
@@ -22,7 +22,7 @@ use crate::sync::Result;
 
 /// How significantly a changed entry differs from the record.
 enum ChangeWeight {
-    /// The change contains nothing that would be missed. The entry now has this digest.
+    /// Nothing is lost if the entry is replaced. The entry now has this digest.
     SideEffect(EntryDigest),
     /// A repository change of the kind that `git gc` or a fetch of tags makes, but also `git tag`. It may lose a
     /// conflict, but its content must be kept.
@@ -121,6 +121,7 @@ impl OpenFolder {
         match note.kind {
             _ if old == new => ChangeWeight::SideEffect(new),
             StateKind::File if checkpoint::has_same_pages(&old, &new) => ChangeWeight::SideEffect(new),
+            StateKind::Repository if has_only_fetched(&old, &new) => ChangeWeight::SideEffect(new),
             StateKind::Repository if has_same_work(&old, &new) => ChangeWeight::Upkeep,
             _ => ChangeWeight::Edit,
         }

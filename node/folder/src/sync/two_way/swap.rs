@@ -20,6 +20,7 @@ use super::{
     OpenFolder,
     disk::{DirectoryCursor, remove_all, status_in},
     entry::DiskEntry,
+    git_fetches::OwnFetches,
     record::{DirectoryKey, DisplacedFile, FileNote, RecordChange, RecordIntent},
 };
 
@@ -152,6 +153,10 @@ impl OpenFolder {
     /// Records that `placed` now has the name, and that the old file, if there was one, is displaced.
     fn note_swap(&mut self, swap: &FileSwap, placed: Option<FileNote>) {
         if let Some(old) = self.record.file(swap.directory, &swap.disk_name) {
+            if !matches!(OwnFetches::of(old), OwnFetches::None) {
+                // The fetched objects that the new repository has taken over must be sent again.
+                self.findings.look_again(&self.record.path(swap.directory), &swap.disk_name);
+            }
             let displaced = DisplacedFile {
                 heads: self.record.upwards(swap.directory).flat_map(|note| note.heads.clone()).collect(),
                 name: old.name(&swap.disk_name).to_owned(),
@@ -175,7 +180,7 @@ impl OpenFolder {
         if let Some(new) = swap.new.as_ref().filter(|_| had_old && swap.logs.is_empty())
             && exists(&staged)?
             && !is_vacated()?
-            && !DiskEntry::at(private, &staged)?.map_or(Ok(false), |of| of.has_digest(private, &staged, new.digest))?
+            && !DiskEntry::at(private, &staged)?.map_or(Ok(false), |of| of.has_work_of(private, &staged, new.digest))?
         {
             private.move_new(&staged, private, &displaced)?;
         }

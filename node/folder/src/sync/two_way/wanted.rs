@@ -132,7 +132,12 @@ impl OpenFolder {
             .map(|(_, note)| note);
         let leaving = wanted.iter().filter_map(|step| record.file(step.directory, &step.disk_name));
         let leaving: HashSet<_> = leaving.chain(elsewhere).flat_map(|note| &note.dots).map(|(_, dot)| *dot).collect();
-        let held: Vec<_> = wanted.extract_if(.., |step| step.dots().any(|dot| leaving.contains(&dot))).collect();
+        // A repository that has fetched shares a dot with the one that it replaces.
+        let replaces = |step: &WantedFile, dot: Dot| {
+            record.file(step.directory, &step.disk_name).is_some_and(|old| old.dots.iter().any(|(_, own)| *own == dot))
+        };
+        let must_wait = |step: &mut WantedFile| step.dots().any(|dot| leaving.contains(&dot) && !replaces(step, dot));
+        let held: Vec<_> = wanted.extract_if(.., must_wait).collect();
         self.findings.unwritten += held.len() as u64;
         // Two files that swap names would wait for each other for ever, so remove them first.
         let awaited: HashSet<_> = held.iter().flat_map(WantedFile::dots).collect();

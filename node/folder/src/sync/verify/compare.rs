@@ -4,7 +4,7 @@
 //! memory only the directories that are being compared, and the paths of those still to compare.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs::{DirEntry, read_dir},
     io, mem,
     path::{Path, PathBuf},
@@ -82,8 +82,12 @@ impl WalkTotals {
         self.equal += more.equal;
         self.excluded += more.excluded;
         self.differences.extend(more.differences);
-        self.is_cut |= self.differences.len() > MAX_LISTED;
-        self.differences.truncate(MAX_LISTED);
+        if self.differences.len() > MAX_LISTED {
+            // Changes that are waiting to be synced must not push a damaged file off the list.
+            self.differences.sort_by_key(|difference| !difference.has_stored_stamp);
+            self.differences.truncate(MAX_LISTED);
+            self.is_cut = true;
+        }
         self.stored_but_excluded.extend(more.stored_but_excluded);
         self.stored_but_excluded.truncate(MAX_LISTED);
     }
@@ -116,7 +120,8 @@ struct DirectoryPair {
 struct ComparedEntry {
     name: String,
     status: FileStatus,
-    /// Whether the entry is a repository or a database. Programs keep changing their content, so it is not compared.
+    /// Whether the entry is a repository, or a database with a log. Programs change their files without changing their
+    /// content, so they are not compared.
     is_opaque: bool,
     /// The name and the link of the stored entry.
     stored: Option<(String, ChildLink)>,
@@ -315,6 +320,7 @@ impl FolderWalk {
         let wanted = self.scope.names_in(&open.path);
         let is_wanted = |name: &str| wanted.as_ref().is_none_or(|wanted| wanted.contains(name));
         let mut stored = StoredEntries::of(links.unwrap_or_default(), &listing);
+        let stored_logs = BTreeSet::from_iter(stored.0.keys().filter(|name| database_of(name).is_some()).cloned());
         let mut entries = Vec::new();
         for listed in listing.entries() {
             let name = listed.raw.to_string_lossy().into_owned();
@@ -333,6 +339,12 @@ impl FolderWalk {
                     open.differs(&name, DifferenceKind::Content, Some(status), link.map(|(_, link)| link));
                 }
                 Ok(Admitted::Compared { status, is_opaque }) => {
+                    let has_log = |log: DatabaseLog| {
+                        let name = log.beside(&name);
+                        stored_logs.contains(&name) || open.directory.status_of(name).is_ok_and(|log| log.size > 0)
+                    };
+                    let is_opaque =
+                        is_opaque && (status.kind == FileKind::Directory || DatabaseLog::ALL.into_iter().any(has_log));
                     entries.push(ComparedEntry { name, status, is_opaque, stored: link });
                 }
                 Ok(Admitted::Excluded { is_directory }) if link.is_some() => {

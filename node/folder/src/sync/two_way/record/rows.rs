@@ -77,8 +77,13 @@ fn decode<T: DeserializeOwned>(value: &[u8]) -> io::Result<T> {
 fn decode_file(value: &[u8]) -> io::Result<FileNote> {
     let (note, rest) = postcard::take_from_bytes::<FileNote>(value).map_err(|_| damaged())?;
     // Rows that release 0.4 has written end after the note.
-    let earliest_date = if rest.is_empty() { None } else { decode(rest)? };
-    Ok(FileNote { earliest_date, ..note })
+    if rest.is_empty() {
+        return Ok(note);
+    }
+    let (earliest_date, rest) = postcard::take_from_bytes(rest).map_err(|_| damaged())?;
+    // Those of release 0.5 end after the date.
+    let base = if rest.is_empty() { None } else { decode(rest)? };
+    Ok(FileNote { earliest_date, base, ..note })
 }
 
 fn head_of(file: &RecordFile) -> io::Result<RecordHead> {
@@ -102,7 +107,7 @@ impl RecordStorage {
         if let Some(new) = new.and_then(index_key) {
             self.unsaved.insert(new, Some(Vec::new()));
         }
-        let row = new.map(|note| (note, note.earliest_date));
+        let row = new.map(|note| (note, note.earliest_date, &note.base));
         self.set_row([&[FILE], place.as_slice()].concat(), row.as_ref());
         self.unsaved_directories.insert(key);
     }
