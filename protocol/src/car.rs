@@ -6,7 +6,7 @@
 
 use bytes::{Buf as _, Bytes, BytesMut};
 
-use crate::{Chunk, Cid, CidError, MAX_CHUNK_BYTES, dag::put_varint};
+use crate::{Chunk, ChunkRef, Cid, CidError, MAX_CHUNK_BYTES, dag::put_varint};
 
 /// Maximum header size, enough for over a thousand roots.
 const MAX_HEADER_BYTES: u64 = 64 * 1024;
@@ -296,9 +296,14 @@ pub fn header(roots: &[Cid]) -> Vec<u8> {
 
 /// Encodes the length and CID that precede a chunk's bytes.
 pub fn block_prefix(chunk: &Chunk) -> Vec<u8> {
-    let address = chunk.cid().to_bytes();
+    listed_prefix(chunk.to_ref())
+}
+
+/// Like [`block_prefix`], for a chunk that has not been fetched.
+pub fn listed_prefix(chunk: ChunkRef) -> Vec<u8> {
+    let address = chunk.cid.to_bytes();
     let mut out = Vec::with_capacity(address.len() + 4);
-    put_varint(&mut out, (address.len() + chunk.len()) as u64);
+    put_varint(&mut out, address.len() as u64 + u64::from(chunk.length));
     out.extend_from_slice(&address);
     out
 }

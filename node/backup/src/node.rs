@@ -64,6 +64,13 @@ pub(crate) fn plain_directory(name: &str, time: Timestamp) -> Node {
     Node { name: quote_name(name), node_type: NodeType::Dir, meta, content: None, subtree: None }
 }
 
+/// Returns the node of a synthetic file, which exists only in the snapshot.
+pub(crate) fn plain_file(name: &str, size: u64, stamp: Timestamp, time: Timestamp) -> Node {
+    let directory = plain_directory(name, time);
+    let meta = Metadata { mode: Some(0o644), ctime: Some(stamp), size, ..directory.meta };
+    Node { node_type: NodeType::File, meta, ..directory }
+}
+
 /// Returns the node from which restic restores what `get` would write. An entry without a time gets `undated`.
 pub(crate) fn to_node(name: &str, walked: &WalkedEntry, stamp: Timestamp, undated: Timestamp) -> Node {
     let entry = walked.entry();

@@ -80,7 +80,8 @@ pub(crate) struct BackupLedger {
     /// For each stored name that the last run could not back up in full, the number of omitted files, or 0 if the whole
     /// name was omitted.
     pub(crate) lacking: BTreeMap<String, u64>,
-    pub(crate) keyless: u64,
+    /// Whether the last run found the repository on the file system of the data directory.
+    pub(crate) shares_disk: bool,
     pub(crate) damage: Option<BackupDamage>,
     /// The fingerprint of the index and the packs, as the last run left them.
     pub(crate) index: Option<Id>,

@@ -4,6 +4,7 @@
 mod choice;
 mod chunks;
 mod journal;
+mod keyless;
 mod publish;
 mod rebuild;
 mod repair;
@@ -186,6 +187,9 @@ impl BackupRestore<'_> {
 
     fn bring_back(&self, chosen: &ChosenSnapshot<'_>) -> Result<NameRestoral> {
         let snapshot = chosen.snapshot;
+        if snapshot.tags.traits.is_encrypted && snapshot.path.contains('/') {
+            return self.restore_keyless(chosen);
+        }
         let occupant = self.current_at(&snapshot.path)?;
         if let Some(current) = chosen.heir.as_ref().or(occupant.as_ref()) {
             let VersionRepairOutcome { has_repaired, lost, lacks_records } = self.repair(current, chosen.folder)?;

@@ -22,6 +22,7 @@ use std::{
 };
 
 use p2p_node_util::progress::JobProgress;
+use p2p_node_vfs::keyless::is_keyless;
 use rustic_core::{
     RepairIndexOptions, TreeId,
     jiff::{Timestamp, tz::TimeZone},
@@ -32,7 +33,7 @@ pub(crate) use self::again::store_again;
 use self::{
     again::BrokenSnapshot,
     pass::count_nodes,
-    source::{PassFindings, PassPlan},
+    source::{PassContent, PassFindings, PassPlan, VersionTops},
 };
 use crate::{
     BackupError, Result,
@@ -151,6 +152,7 @@ pub(crate) fn run(
             || selection.versions.iter().any(|it| it.shown() == name)
     };
     let unsaved = Vec::from_iter(job.unsaved.iter().filter(|(name, _)| is_covered(name)));
+    let shares_disk = job.deps.shares_disk(&job.settings.target);
     job.note(|ledger| {
         ledger.ran_at = Some(job.began);
         if outcome.lacking.is_empty() {
@@ -158,7 +160,7 @@ pub(crate) fn run(
         }
         ledger.unsaved = unsaved.iter().map(|(name, _)| name.clone()).collect();
         ledger.lacking.clone_from(&outcome.lacking);
-        ledger.keyless = selection.keyless;
+        ledger.shares_disk = shares_disk;
         ledger.unrestored.clone_from(&selection.unrestored);
         ledger.outdated.clone_from(&selection.outdated);
         ledger.told_forks = told_forks;
@@ -296,12 +298,17 @@ impl BackupRun<'_> {
         job.progress.send_modify(|progress| progress.current = Some(due.selected.shown().to_owned()));
         let undated = Timestamp::from_millisecond(version.time_milliseconds.cast_signed()).unwrap_or_default();
         let fs = job.fs().clone();
-        let walk = async move {
+        let open = async move {
+            if is_keyless(&version) {
+                return Ok(PassContent::Keyless(version.root, fs.keyless_car(&version).await?));
+            }
             let top = fs.walk(version).await?;
-            Ok::<_, p2p_node_vfs::FsError>((top.two_way_state().await, top))
+            Ok::<_, p2p_node_vfs::FsError>(PassContent::Tree(
+                VersionTops { state: top.two_way_state().await, top }.into(),
+            ))
         };
-        let (state, top) = match job.bridge.run(walk)? {
-            Ok(walked) => walked,
+        let content = match job.bridge.run(open)? {
+            Ok(content) => content,
             Err(why) => {
                 tracing::debug!(%why, "a version is left out of a backup");
                 self.note_lacking(&due.selected, 0, &[String::new()]);
@@ -319,20 +326,10 @@ impl BackupRun<'_> {
         let slice = (Duration::from_secs(job.settings.every) / SLICES_PER_INTERVAL).clamp(MIN_SLICE, MAX_SLICE);
         let whole = self.whole_tops(repository, &due.selected)?;
         let model = due.repairs.as_ref().map(|broken| broken.snapshot.tree);
-        let plan = PassPlan {
-            path,
-            top,
-            state,
-            parents,
-            whole,
-            model,
-            undated,
-            salt: due.is_retry.into(),
-            slice,
-            done_before: due.done,
-        };
+        let plan =
+            PassPlan { path, parents, whole, model, undated, salt: due.is_retry.into(), slice, done_before: due.done };
         let bytes_before = job.progress.borrow().bytes;
-        let (snapshot, mut findings) = pass::archive(job, session, repository, plan)?;
+        let (snapshot, mut findings) = pass::archive(job, session, repository, plan, content)?;
         if !findings.kept.is_empty() {
             findings.has_metadata |=
                 last_complete_of(self.snapshots, &due.selected).is_some_and(|it| !it.tags.is_plain);

@@ -45,8 +45,6 @@ pub(crate) struct BackupSelection {
     pub(crate) forked: Vec<(String, i64)>,
     /// The names that were asked for, and are not stored.
     pub(crate) unknown: Vec<String>,
-    /// The number of encrypted items without a name. They are skipped, because no machine has their keys.
-    pub(crate) keyless: u64,
 }
 
 impl SelectedVersion {
@@ -130,7 +128,6 @@ impl BackupJob {
             let hides =
                 snapshots.at_path(&selected.path).last().is_some_and(|it| it.tags.network != network && it.size > 0);
             match &selected.version {
-                Publication { name: None, kind: ContentKind::Sealed, .. } => selection.keyless += 1,
                 Publication { size: 0, .. } if hides => selection.unrestored.push(selected.path),
                 _ if selected.is_outdated(snapshots) => selection.outdated.push(selected.path),
                 _ => selection.versions.push(selected),

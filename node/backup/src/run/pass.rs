@@ -5,7 +5,7 @@ use std::{collections::HashSet, path::PathBuf, sync::Arc};
 use p2p_node_util::lock;
 use rustic_core::{BackupOptions, ParentOptions, TreeId, repofile::SnapshotFile};
 
-use super::source::{PassContext, PassFindings, PassPlan, VersionSource};
+use super::source::{PassContent, PassContext, PassFindings, PassPlan, VersionSource};
 use crate::{
     Result,
     job::BackupJob,
@@ -19,6 +19,7 @@ pub(super) fn archive(
     session: &RepositorySession,
     repository: &Arc<IndexedRepository>,
     plan: PassPlan,
+    content: PassContent,
 ) -> Result<(SnapshotFile, PassFindings)> {
     // `rustic_core` accepts only snapshots as parents, but a checkpoint is just a tree. Wrap each tree in an in-memory
     // snapshot.
@@ -39,7 +40,7 @@ pub(super) fn archive(
         progress: job.progress.clone(),
         findings: Default::default(),
     });
-    let source = VersionSource::new(context.clone(), repository.clone(), plan);
+    let source = VersionSource::new(context.clone(), repository.clone(), plan, content);
     let archived = repository.archive(&options, &source, SnapshotFile::default(), &[path]);
     session.backend.withdraw_offers();
     let snapshot = session.backend.outcome(archived)?;

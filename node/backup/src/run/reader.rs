@@ -4,7 +4,7 @@
 
 use std::{
     io::{self, Read},
-    sync::Arc,
+    sync::{Arc, Mutex},
 };
 
 use bytes::{Buf as _, Bytes};
@@ -31,8 +31,8 @@ type FetchedPieces = Result<(Vec<Bytes>, Option<FileBytes>), String>;
 pub(super) struct VersionFile {
     context: Arc<PassContext>,
     path: String,
-    /// The file's entry, until the first fetch step takes it.
-    entry: Option<FsEntry>,
+    /// The file's content, until the first fetch step takes it. The mutex only makes the reader `Sync`.
+    unread: Mutex<Option<FileBytes>>,
     step: Option<BridgedTask<FetchedPieces>>,
     /// The fetched pieces that have not been read yet, in reverse order. None of them is empty.
     pieces: Vec<Bytes>,
@@ -57,18 +57,17 @@ async fn fetch_step(mut bytes: FileBytes) -> FetchedPieces {
 }
 
 impl VersionFile {
-    pub(super) fn new(context: Arc<PassContext>, path: String, entry: FsEntry) -> Self {
-        Self { context, path, left: entry.content.size, entry: Some(entry), step: None, pieces: Vec::new() }
+    pub(super) fn new(context: Arc<PassContext>, path: String, size: u64, bytes: FileBytes) -> Self {
+        Self { context, path, left: size, unread: Some(bytes).into(), step: None, pieces: Vec::new() }
     }
 
     pub(super) fn prefetch(&mut self) {
-        if let Some(entry) = self.entry.take() {
+        if let Some(bytes) = lock(&self.unread).take() {
             if !self.path.starts_with(STATE_PATH) {
                 let mut findings = lock(&self.context.findings);
                 findings.read_files += 1;
                 findings.read_bytes += self.left;
             }
-            let bytes = bytes_of(self.context.fs.clone(), entry, 0, u64::MAX);
             self.step = Some(self.context.bridge.spawn(fetch_step(bytes)));
         }
     }

@@ -15,17 +15,18 @@ use std::{
     time::{Duration, Instant},
 };
 
+use futures::{StreamExt as _, TryStreamExt as _};
 use p2p_node_util::{lock, progress::JobProgress};
-use p2p_node_vfs::{Fs, FsError, WalkedEntry};
-use p2p_protocol::{catalogue::ContentKind, dag::ChildLink};
+use p2p_node_vfs::{Fs, FsError, WalkedEntry, keyless::KeylessCar};
+use p2p_protocol::{Cid, catalogue::ContentKind, dag::ChildLink};
 use rustic_core::{ReadSource, ReadSourceEntry, RusticResult, TreeId, jiff::Timestamp, repofile::Node};
 use tokio::sync::watch::Sender;
 
-use super::reader::{PREFETCH_FILE_BYTES, VersionFile};
+use super::reader::{PREFETCH_FILE_BYTES, VersionFile, bytes_of};
 use crate::{
     backend::GuardedBackend,
     bridge::RuntimeBridge,
-    node::{content_stamp, plain_directory, quote_name, to_node},
+    node::{content_stamp, plain_directory, plain_file, quote_name, to_node},
     session::IndexedRepository,
     snapshot::{MAX_LISTED, STATE_DIRECTORY, shown},
 };
@@ -84,12 +85,23 @@ impl PassContext {
     }
 }
 
+/// The roots of a version's files and of its two-way sync state.
+pub(super) struct VersionTops {
+    pub(super) top: WalkedEntry,
+    pub(super) state: Option<Result<WalkedEntry, FsError>>,
+}
+
+/// What one pass backs up.
+pub(super) enum PassContent {
+    Tree(Box<VersionTops>),
+    /// Content that no machine can decrypt, with its root. It is backed up as one file.
+    Keyless(Cid, KeylessCar),
+}
+
 /// The parameters of one pass over a version.
 pub(super) struct PassPlan {
     /// The path of the version in the snapshot.
     pub(super) path: String,
-    pub(super) top: WalkedEntry,
-    pub(super) state: Option<Result<WalkedEntry, FsError>>,
     /// The trees from which unchanged files take their content.
     pub(super) parents: Vec<TreeId>,
     /// The top-level nodes of an intact, complete snapshot, renamed to their current names.
@@ -148,7 +160,12 @@ pub(super) struct VersionWalk {
 }
 
 impl VersionSource {
-    pub(super) fn new(context: Arc<PassContext>, repository: Arc<IndexedRepository>, plan: PassPlan) -> Self {
+    pub(super) fn new(
+        context: Arc<PassContext>,
+        repository: Arc<IndexedRepository>,
+        plan: PassPlan,
+        content: PassContent,
+    ) -> Self {
         let mut walk = VersionWalk {
             context,
             repository,
@@ -159,7 +176,7 @@ impl VersionSource {
             began: Instant::now(),
             deadline: None,
         };
-        walk.begin();
+        walk.begin(content);
         Self(Mutex::new(Some(walk)))
     }
 }
@@ -192,10 +209,14 @@ impl Iterator for VersionWalk {
 }
 
 impl VersionWalk {
-    fn begin(&mut self) {
+    fn begin(&mut self, content: PassContent) {
         let path = self.plan.path.clone();
         let mut names = Vec::from_iter(path.split('/'));
-        let top = (names.pop().unwrap_or_default().to_owned(), Ok(self.plan.top.clone()));
+        let top_name = names.pop().unwrap_or_default();
+        let root = match &content {
+            PassContent::Tree(tops) => tops.top.entry().link.cid,
+            PassContent::Keyless(root, _) => *root,
+        };
         let earlier = Vec::from_iter(self.plan.model.iter().chain(&self.plan.parents).copied());
         let mut level = self.level(None, String::new(), PathBuf::new(), &earlier);
         level.whole = directories(std::mem::take(&mut self.plan.whole));
@@ -203,13 +224,22 @@ impl VersionWalk {
             let subtrees = level.subtrees(name);
             let numbered = level.numbered.join("0");
             let mut node = plain_directory(name, self.plan.undated);
-            node.meta.ctime = Some(content_stamp(&self.plan.top.entry().link.cid, self.plan.salt));
+            node.meta.ctime = Some(content_stamp(&root, self.plan.salt));
             self.emit(numbered.clone(), node, None);
             level = self.level(None, String::new(), numbered, &subtrees);
         }
-        level.described.push_back(top);
+        let VersionTops { top, state } = match content {
+            PassContent::Tree(tops) => *tops,
+            PassContent::Keyless(_, KeylessCar { size, bytes }) => {
+                let node = plain_file(top_name, size, content_stamp(&root, 0), self.plan.undated);
+                let bytes = bytes.map_err(|why| why.to_string()).boxed();
+                let file = VersionFile::new(self.context.clone(), String::new(), size, bytes);
+                return self.emit(level.numbered.join("0"), node, Some(file));
+            }
+        };
+        level.described.push_back((top_name.to_owned(), Ok(top)));
         if path != STATE_DIRECTORY {
-            level.described.extend(self.plan.state.take().map(|state| (STATE_DIRECTORY.to_owned(), state)));
+            level.described.extend(state.map(|state| (STATE_DIRECTORY.to_owned(), state)));
             level.described.make_contiguous().sort_by(|one, other| one.0.cmp(&other.0));
         }
         self.levels.push(level);
@@ -309,7 +339,9 @@ impl VersionWalk {
             let below = self.level(Some(directory), path, numbered, &level.subtrees(name));
             return Some(WalkLevel { links: links.into_iter(), whole, quoted, ..below });
         }
-        let mut file = node.is_file().then(|| VersionFile::new(self.context.clone(), path, entry.clone()));
+        let bytes = || bytes_of(self.context.fs.clone(), entry.clone(), 0, u64::MAX);
+        let mut file =
+            node.is_file().then(|| VersionFile::new(self.context.clone(), path, entry.content.size, bytes()));
         let is_unchanged = alike.iter().any(|it| it.time == node.meta.mtime && it.size == node.meta.size);
         if is_unchanged {
             self.context.progress.send_modify(|progress| progress.bytes += node.meta.size);

@@ -49,8 +49,8 @@ pub struct BackupStanding {
     pub lacks_snapshots: bool,
     /// The current names of the folders that were selected with `--only`.
     pub only: Vec<String>,
-    /// The number of items that are skipped because they were encrypted without a name.
-    pub keyless: u64,
+    /// Whether the repository is on the same disk as the data directory.
+    pub shares_disk: bool,
     /// The empty names that are skipped because an earlier network's snapshots of them contain files.
     pub unrestored: Vec<String>,
     /// The names that are skipped because their snapshots are newer than their current versions.
@@ -127,7 +127,7 @@ impl OwnBackup {
                 true => self.settings.only.clone(),
                 false => ledger.chosen_names.iter().cloned().collect(),
             },
-            keyless: ledger.keyless,
+            shares_disk: ledger.shares_disk,
             unrestored: ledger.unrestored.clone(),
             outdated: ledger.outdated.clone(),
         }

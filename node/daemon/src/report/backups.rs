@@ -47,6 +47,10 @@ pub struct BackupLine {
     /// Human-readable descriptions of what the backup deliberately excludes. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub left_out: Vec<String>,
+    /// True if the backup is on the same disk as its writer's data directory, and so would be lost with it. Omitted if
+    /// false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub shares_disk: bool,
     /// Location of the backup, without credentials. This and the following fields appear only on the machine that
     /// writes the backup.
     #[serde(skip_serializing_if = "Option::is_none")]

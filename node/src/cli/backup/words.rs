@@ -30,6 +30,9 @@ pub(in crate::cli) fn standing(backup: &BackupLine) -> String {
     };
     let mut sentences = vec![format!("{name} on {label}{place} {trouble}{date}.")];
     sentences.extend(left_out(backup));
+    if backup.shares_disk {
+        sentences.push("It is on the data directory's disk, so it does not protect against a disk failure.".to_owned());
+    }
     sentences.extend(checked.as_ref().map(|time| format!("Last checked: {}.", local_time::format(time))));
     sentences.extend(problem.as_ref().map(|problem| format!("Cause: {problem}.")));
     match progress {
@@ -37,6 +40,7 @@ pub(in crate::cli) fn standing(backup: &BackupLine) -> String {
             sentences.push(format!("In progress: {} of {}.", human_size(*bytes), human_size(*total)));
         }
         Some(_) => sentences.push("In progress.".to_owned()),
+        None if backup.shares_disk => {}
         None if problem.is_none() && target.as_ref().is_some_and(|it| std::path::Path::new(it).is_absolute()) => {
             sentences.push("Its disk can be unplugged.".to_owned());
         }

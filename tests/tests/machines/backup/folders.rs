@@ -10,6 +10,7 @@ pub fn trials() -> Vec<Trial> {
     vec![
         trial("snapshots_follow_a_rename_and_not_the_next_folder_of_that_name", renames),
         trial("folder_that_is_moved_into_another_stays_in_it_through_a_prune", moved),
+        trial("content_that_was_encrypted_without_a_name_is_restored", encrypted_without_a_name),
         trial("prune_of_a_full_target_tells_a_moved_folder_from_a_deleted_one", moved_while_full),
         trial("prune_gives_up_no_loss_that_was_not_named_or_counted", further_loss),
         trial("empty_folder_of_a_new_network_hides_nothing_and_is_filled", new_machine),
@@ -65,11 +66,28 @@ fn renames() -> Result<(), String> {
 
 fn moved() -> Result<(), String> {
     let home = with_pictures();
-    run_all(&home, &["add --name Media other", "add --encrypt other/one"]);
+    home.run("add --name Media other").ok();
     back_up(&home, "usb");
-    assert!(home.text("backup run usb").contains("It excludes 1 item that was encrypted without a name."));
     run_all(&home, &["mv Pictures Media/", "backup prune usb"]);
     assert_eq!(restic(&home, "usb", "dump latest /Media/Pictures/kept"), "kept");
+    Ok(())
+}
+
+fn encrypted_without_a_name() -> Result<(), String> {
+    let home = with_pictures();
+    home.shell("head -c 3M /dev/urandom >other/large");
+    let reference = home.text("add --encrypt other");
+    back_up(&home, "usb");
+    assert_eq!(home.fields("backup run usb", &["snapshots"]), ["0"]);
+    assert!(home.text("backup").contains("does not protect against a disk failure"));
+    restic(&home, "usb", "check --read-data");
+
+    let new = UserHome::new(founder().start(), "");
+    for _ in 0..2 {
+        new.run(&restore(&home)).ok();
+    }
+    new.run(&format!("get {} -o other", reference.trim())).ok();
+    new.shell(&format!("diff -r other '{}'", home.path("other").display()));
     Ok(())
 }
 

@@ -22,6 +22,8 @@ pub(crate) struct SharedBackupStatus {
     state: BackupState,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     left_out: Vec<String>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    shares_disk: bool,
 }
 
 impl SharedBackupStatus {
@@ -33,8 +35,8 @@ impl SharedBackupStatus {
             BackupStanding { complete_at: None, .. } => BackupState::New,
             _ => BackupState::Ok,
         };
-        let BackupStanding { complete_at, checked_at, behind_at, .. } = *standing;
-        Self { complete_at, checked_at, behind_at, state, left_out: left_out(standing) }
+        let BackupStanding { complete_at, checked_at, behind_at, shares_disk, .. } = *standing;
+        Self { complete_at, checked_at, behind_at, shares_disk, state, left_out: left_out(standing) }
     }
 
     fn line(&self, node: &LocalNode, writer: &PeerId, name: &str) -> BackupLine {
@@ -49,13 +51,14 @@ impl SharedBackupStatus {
             checked: self.checked_at.map(date),
             state: if is_behind { BackupState::Behind } else { self.state },
             left_out: self.left_out.clone(),
+            shares_disk: self.shares_disk,
             behind_from: date(self.behind_at),
             ..BackupLine::default()
         }
     }
 }
 
-fn left_out(BackupStanding { only, keyless, unrestored, outdated, .. }: &BackupStanding) -> Vec<String> {
+fn left_out(BackupStanding { only, unrestored, outdated, .. }: &BackupStanding) -> Vec<String> {
     /// The maximum number of names listed, to keep the status report small.
     const MAX_NAMED: usize = 3;
     let listed = |names: &[String]| {
@@ -66,11 +69,6 @@ fn left_out(BackupStanding { only, keyless, unrestored, outdated, .. }: &BackupS
     let mut all = Vec::new();
     if !only.is_empty() {
         all.push(format!("all but {}", listed(only)));
-    }
-    match keyless {
-        0 => {}
-        1 => all.push("1 item that was encrypted without a name".to_owned()),
-        count => all.push(format!("{count} items that were encrypted without a name")),
     }
     if !unrestored.is_empty() {
         all.push(format!(

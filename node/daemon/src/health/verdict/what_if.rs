@@ -92,7 +92,10 @@ fn doubt_note(UnsavedMachine { machine, doubt, seconds, .. }: &UnsavedMachine) -
     Some(note)
 }
 
-fn backup_note(BackupLine { name, label, complete_as_of, state, .. }: &BackupLine) -> String {
+fn backup_note(BackupLine { name, label, shares_disk, complete_as_of, state, .. }: &BackupLine) -> String {
+    if *shares_disk {
+        return format!("The backup {name} is on the same disk as the data of {label}, and would be lost with it.");
+    }
     let standing = match complete_as_of.as_deref().map(super::date_of) {
         _ if *state == BackupState::Damaged => "is damaged".to_owned(),
         Some(day) => format!("was complete on {day}"),
