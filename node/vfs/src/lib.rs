@@ -23,6 +23,7 @@ mod file;
 pub mod folder_base;
 mod housekeeping;
 mod journal;
+pub mod keyless;
 mod limited;
 mod login;
 mod name_list;
@@ -100,7 +101,7 @@ pub use self::{
     notices::FsNotice,
     past::{
         ChangeCounts, DroppedVersion, FileChange, FileChangeKind, ForgetMode, Forgotten, NameUsage, Past, PathVersion,
-        RemovedPath,
+        RemovedPath, SharedDrop,
     },
     reference::TypedReference,
     remove::RemovalTarget,

@@ -3,6 +3,8 @@
 //! They report acknowledged writes that could not be stored as intended, versions that a user dropped on another
 //! machine, and mass rewrites of files.
 
+use std::mem::discriminant;
+
 use p2p_node_cluster::copies::fetch::FetchJob;
 use p2p_node_store::{RecordKind, RecordTable, StoreError, StoredFormats};
 use p2p_node_util::{boxed, lock};
@@ -19,7 +21,7 @@ use crate::{
 const NOTICES: RecordTable<FsNotice> = RecordTable::json(RecordKind::Notice);
 pub(crate) const FORMATS: StoredFormats = &[&NOTICES];
 
-/// Maximum number of notices stored per name. Every notice is also logged.
+/// Maximum number of notices of one kind that are stored per name. Every notice is also logged.
 const MAX_NOTICES: usize = 100;
 /// Maximum number of notices per name about rewritten files, so that they cannot crowd out a notice of data loss.
 const MAX_REWRITE_NOTICES: usize = 5;
@@ -113,7 +115,8 @@ impl Fs {
     /// Fails if the store fails.
     pub async fn give_notice(&self, notice: FsNotice) -> Result<(), StoreError> {
         tracing::warn!("{}.", notice.to_string().replace(char::is_control, "?"));
-        if NOTICES.readable_of(&self.deps.store, Some(notice.name()))?.len() >= MAX_NOTICES {
+        let saved = NOTICES.readable_of(&self.deps.store, Some(notice.name()))?;
+        if saved.iter().filter(|(_, other)| discriminant(other) == discriminant(&notice)).count() >= MAX_NOTICES {
             return Ok(());
         }
         let value = NOTICES.encode(&notice);

@@ -27,7 +27,7 @@ use p2p_protocol::catalogue::Publication;
 
 pub use self::{
     changes::{ChangeCounts, FileChange, FileChangeKind},
-    dropped::DroppedVersion,
+    dropped::{DroppedVersion, SharedDrop},
     forget::{ForgetMode, Forgotten},
     path_history::PathVersion,
     removed::RemovedPath,

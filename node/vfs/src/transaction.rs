@@ -14,7 +14,7 @@ use p2p_node_util::boxed;
 use p2p_protocol::{
     Cid,
     catalogue::{ContentKind, Publication, WriterKind},
-    dag::{ChildLink, FileMetadata},
+    dag::{ChildLink, FileMetadata, attribute_path},
     seal::ContentKey,
 };
 
@@ -223,6 +223,23 @@ impl Transaction {
     /// encrypted with the name's key.
     pub fn put_attributes(&mut self, path: &[String], link: ChildLink) {
         self.push(TreeEdit::Attributes { path: path.to_vec(), link });
+    }
+
+    /// Gives the entry that was just put at `path` the attributes that `from` has in `source`, which has the name's key.
+    /// A two-way name has none.
+    ///
+    /// # Errors
+    /// Fails if the attributes of `source` are unavailable.
+    pub async fn carry_attributes(&mut self, path: &[String], source: &EditableTree, from: &[String]) -> Result<()> {
+        if source.head.lineage.has_state || self.previous().is_some_and(|head| head.lineage.has_state) {
+            return Ok(());
+        }
+        if let Some(attributes) = View::of_attributes(&self.fs, source.clone())
+            && let Some(link) = attributes.link(&attribute_path(from)).await?
+        {
+            self.put_attributes(path, link);
+        }
+        Ok(())
     }
 
     /// Puts a staged file at `path`, in place of any file there.

@@ -22,7 +22,7 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    World, events,
+    World, events, handovers,
     record::{Claim, Intent, NameRecord},
     steps::{self, Pace, Step},
     two_way,
@@ -424,7 +424,7 @@ pub async fn at_the_end(world: &mut World, seed: u64, removal: FinalRemoval) -> 
         return Ok(());
     }
     if world.two_way.is_used() && world.record.names.is_empty() && !two_way::has_long_waits(seed) {
-        return Ok(());
+        return handovers::outlast_their_versions(world, seed).await;
     }
     events::reunite(world).await;
     world.wait(GRACE * 2).await;

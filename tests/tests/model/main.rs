@@ -14,6 +14,7 @@
 //! ignored.rs         two-way folder: exclude patterns and excluded files
 //! groups.rs          two-way folder: git repositories and databases
 //! departures.rs      two-way folder: content that disappears from a disk
+//! handovers.rs       two-way folder: replaced and deleted content, after pruning
 //! slow_transfers.rs  two-way folder: slow links, large files and full stores
 //! accidents.rs       user mistakes and disasters
 //! neglect.rs         faults that are never healed
@@ -34,6 +35,7 @@ mod events;
 mod frontends;
 mod given_patterns;
 mod groups;
+mod handovers;
 mod ignored;
 mod invariants;
 mod neglect;

@@ -14,7 +14,9 @@ use p2p_tests::process::two_way::files_in;
 use serde_json::json;
 
 use super::{
-    SETTLE, World, departures, events, frontends, groups, ignored,
+    SETTLE, World, departures, events, frontends, groups,
+    handovers::HandoverLedger,
+    ignored,
     invariants::{Verdict, Violation, require},
     steps::{Pace, Step},
 };
@@ -40,6 +42,7 @@ pub struct TwoWayLedger {
     /// The private files, which are excluded on the machines that hold them.
     pub private: Vec<PathBuf>,
     pub on_disks: departures::SavesOnDisks,
+    pub handovers: HandoverLedger,
     saved: BTreeSet<String>,
     ended: BTreeSet<String>,
     /// The replaced or deleted contents that may nevertheless survive, because of a concurrent move or because the
@@ -59,6 +62,10 @@ impl TwoWayLedger {
     /// Returns whether a content was saved, and no user has replaced or deleted it.
     pub fn is_live(&self, content: &str) -> bool {
         self.saved.contains(content) && !self.ended.contains(content)
+    }
+
+    pub fn has_ended(&self, content: &str) -> bool {
+        self.saved.contains(content) && self.ended.contains(content)
     }
 
     pub fn note_saved(&mut self, content: String) {
@@ -211,7 +218,11 @@ pub fn write(world: &mut World, path: &std::path::Path) -> std::io::Result<()> {
     path.parent().map(fs::create_dir_all).transpose()?;
     let content = world.record.new_text();
     let file = fs::OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
-    world.two_way.ended.insert(std::io::read_to_string(&file)?);
+    let old = std::io::read_to_string(&file)?;
+    let is_home = |machine: &Machine| path.starts_with(world.machines.home(*machine, NAME));
+    let machine = world.machines.all().find(is_home).expect("it is in a synced folder");
+    world.two_way.handovers.note_write(machine, &old, &content);
+    world.two_way.ended.insert(old);
     std::os::unix::fs::FileExt::write_all_at(&file, content.as_bytes(), 0)?;
     file.set_len(content.len() as u64)?;
     world.two_way.saved.insert(content);
@@ -302,6 +313,7 @@ pub async fn drive_edit(world: &mut World, step: &Step) -> Verdict {
     }
     // The old content survives if it has become a conflict copy meanwhile.
     world.two_way.may_stay.insert(old.clone());
+    world.two_way.handovers.note_draft(&old);
     world.two_way.ended.insert(old);
     Ok(())
 }
@@ -318,6 +330,7 @@ pub async fn mount_edit(world: &mut World, step: &Step) -> Verdict {
         world.two_way.saved.insert(content);
     }
     world.two_way.may_stay.insert(old.clone());
+    world.two_way.handovers.note_draft(&old);
     world.two_way.ended.insert(old);
     Ok(())
 }

@@ -311,3 +311,26 @@ async fn a_late_save_of_the_day_outlasts_a_forget_elsewhere() {
     home.restore(PI, "docs/tax").await;
     home.wait_for_file("docs/tax", "made and deleted today").await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn it_fetches_what_was_dropped_while_it_was_offline() {
+    for restarts in [false, true] {
+        let mut home = Household::with_archive(3, 30 * DAY).await;
+        home.machines.kill(PI).await;
+        let chunks = home.save_large(NAS, "docs", "dropped").await;
+        home.save_large(NAS, "docs", "current").await;
+        home.forget_all(NAS, "docs").await;
+        home.machines.start(PI).await;
+        until("it knows of the drop", async || !home.dropped(PI).await.is_empty()).await;
+        if restarts {
+            home.machines.kill(PI).await;
+            home.machines.start(PI).await;
+        }
+        home.wait_for_archive(PI).await;
+        assert!(home.has_all(PI, &chunks).await);
+        home.pass_days(3).await;
+        sleep(HOUR).await;
+        home.restore(PI, "docs@1").await;
+        home.wait_for_file("docs/text", "dropped").await;
+    }
+}

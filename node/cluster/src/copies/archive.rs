@@ -29,7 +29,7 @@ use p2p_protocol::{
     catalogue::{EntryKey, EntrySubject, Publication},
     replication::{PIN, history::HistoryVersions, indexer::IndexerSource},
 };
-use tokio::sync::Notify;
+use tokio::{sync::Notify, time::Instant};
 
 use self::{
     record::{ARCHIVED, ArchiveRecord, IS_ARCHIVE, PREFIX, entry_prefix},
@@ -94,6 +94,9 @@ struct ArchiveRecordsInner {
     /// The catalogue entries whose retained versions have changed since the indexer last called `next_pruned`.
     pruned: Mutex<BTreeSet<EntryKey>>,
     has_pruned: Notify,
+    /// The dropped versions that are not whole here, each with the time until which other machines keep its chunks.
+    wanted: Mutex<BTreeMap<(EntryKey, u64), (Publication, Instant)>>,
+    has_wanted: Notify,
 }
 
 /// Returns whether the store is an archive. An explicit `setting` is persisted; `None` uses the persisted value.
@@ -143,6 +146,8 @@ impl ArchiveRecords {
             withdrawn: Mutex::default(),
             pruned: Mutex::default(),
             has_pruned: Notify::new(),
+            wanted: Mutex::default(),
+            has_wanted: Notify::new(),
         }))
     }
 
@@ -176,6 +181,9 @@ impl ArchiveRecords {
         }
         let mut below = self.below(version)?;
         rules::place(&mut record, below.as_mut(), self.highest(&version.key(), 1)?.first());
+        if lock(&self.0.wanted).remove(&(version.key(), version.version)).is_some() {
+            rules::move_up(&mut record);
+        }
         let changes = below.iter().chain([&record]).map(|record| (record.key(), Some(record.encode())));
         self.0.store.change_records(changes.collect()).await?;
         if !self.is_live(version) {
@@ -185,21 +193,44 @@ impl ArchiveRecords {
     }
 
     /// Retains every version in `dropped`, which a user's command removed. Unlike automatic pruning, such a command
-    /// leaves no snapshot or trash copy to restore from.
+    /// leaves no snapshot or trash copy to restore from. Versions that are not whole here are fetched, for as long as
+    /// they are `restorable`.
     #[boxed]
-    pub async fn hold(&self, dropped: &[Publication]) -> Result<(), StoreError> {
+    pub async fn hold(&self, dropped: &[Publication], restorable: Duration) -> Result<(), StoreError> {
         let _changing = self.0.changing.lock().await;
         let mut changes = Vec::new();
         for version in dropped {
-            if let Some(mut record) = self.record_of(version)?
-                && rules::move_up(&mut record)
-            {
+            let Some(mut record) = self.record_of(version)? else {
+                let until = Instant::now() + restorable;
+                lock(&self.0.wanted).insert((version.key(), version.version), (version.clone(), until));
+                self.0.has_wanted.notify_one();
+                continue;
+            };
+            if rules::move_up(&mut record) {
                 changes.push((record.key(), Some(record.encode())));
             }
         }
         self.0.store.change_records(changes).await?;
         dropped.iter().for_each(|version| self.on_pruned(version.key()));
         Ok(())
+    }
+
+    /// Returns the dropped versions that are not whole here, but can still be restored.
+    pub fn wanted(&self) -> Vec<Publication> {
+        let mut wanted = lock(&self.0.wanted);
+        wanted.retain(|_, (_, until)| Instant::now() < *until);
+        wanted.values().map(|(version, _)| version.clone()).collect()
+    }
+
+    /// Waits until [`wanted`](Self::wanted) has grown. Cancel-safe; supports one waiter.
+    pub async fn next_wanted(&self) {
+        self.0.has_wanted.notified().await;
+    }
+
+    /// Returns whether `version` is in the catalogue or is [`wanted`](Self::wanted).
+    pub fn is_restorable(&self, version: &Publication) -> bool {
+        let until = lock(&self.0.wanted).get(&(version.key(), version.version)).map(|(_, until)| *until);
+        until.is_some_and(|until| Instant::now() < until) || self.is_live(version)
     }
 
     /// Returns the withdrawn versions that the archive retains for `name`, or for all content if it is `None`. Blocks
@@ -233,6 +264,7 @@ impl ArchiveRecords {
     ) -> Result<(), StoreError> {
         let _changing = self.0.changing.lock().await;
         for entry in self.0.catalogue.entries_of(subject) {
+            lock(&self.0.wanted).retain(|(of, _), (version, _)| *of != entry || !chosen(version));
             let mut records = self.highest(&entry, usize::MAX)?;
             records.retain(|record| !record.is_released && chosen(&record.publication));
             let release = |record| ArchiveRecord { is_released: true, ..record };
@@ -353,7 +385,7 @@ impl ArchiveRecords {
 
     /// Returns whether `version` is in the catalogue. An unreadable version counts as withdrawn, so the archive retains
     /// it.
-    pub fn is_live(&self, version: &Publication) -> bool {
+    fn is_live(&self, version: &Publication) -> bool {
         self.0.catalogue.is_live(version)
     }
 

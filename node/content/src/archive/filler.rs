@@ -45,6 +45,7 @@ pub(super) async fn run(
 ) {
     let mut changes = deps.repair.deps().catalogue.subscribe_live();
     let mut peers = deps.repair.deps().locate.changes();
+    let records = deps.records.clone();
     let mut filler = ArchiveFiller {
         deps,
         backlog: ArchiveBacklog::default(),
@@ -83,6 +84,7 @@ pub(super) async fn run(
                 Err(RecvError::Lagged(_)) => filler.on_overflow(),
                 Err(RecvError::Closed) => return,
             },
+            () = records.next_wanted() => filler.add_dropped(),
             Some(answer) = questions.recv() => drop(answer.send(is_whole)),
             Some((entry, is_finished)) = running.next() => {
                 filler.backlog.end(&entry);
@@ -104,6 +106,14 @@ impl ArchiveFiller {
         let pages = |is_current| self.deps.repair.deps().catalogue.live_pages().map(move |page| (page, is_current));
         self.listing = Some(pages(true).chain(pages(false)).boxed());
         self.retry_at = None;
+        self.add_dropped();
+    }
+
+    /// Queues the versions that a user has dropped before they were complete here.
+    fn add_dropped(&mut self) {
+        for version in self.deps.records.wanted() {
+            self.backlog.add_past(version);
+        }
     }
 
     fn retry_later(&mut self) {

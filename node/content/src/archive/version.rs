@@ -52,7 +52,7 @@ enum FillError {
 struct VersionFill<'a> {
     deps: &'a ArchiveDeps,
     version: &'a Publication,
-    /// When the version was last seen in the catalogue.
+    /// When the version was last known to be restorable.
     live_at: Instant,
     has_gaps: bool,
 }
@@ -76,7 +76,7 @@ impl VersionFill<'_> {
         if records.is_whole(version)? {
             return Ok(());
         }
-        if !records.is_live(version) {
+        if !records.is_restorable(version) {
             return Err(FillError::Withdrawn);
         }
         let job = repair.deps().fetch.begin(version.root, vec![version.publisher], version.replicas);
@@ -158,13 +158,13 @@ impl VersionFill<'_> {
         }
     }
 
-    /// Fails if the version was last seen in the catalogue more than half the grace period ago.
+    /// Fails if the version was last known to be restorable more than half the grace period ago.
     ///
     /// A version that is withdrawn during its download is still finished, because otherwise a frequently updated name
     /// would never have a complete version. This is safe only while none of the chunks already found in the store can
     /// have been garbage-collected.
     fn check_live(&mut self) -> Result<(), FillError> {
-        if self.deps.records.is_live(self.version) {
+        if self.deps.records.is_restorable(self.version) {
             self.live_at = Instant::now();
         }
         if self.live_at.elapsed() <= self.deps.grace_period / 2 { Ok(()) } else { Err(FillError::Withdrawn) }

@@ -7,8 +7,10 @@
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet, HashSet},
+    time::Duration,
 };
 
+use bytes::Bytes;
 use p2p_node_cluster::{
     copies::archive::HeldVersion,
     names::catalogue::{now_milliseconds, trash_tree_name},
@@ -39,6 +41,18 @@ struct DropRecord {
     dropped_milliseconds: u64,
     /// A version, snapshot or trash tree, without its signature.
     publication: Vec<u8>,
+    /// Whether another machine has dropped it, in which case an archive retains it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_foreign: bool,
+}
+
+/// A dropped publication, as one machine describes it to an archive that may never have seen it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct SharedDrop {
+    name: String,
+    seconds_left: u64,
+    dropped_milliseconds: u64,
+    publication: Vec<u8>,
 }
 
 /// A version that a user has dropped, and that can still be restored.
@@ -50,6 +64,10 @@ pub struct DroppedVersion {
     pub dropped_milliseconds: u64,
     /// When its grace period ends (on an archive, its trash period), assuming that this machine keeps running.
     pub until_milliseconds: u64,
+}
+
+fn key_of(name: &str, publication: &[u8]) -> Bytes {
+    DROPPED.key(name, &blake3::hash(publication).as_bytes()[..16])
 }
 
 /// Returns the number by which a user knows a version or snapshot, or 0 for a trash tree.
@@ -68,11 +86,18 @@ struct DropWatcher {
     /// Drops that are not yet recorded on disk, by name. They must be kept here, because the catalogue reports each
     /// only once.
     unlisted: BTreeMap<String, Vec<Publication>>,
+    /// Whether an archive has been told of the drops from before the start.
+    has_resumed: bool,
 }
 
 impl Worker for DropWatcher {
     async fn round(&mut self) -> RoundOutcome {
         let mut worst = WorstSetback::default();
+        if !self.has_resumed {
+            let resumed = self.fs.past().hold_foreign_drops().await;
+            self.has_resumed = resumed.is_ok();
+            worst.note(resumed);
+        }
         for name in Vec::from_iter(self.unlisted.keys().cloned()) {
             let listed = self.fs.past().note_foreign_drop(&name, &self.unlisted[&name]).await;
             if listed.is_ok() {
@@ -114,7 +139,7 @@ impl Past<'_> {
         if dropped.is_empty() {
             return Ok(());
         }
-        let listed = self.list_as_dropped(name, &dropped).await;
+        let listed = self.list_as_dropped(name, &dropped, false).await;
         if self.fs.shares_names() {
             catalogue.announce_drop(name, &dropped).await?;
         }
@@ -130,7 +155,7 @@ impl Past<'_> {
         let Some(archive) = &self.fs.deps.archive else { return Ok(()) };
         if let EntrySubject::Name(name) = subject {
             let held = archive.held(Some(name))?.into_iter().map(|held| held.publication);
-            if let Err(error) = self.list_as_dropped(name, &Vec::from_iter(held.filter(chosen))).await {
+            if let Err(error) = self.list_as_dropped(name, &Vec::from_iter(held.filter(chosen)), false).await {
                 tracing::warn!(%error, "cannot list the dropped versions, so they may not be restorable");
             }
         }
@@ -144,17 +169,70 @@ impl Past<'_> {
 
     /// Starts the worker that records and reports versions dropped on other machines. It runs until the node stops.
     pub(crate) fn watch_drops(&self) {
-        self.fs
-            .deps
-            .tasks
-            .drive(WorkerPlan::new("drops"), DropWatcher { fs: self.fs.clone(), unlisted: BTreeMap::new() });
+        self.fs.deps.tasks.drive(
+            WorkerPlan::new("drops"),
+            DropWatcher { fs: self.fs.clone(), unlisted: BTreeMap::new(), has_resumed: false },
+        );
+    }
+
+    /// Returns up to `limit` of the dropped publications that this machine can restore.
+    ///
+    /// # Errors
+    /// Fails if the store fails.
+    pub fn shared_drops(&self, limit: usize) -> Result<Vec<SharedDrop>, StoreError> {
+        let share = |(_, record): (_, DropRecord)| {
+            let seconds_left = self.grace_left(&record)?;
+            let DropRecord { name, dropped_milliseconds, publication, .. } = record;
+            Some(SharedDrop { name, seconds_left, dropped_milliseconds, publication })
+        };
+        Ok(DROPPED.readable_of(&self.fs.deps.store, None)?.into_iter().filter_map(share).take(limit).collect())
+    }
+
+    /// Lists another machine's `drops` on this archive, and fetches them.
+    ///
+    /// # Errors
+    /// Fails if the store fails.
+    #[boxed]
+    pub async fn take_drops(&self, drops: Vec<SharedDrop>) -> Result<(), StoreError> {
+        let mut changes = Vec::new();
+        for SharedDrop { name, seconds_left, dropped_milliseconds, publication } in drops {
+            let key = key_of(&name, &publication);
+            // A listed publication may have been released here on purpose.
+            if Publication::from_unsigned_bytes(&publication).is_ok()
+                && DROPPED.get_readable(&self.fs.deps.store, &key)?.is_none()
+            {
+                let passed = self.fs.deps.grace_period.as_secs().saturating_sub(seconds_left);
+                let since = self.fs.now().saturating_sub(passed);
+                let record = DropRecord { name, since, dropped_milliseconds, publication, is_foreign: true };
+                changes.push((key, Some(DROPPED.encode(&record))));
+            }
+        }
+        if changes.is_empty() {
+            return Ok(());
+        }
+        self.fs.deps.store.change_records(changes).await?;
+        self.hold_foreign_drops().await
+    }
+
+    /// Makes an archive fetch and retain the listed versions that other machines have dropped.
+    async fn hold_foreign_drops(&self) -> Result<(), StoreError> {
+        let Some(archive) = &self.fs.deps.archive else { return Ok(()) };
+        for (_, record) in DROPPED.readable_of(&self.fs.deps.store, None)? {
+            if record.is_foreign
+                && let Some(left) = self.grace_left(&record)
+                && let Ok(version) = Publication::from_unsigned_bytes(&record.publication)
+            {
+                archive.hold(&[version], Duration::from_secs(left)).await?;
+            }
+        }
+        Ok(())
     }
 
     async fn note_foreign_drop(&self, name: &str, dropped: &[Publication]) -> Result<(), StoreError> {
         if let Some(archive) = &self.fs.deps.archive {
-            archive.hold(dropped).await?;
+            archive.hold(dropped, self.fs.deps.grace_period).await?;
         }
-        self.list_as_dropped(name, dropped).await?;
+        self.list_as_dropped(name, dropped, true).await?;
         for publisher in dropped.iter().map(|old| old.publisher).collect::<BTreeSet<_>>() {
             let machine = self.fs.machine_name(&publisher);
             self.fs.give_notice(FsNotice::Dropped { name: name.to_owned(), machine }).await?;
@@ -162,14 +240,14 @@ impl Past<'_> {
         Ok(())
     }
 
-    async fn list_as_dropped(&self, name: &str, dropped: &[Publication]) -> Result<(), StoreError> {
+    async fn list_as_dropped(&self, name: &str, dropped: &[Publication], is_foreign: bool) -> Result<(), StoreError> {
         let since = self.fs.now();
         let dropped_milliseconds = now_milliseconds();
         let mut changes = Vec::new();
         // Encoding cannot fail for a publication that was signed.
         for publication in dropped.iter().filter_map(|old| old.to_unsigned_bytes().ok()) {
-            let key = DROPPED.key(name, &blake3::hash(&publication).as_bytes()[..16]);
-            let record = DropRecord { name: name.to_owned(), since, dropped_milliseconds, publication };
+            let key = key_of(name, &publication);
+            let record = DropRecord { name: name.to_owned(), since, dropped_milliseconds, publication, is_foreign };
             changes.push((key, Some(DROPPED.encode(&record))));
         }
         self.fs.deps.store.change_records(changes).await

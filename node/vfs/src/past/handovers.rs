@@ -3,8 +3,11 @@
 //!
 //! A two-way state names the writer of each entry. Any other name has only the publishers of its versions. Where the
 //! writer is uncertain, the content is kept.
+//!
+//! One busy file can fill a catalogue entry within hours. The trash then also keeps what a writer has replaced in the
+//! other files, which would otherwise be pruned long before it is a day old.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 
 use p2p_node_util::boxed;
 use p2p_protocol::{
@@ -12,10 +15,14 @@ use p2p_protocol::{
     dag::{ChildLink, DiffDepth, attribute_path},
 };
 
-use super::rules::{
-    batches::{BatchKind, BatchName, TrashEntry},
-    handovers::{HandoverTimes, day_of},
-    trash::is_scratch,
+use super::{
+    rules::{
+        batches::{BatchKind, BatchName, TrashEntry},
+        handovers::{HandoverTimes, day_of},
+        periods::is_timed,
+        trash::is_scratch,
+    },
+    trash::CROWDED_VERSIONS,
 };
 use crate::{
     Past, Result, View,
@@ -24,9 +31,14 @@ use crate::{
     two_way::ChangedWriters,
 };
 
-/// A file that another writer has replaced.
+/// A file that is replaced more often than this in the versions of one examination is one of those that fill the entry.
+/// Its last thousand versions and its snapshots suffice.
+const BUSY_REPLACEMENTS: usize = 50;
+
+/// A replaced file.
 pub(super) struct Handover {
     path: TreePath,
+    kind: BatchKind,
     milliseconds: u64,
     /// The file and its database logs.
     entries: Vec<TrashEntry>,
@@ -92,7 +104,11 @@ impl Past<'_> {
         old: &Publication,
         next: &Publication,
     ) -> Result<Vec<Handover>> {
-        let Some(evidence) = self.writer_evidence(line, old, next).await? else { return Ok(Vec::new()) };
+        let evidence = self.writer_evidence(line, old, next).await?;
+        let is_crowded = is_timed(next) && line.versions().len() as u64 > CROWDED_VERSIONS;
+        if evidence.is_none() && !is_crowded {
+            return Ok(Vec::new());
+        }
         let before = self.fs.view_of(old)?;
         let after = self.fs.view_of(next)?;
         let [old_nodes, new_nodes] = [&before, &after].map(|view| self.fs.nodes(view.tree()));
@@ -105,8 +121,6 @@ impl Past<'_> {
                 paths.insert(change.path);
             }
         }
-        let attribute_view =
-            if old.lineage.has_state { None } else { View::of_attributes(self.fs, before.tree().clone()) };
         let mut handovers = Vec::new();
         let mut logs_taken = HashSet::new();
         for path in paths {
@@ -114,29 +128,48 @@ impl Past<'_> {
                 continue;
             }
             let Some(link) = before.link(&path).await? else { continue };
-            if !evidence.shows_handover(&path, link, after.link(&path).await?).await? {
-                continue;
-            }
-            let batch = BatchName {
-                version: old.version,
-                removed_milliseconds: next.time_milliseconds,
-                since: self.fs.now(),
-                depth: path.len(),
-                kind: BatchKind::Replaced,
+            let new = after.link(&path).await?;
+            let kind = match &evidence {
+                Some(evidence) if evidence.shows_handover(&path, link, new).await? => BatchKind::Replaced,
+                _ if is_crowded && new.is_some() => BatchKind::CrowdedOut,
+                _ => continue,
             };
-            let logs = before.logs_of(&path).await?;
-            logs_taken.extend(logs.beside(&path).map(|(log, _)| log));
-            let mut entries = Vec::new();
-            for (path, link) in logs.beside(&path).chain([(path.clone(), link)]) {
-                let attributes = match &attribute_view {
-                    Some(view) => view.link(&attribute_path(&path)).await?,
-                    None => None,
-                };
-                entries.push(TrashEntry { batch, path, link, attributes, wrapped_key: old.wrapped_key });
-            }
-            handovers.push(Handover { path, milliseconds: next.time_milliseconds, entries });
+            let entries = self.replaced_entries(&before, &path, next.time_milliseconds, kind).await?;
+            logs_taken.extend(entries.iter().map(|entry| entry.path.clone()));
+            handovers.push(Handover { path, kind, milliseconds: next.time_milliseconds, entries });
         }
         Ok(handovers)
+    }
+
+    /// Returns the trash entries for the file at `path` in `before` and its database logs, which were replaced at the
+    /// Unix time `milliseconds`.
+    pub(super) async fn replaced_entries(
+        &self,
+        before: &View,
+        path: &[String],
+        milliseconds: u64,
+        kind: BatchKind,
+    ) -> Result<Vec<TrashEntry>> {
+        let old = &before.tree().head;
+        let Some(link) = before.link(path).await? else { return Ok(Vec::new()) };
+        let batch = BatchName {
+            version: old.version,
+            removed_milliseconds: milliseconds,
+            since: self.fs.now(),
+            depth: path.len(),
+            kind,
+        };
+        let attribute_view =
+            if old.lineage.has_state { None } else { View::of_attributes(self.fs, before.tree().clone()) };
+        let mut entries = Vec::new();
+        for (path, link) in before.logs_of(path).await?.beside(path).chain([(path.to_vec(), link)]) {
+            let attributes = match &attribute_view {
+                Some(view) => view.link(&attribute_path(&path)).await?,
+                None => None,
+            };
+            entries.push(TrashEntry { batch, path, link, attributes, wrapped_key: old.wrapped_key });
+        }
+        Ok(entries)
     }
 
     /// Returns the entries of those `handovers` that the trash of `current` keeps, given the ones that it already has.
@@ -146,7 +179,13 @@ impl Past<'_> {
             return Vec::new();
         }
         let mut times = HandoverTimes::default();
-        handovers.iter().for_each(|handover| times.add(&handover.path, handover.milliseconds));
+        let mut own_replacements = HashMap::<_, usize>::new();
+        for handover in &handovers {
+            match handover.kind {
+                BatchKind::CrowdedOut => *own_replacements.entry(handover.path.clone()).or_default() += 1,
+                _ => times.add(&handover.path, handover.milliseconds),
+            }
+        }
         let days: HashSet<_> = handovers.iter().map(|handover| day_of(handover.milliseconds)).collect();
         // Read errors are ignored, because an uncounted handover only causes another one to be kept.
         for batch in self.trash_batches(current).await.unwrap_or_default() {
@@ -160,7 +199,10 @@ impl Past<'_> {
                 }
             }
         }
-        let kept = handovers.into_iter().filter(|handover| times.keeps(&handover.path, handover.milliseconds));
+        let kept = handovers.into_iter().filter(|handover| match handover.kind {
+            BatchKind::CrowdedOut => own_replacements[&handover.path] <= BUSY_REPLACEMENTS,
+            _ => times.keeps(&handover.path, handover.milliseconds),
+        });
         kept.flat_map(|handover| handover.entries).collect()
     }
 }

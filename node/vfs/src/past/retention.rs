@@ -14,10 +14,13 @@ use p2p_node_store::{RecordKind, RecordTable, StoreError, StoredFormats};
 use p2p_node_util::worker::{Setback, WorstSetback};
 use p2p_protocol::{
     Cid,
-    catalogue::{DEFAULT_KEEP, NamePolicy, Publication, Timeline},
+    catalogue::{DEFAULT_KEEP, MAX_VERSIONS, NamePolicy, Publication, Timeline},
 };
 
-use super::rules::periods::{ComingVersion, HOUR, RetentionRecord, RetentionRule, is_timed};
+use super::{
+    rules::periods::{ComingVersion, HOUR, RetentionRecord, RetentionRule, is_timed},
+    trash::CROWDED_VERSIONS,
+};
 use crate::{
     CopyWait, FsNotice, Past, Result, View,
     records::KeyedByName as _,
@@ -105,6 +108,13 @@ impl Past<'_> {
         time: u64,
         wait: CopyWait,
     ) -> Result<u64> {
+        // A full catalogue entry loses its oldest version, even if that is one side of an unresolved conflict.
+        if line.by(self.fs.local()).count() >= MAX_VERSIONS
+            && let Some(oldest) = line.by(self.fs.local()).next_back()
+            && line.heads().any(|head| head == oldest)
+        {
+            self.keep_for_trash_period(name, oldest).await?;
+        }
         // A name that keeps all versions needs snapshots only in case it later outgrows its catalogue entry.
         let first = if keep == u64::MAX { timed.len().saturating_sub(1) } else { 0 };
         self.fs.deps.catalogue.take_snapshots(name, &timed[first..], time).await?;
@@ -144,6 +154,10 @@ impl Past<'_> {
         }
         let mut snapshot = self.fs.deps.catalogue.snapshot_before_deletion(&tree.name);
         if !self.has_all(snapshot.clone(), gone).await {
+            // Another snapshot would soon push the oldest out of its catalogue entry before its trash period is over.
+            if snapshot.is_some_and(|newest| newest.version - newest.floor >= CROWDED_VERSIONS) {
+                return self.keep_in_trash(tree, gone).await;
+            }
             snapshot = self.fs.deps.catalogue.keep_before_deletion(&tree.name, &tree.head).await?;
         }
         self.begin_trash_period(&tree.name, snapshot).await

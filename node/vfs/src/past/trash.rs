@@ -7,12 +7,14 @@
 
 use std::time::Duration;
 
+use p2p_node_cluster::names::catalogue::now_milliseconds;
 use p2p_node_store::{RecordKind, RecordTable, StoreError, StoredFormats};
 use p2p_node_util::{
     boxed,
     worker::{Setback, WorstSetback},
 };
 use p2p_protocol::{
+    Cid,
     catalogue::{MAX_VERSIONS, Publication, SharedName, Timeline},
     dag::attribute_path,
 };
@@ -22,14 +24,18 @@ use super::rules::{
     periods::RetentionRule,
     trash::{TrashFailure, TrashRecord, TrashSource, deletes_into_trash, is_scratch},
 };
-use crate::{CopyWait, Past, Result, View, records::KeyedByName as _};
+use crate::{
+    CopyWait, Past, Result, View,
+    records::KeyedByName as _,
+    tree::{EditableTree, TreePath},
+};
 
 const DELETED: RecordTable<TrashRecord> = RecordTable::json(RecordKind::Deleted);
 pub(crate) const FORMATS: StoredFormats = &[&DELETED];
 
 /// Number of versions at which deleted files are linked even if no pruning is due. A catalogue entry loses its oldest
 /// version at [`MAX_VERSIONS`] regardless of policy, and the margin allows for a second attempt.
-const CROWDED_VERSIONS: u64 = MAX_VERSIONS as u64 * 3 / 4;
+pub(super) const CROWDED_VERSIONS: u64 = MAX_VERSIONS as u64 * 3 / 4;
 /// Maximum delay before retrying after a failure. Without a delay, every write would wait for an offline machine.
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(300);
 
@@ -147,6 +153,20 @@ impl Past<'_> {
             entries.push(TrashEntry { batch, path, link, attributes, wrapped_key: source.wrapped_key });
         }
         Ok(entries)
+    }
+
+    /// Links into the trash the entries of `tree` that a command is about to replace or delete. The caller holds the
+    /// name's lock.
+    #[boxed]
+    pub(super) async fn keep_in_trash(&self, tree: &EditableTree, gone: &[(TreePath, Cid)]) -> Result<()> {
+        let view = View::of(self.fs, tree.clone());
+        let mut entries = Vec::new();
+        for (path, _) in gone {
+            entries.extend(self.replaced_entries(&view, path, now_milliseconds(), BatchKind::CrowdedOut).await?);
+        }
+        let mut record = self.trash_record(&tree.head)?;
+        record.oldest = self.change_trash(&tree.head, entries, &|_| false, CopyWait::default()).await?;
+        Ok(self.save_trash_record(&record).await?)
     }
 
     /// Links into the trash the files deleted at or after the Unix time `milliseconds`, because a user is about to drop

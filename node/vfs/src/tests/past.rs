@@ -120,7 +120,11 @@ fn oldest_batch_is_due_after_its_period_or_when_the_clock_went_back() {
 
 #[test]
 fn a_batch_name_shows_its_kind() {
-    for (text, kind) in [("12-5-86400-2", BatchKind::Deleted), ("12-5-86400-2-replaced", BatchKind::Replaced)] {
+    for (text, kind) in [
+        ("12-5-86400-2", BatchKind::Deleted),
+        ("12-5-86400-2-replaced", BatchKind::Replaced),
+        ("12-5-86400-2-crowded", BatchKind::CrowdedOut),
+    ] {
         let name = BatchName { version: 12, removed_milliseconds: 5, since: 86_400, depth: 2, kind };
         assert_eq!((name.to_string().as_str(), BatchName::parse(text)), (text, Some(name)));
     }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use p2p_protocol::catalogue::MAX_VERSIONS;
 use serde_json::json;
 use tokio::time::{advance, sleep};
 
@@ -126,4 +127,30 @@ async fn a_replaced_file_is_kept_although_the_version_that_added_it_is_pruned_fi
     home.settled().await;
     prune(&mut home, [DESK, PI]).await;
     assert_eq!(contents(&home, "notes", "text").await, ["over", "work"]);
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "CI runs it"]
+async fn a_busy_file_displaces_no_replaced_content() {
+    for is_command in [false, true] {
+        let home = Household::found_with(1, |settings| settings.trash_period = 30 * 24 * HOUR).await;
+        let client = home.on(NAS);
+        let write = async |path: &str, text: &str| {
+            if is_command {
+                return home.put(NAS, path, text).await;
+            }
+            client.http(Login::Drive, &format!("PUT /dav/{path}"), text.to_owned()).await.expect("it is stored");
+            client.library.fs().published("docs").await.expect("it is published");
+        };
+        home.save(NAS, "docs", "first").await;
+        for text in ["morning", "noon"] {
+            write("docs/letter", text).await;
+        }
+        for line in 0..MAX_VERSIONS + 10 {
+            write("docs/log", &line.to_string()).await;
+        }
+        assert_eq!(contents(&home, "docs", "letter").await, ["noon", "morning"], "{is_command}");
+        // Each command's replacement stays for the trash period. A drive's busy file has only the latest versions.
+        assert_eq!(client.cat("docs@4/log").await.ok().as_deref(), is_command.then_some("0"));
+    }
 }

@@ -4,7 +4,10 @@
 //! different catalogue does not consider the archive complete, so a file that was just added is never reported as
 //! archived.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use futures::TryStreamExt as _;
 use p2p_node_cluster::names::{catalogue::Catalogue, catalogue_sync::CompletedCatalogueSync};
@@ -13,10 +16,11 @@ use p2p_protocol::{PeerId, catalogue::Publication};
 use serde::{Deserialize, Serialize};
 use tokio::{
     sync::broadcast::{self, error::TryRecvError},
-    time::{Instant, timeout},
+    time::{Instant, sleep, timeout},
 };
+use tokio_util::task::AbortOnDropHandle;
 
-use super::{MonitorRecord, PeerReport};
+use super::{MonitorRecord, PeerReport, exchange::ask_for_drops};
 use crate::{
     node::LocalNode,
     report::{ArchiveReport, rfc3339_ago},
@@ -136,6 +140,8 @@ pub(super) struct ArchiveWatch {
     catalogue_syncs: broadcast::Receiver<CompletedCatalogueSync>,
     /// The connected peers whose catalogue this archive has fetched.
     informants: BTreeSet<PeerId>,
+    /// For each connected peer and its connection epoch, the task that asks it for its dropped versions.
+    asked: BTreeMap<(PeerId, u64), AbortOnDropHandle<()>>,
     estimate_at: Instant,
 }
 
@@ -149,6 +155,7 @@ impl ArchiveWatch {
         Self {
             catalogue_syncs: node.services().catalogue_sync.subscribe(),
             informants: BTreeSet::new(),
+            asked: BTreeMap::new(),
             estimate_at: Instant::now(),
         }
     }
@@ -206,16 +213,42 @@ impl ArchiveWatch {
         wait
     }
 
+    /// Asks each newly connected peer for the versions that were dropped before this archive saw them. Returns whether
+    /// all have answered.
+    fn has_heard_of_drops(&mut self, node: &LocalNode) -> bool {
+        let table = node.services().network.peers().borrow().clone();
+        let protocol = node.monitor().protocol.as_ref();
+        let peers = table.peers.iter().filter(|(_, row)| row.connected);
+        let peers = peers.filter(|(_, row)| protocol.is_some_and(|own| row.protocols.contains(own)));
+        let connections = BTreeSet::from_iter(peers.map(|(peer, row)| (*peer, row.epoch)));
+        self.asked.retain(|connection, _| connections.contains(connection));
+        for (peer, epoch) in connections {
+            let weak = node.downgrade();
+            let ask = async move {
+                while let Some(node) = weak.upgrade()
+                    && !ask_for_drops(&node, peer).await
+                {
+                    drop(node);
+                    sleep(Duration::from_secs(MAX_WAIT)).await;
+                }
+            };
+            self.asked.entry((peer, epoch)).or_insert_with(|| AbortOnDropHandle::new(tokio::spawn(ask)));
+        }
+        self.asked.values().all(AbortOnDropHandle::is_finished)
+    }
+
     async fn review_own(&mut self, node: &LocalNode) -> Option<Duration> {
         let services = node.services();
+        let archive = services.archive.as_ref()?;
         let catalogue = services.catalogue.fingerprint().0;
-        let Ok(shortfall) = timeout(SHORTFALL_TIMEOUT, services.archive.as_ref()?.shortfall()).await else {
+        let is_informed = self.has_heard_of_drops(node);
+        let Ok(shortfall) = timeout(SHORTFALL_TIMEOUT, archive.shortfall()).await else {
             return Some(SHORTFALL_TIMEOUT);
         };
         let monitor = node.monitor();
         monitor.record().archive = Some(SharedArchiveStatus {
             complete_at: None,
-            catalogue: shortfall.is_none().then_some(catalogue),
+            catalogue: (is_informed && shortfall.is_none()).then_some(catalogue),
             missing_bytes: shortfall.map_or(0, |lacking| lacking.bytes),
             seconds_left: shortfall.and_then(|lacking| Some(lacking.time?.as_secs() + 1)),
         });
@@ -224,7 +257,8 @@ impl ArchiveWatch {
         let complete_at = record.archives.get(&services.network.local().to_string())?.complete_at;
         record.archive.as_mut()?.complete_at = complete_at;
         let behind = complete_at.map_or(node.uptime().as_secs(), |at| monitor.now().saturating_sub(at));
-        (shortfall.is_some() || !record.is_in_contact).then(|| Duration::from_secs(behind.clamp(MIN_WAIT, MAX_WAIT)))
+        let wait = if is_informed { behind.clamp(MIN_WAIT, MAX_WAIT) } else { MIN_WAIT };
+        (shortfall.is_some() || !record.is_in_contact || !is_informed).then(|| Duration::from_secs(wait))
     }
 }
 

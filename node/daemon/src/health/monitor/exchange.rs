@@ -13,6 +13,7 @@ use futures::{
     stream::{self, FuturesUnordered},
 };
 use p2p_node_net::{InboundStream, NetError, Network, Stream};
+use p2p_node_vfs::SharedDrop;
 use p2p_protocol::PeerId;
 use serde::{Deserialize, Serialize};
 use tokio::{
@@ -33,6 +34,8 @@ use crate::{
 
 /// Large enough for all status reports and share links of a message at their maximum size.
 const MAX_MESSAGE_BYTES: u64 = 16 << 20;
+/// The maximum number of dropped versions in a message: two full histories with their snapshots, in at most 12 MiB.
+const MAX_DROPS: usize = 3000;
 /// The maximum number of inbound streams served concurrently, and also the length of the queue of waiting streams.
 const MAX_INBOUND: usize = 8;
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -81,6 +84,9 @@ struct PeerReportMessage {
     check: Option<[u8; 16]>,
     #[serde(skip_serializing_if = "Option::is_none")]
     verdict: Option<SafetyReport>,
+    /// In an archive's request, an empty list. In its response, the dropped versions that the sender can restore.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    drops: Option<Vec<SharedDrop>>,
     /// The digest of the sender's share links.
     links_digest: String,
     /// The sender's share links. They are sent only once the sender knows that the two digests differ.
@@ -196,6 +202,9 @@ async fn respond(node: &LocalNode, peer: PeerId, mut stream: Stream) -> io::Resu
     // Give a verdict only if the catalogues match. Otherwise it might not cover the peer's newest files.
     if request.check.is_some_and(|theirs| theirs == node.services().catalogue.fingerprint().0) {
         response.verdict = Some(node.status().verdict_on_copies().await);
+    }
+    if request.drops.is_some() {
+        response.drops = node.fs().past().shared_drops(MAX_DROPS).ok();
     }
     response.write(&mut stream).await?;
     stream.close().await
@@ -317,6 +326,15 @@ pub(crate) async fn ask_for_report(node: &LocalNode, peer: PeerId) -> bool {
     let message = PeerReportMessage { fresh: true, ..PeerReportMessage::of(node, peer, PeerReportScope::All, None) };
     node.services().locate.connected().contains(&peer)
         && matches!(timeout(VERDICT_TIMEOUT, request(node, peer, message)).await, Ok(Ok(_)))
+}
+
+/// Asks a peer which dropped versions it can restore, so that this archive fetches them too. Returns whether that
+/// succeeded.
+pub(super) async fn ask_for_drops(node: &LocalNode, peer: PeerId) -> bool {
+    let message =
+        PeerReportMessage { drops: Some(Vec::new()), ..PeerReportMessage::of(node, peer, PeerReportScope::Pair, None) };
+    let Ok(Ok(response)) = timeout(TIMEOUT, request(node, peer, message)).await else { return false };
+    node.fs().past().take_drops(response.drops.unwrap_or_default()).await.is_ok()
 }
 
 /// Asks a few peers for their share links, and merges those of the first peer to answer.

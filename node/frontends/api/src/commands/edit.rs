@@ -193,6 +193,7 @@ impl MvRequest {
             View::of(fs, tree.clone()).check_path_lengths(&from, &target.name, &to).await?;
             arrival.put_logs(&to, &logs);
             arrival.put(&to, entry.link, taken);
+            arrival.carry_attributes(&to, &tree, &entry.path).await?;
             if from.is_empty() {
                 remarks.extend(fs.check_whole_move(&tree)?);
                 names.push(tree);

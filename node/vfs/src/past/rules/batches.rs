@@ -14,9 +14,13 @@ pub enum BatchKind {
     /// Another writer has replaced the entries.
     #[display("{REPLACED}")]
     Replaced,
+    /// The entries were replaced in a name that has too many versions or snapshots to keep them all.
+    #[display("{CROWDED_OUT}")]
+    CrowdedOut,
 }
 
 const REPLACED: &str = "-replaced";
+const CROWDED_OUT: &str = "-crowded";
 
 /// The fields encoded in the directory name of a batch of deleted or replaced entries.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, derive_more::Display)]
@@ -34,10 +38,8 @@ pub struct BatchName {
 
 impl BatchName {
     pub fn parse(text: &str) -> Option<Self> {
-        let (text, kind) = match text.strip_suffix(REPLACED) {
-            Some(numbers) => (numbers, BatchKind::Replaced),
-            None => (text, BatchKind::Deleted),
-        };
+        let endings = [(REPLACED, BatchKind::Replaced), (CROWDED_OUT, BatchKind::CrowdedOut), ("", BatchKind::Deleted)];
+        let (text, kind) = endings.into_iter().find_map(|(ending, kind)| Some((text.strip_suffix(ending)?, kind)))?;
         let numbers: Vec<u64> = text.split('-').map(|number| number.parse().ok()).collect::<Option<_>>()?;
         let [version, removed_milliseconds, since, depth] = numbers[..] else { return None };
         Some(Self { version, removed_milliseconds, since, depth: depth.try_into().ok()?, kind })
