@@ -5,6 +5,7 @@ use std::{collections::BTreeSet, path::PathBuf};
 use bytes::Bytes;
 use futures::TryStreamExt as _;
 use p2p_node_util::progress::JobProgress;
+use p2p_node_vfs::keyless::is_keyless;
 use rand::Rng as _;
 use rustic_core::{
     FileType,
@@ -206,7 +207,7 @@ impl<'a> BackupCheck<'a> {
             };
             restored.extend(bytes);
         }
-        let Some(current) = file.current else { return Ok(()) };
+        let Some(current) = file.current.filter(|current| !is_keyless(&current.version)) else { return Ok(()) };
         let inside = file.path[current.path.split('/').count().min(file.path.len())..].to_vec();
         let fs = self.job.fs().clone();
         let version = current.version.clone();

@@ -18,7 +18,7 @@ use super::{
 /// Arguments of `conflicts`.
 #[derive(Args, Clone, Debug)]
 pub struct ConflictsArgs {
-    /// Stored folder, a path inside it, or a path in a synced folder [default: all two-way folders]
+    /// Stored folder, a path inside it, or a path in a synced folder [default: all stored folders]
     #[arg(value_name = "PATH")]
     pub reference: Option<String>,
     /// Resolve the conflict in PATH: keep the version from MACHINE (a label or id), and remove the others

@@ -13,7 +13,7 @@ use p2p_protocol::{
 
 use crate::{
     Fs, Result,
-    tree::TreePath,
+    tree::{TreePath, join_path},
     two_way::{ConflictCopy, FileConflict},
 };
 
@@ -56,6 +56,14 @@ pub fn original_name(name: &str) -> String {
 }
 
 impl Fs {
+    /// Returns the name of the machine that last changed `path` in a `version` that has no two-way state.
+    pub(crate) async fn last_writer(&self, version: &Publication, path: &[String]) -> String {
+        let reference = join_path(version.name.as_deref().unwrap_or_default(), path);
+        let changes = self.past().path_history(&reference).await.map(|(_, changes)| changes).unwrap_or_default();
+        let last = changes.iter().map(|change| &change.version).find(|of| of.version <= version.version);
+        self.machine_name(&last.unwrap_or(version).publisher)
+    }
+
     /// Finds the conflicted copies in a version that has no two-way state. The search reads each directory only once
     /// while the node runs.
     pub(crate) async fn conflicted_copies(&self, version: &Publication) -> Result<BTreeMap<TreePath, FileConflict>> {
@@ -69,7 +77,10 @@ impl Fs {
             };
             let Some(ConflictedCopy { original, device }) = ConflictedCopy::parse(&file.name) else { continue };
             let original = [&path[..path.len() - 1], &[original]].concat();
-            let label = view.link(&original).await?.map(|_| self.machine_name(&version.publisher));
+            let label = match view.link(&original).await? {
+                Some(_) => Some(self.last_writer(version, &original).await),
+                None => None,
+            };
             let new =
                 FileConflict { name: view.tree().name.clone(), path: original.clone(), label, copies: Vec::new() };
             let copy = ConflictCopy { path, label: device.to_owned(), seconds: file.modified.try_into().unwrap_or(0) };

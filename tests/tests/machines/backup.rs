@@ -271,7 +271,7 @@ fn verdict() -> Result<(), String> {
     }
     assert_eq!(metric("attention"), 0);
     assert!(laptop.node.status_text().contains("Backup: usb on nas is complete as of "));
-    assert!(laptop.text("what-if nas").contains("The backup usb, written by nas, was complete on "));
+    assert!(laptop.text("what-if nas").contains("The backup usb is on the same disk as the data of nas"));
     assert!(laptop.run("backup run usb").expect_code(6).stderr.contains("The backup usb is written by nas"));
     assert!(!laptop.text("status --json").contains(&*nas.path("usb").to_string_lossy()));
 

@@ -230,6 +230,22 @@ async fn open_file_that_another_writer_changes_is_saved_as_one_copy() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn each_side_of_a_conflicted_copy_is_kept_by_its_machine() {
+    for machine in ["nas", "desk"] {
+        let mut home = Household::found(2).await;
+        home.save(NAS, "docs", "text").await;
+        home.wait_for_file("docs/text", "text").await;
+        let mounted = Mounted::on(&home.on(DESK)).await;
+        let file = mounted.open("docs/text", OpenMode::Write).await.unwrap();
+        home.save(NAS, "docs", "nas").await;
+        home.wait_for_file("docs/text", "nas").await;
+        mounted.rewrite(file, "desk").await.unwrap();
+        crate::advice::run(&mut home, DESK, &format!("conflicts docs/text --keep {machine}")).await;
+        home.wait_for_file("docs/text", machine).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn machine_without_capacity_makes_a_name_offline_and_at_once() {
     let mut home = Household::found(3).await;
     home.restart_with(PI, |settings| settings.capacity_bytes = Some(0)).await;

@@ -193,10 +193,13 @@ async fn damage_is_not_saved_with_a_rename_a_mode_or_a_new_option() {
         ("", "mv d/photo new; chmod 600 new; mv new d/last", "", "d/last", "stored"),
         ("", "chmod 600 d/photo", "", "d/photo", "stored"),
         ("", "chmod 600 d/photo", "--preserve", "d/photo", "stored"),
+        ("", "ln d/photo ../other; put ../other rotten; rm ../other; chmod 600 d/photo", "", "d/photo", "rotten"),
         ("", "touch d/photo", "", "d/photo", "rotten"),
         ("", ": >>d/photo; mv d/photo d/new", "", "d/new", "rotten"),
         ("--two-way", "mv d/photo d/new", "", "d/new", "stored"),
         ("--two-way", "mv d/photo d/new; mv d e", "", "e/new", "stored"),
+        ("--two-way", "mv d e; chmod -R go-r e", "", "e/photo", "stored"),
+        ("", "mv d e; chmod -R go-r e", "", "e/photo", "stored"),
         ("--two-way", "chmod 600 d/photo", "", "d/photo", "stored"),
         ("--two-way", "touch d/photo; chmod 600 d/photo", "", "d/photo", "rotten"),
     ] {
@@ -214,6 +217,24 @@ async fn damage_is_not_saved_with_a_rename_a_mode_or_a_new_option() {
         home.sh(DESK, &format!("touch {path}"));
         run(&mut home, DESK, "sync ~/docs").await;
         home.wait_for_file(&format!("docs/{path}"), "rotten\n").await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn reported_damage_stays_unsaved_whatever_the_watches_miss() {
+    for options in ["", "--two-way"] {
+        let mut home = Household::found(2).await;
+        home.sh(DESK, "put photo stored; touch -d 2020-01-01 photo");
+        run(&mut home, DESK, &format!("sync ~/docs {options}")).await;
+        rot_unseen(&home, "photo");
+        home.sh(DESK, "chmod 600 photo");
+        flush_watches();
+        try_run(&mut home, DESK, "sync ~/docs").await.expect_err("it is reported");
+        run(&mut home, DESK, "sync ~/docs --pause").await;
+        home.sh(DESK, "mkdir new; mv photo new/moved; chmod 644 new/moved; ln new/moved ../link");
+        try_run(&mut home, DESK, "sync ~/docs --resume").await.expect_err("it is still reported");
+        home.wait_for_file("docs/new/moved", "stored\n").await;
+        run(&mut home, DESK, "sync ~/docs --stop").await;
     }
 }
 

@@ -22,12 +22,17 @@ enum Handling {
 
 /// The entries of a folder that have had watch events or are unsaved. The others have their saved content.
 #[derive(Debug)]
-pub(super) struct HandledPaths(BTreeMap<TreePath, Handling>);
+pub(super) struct HandledPaths {
+    marks: BTreeMap<TreePath, Handling>,
+    /// The Unix time before which every file was modified that the last full scan found saved. A file with a later time
+    /// may have been written where the watches do not see it, such as through a hard link that is gone again.
+    pub(super) scanned_until: i64,
+}
 
 impl Default for HandledPaths {
     /// Anything may have been written before the watches began.
     fn default() -> Self {
-        Self([(Vec::new(), Handling::Written)].into())
+        Self { marks: [(Vec::new(), Handling::Written)].into(), scanned_until: i64::MIN }
     }
 }
 
@@ -40,7 +45,7 @@ impl HandledPaths {
             (EventKind::Modify(ModifyKind::Name(RenameMode::Both)), [from, to]) => self.rename(from, to),
             (EventKind::Modify(ModifyKind::Metadata(_)), [path]) => {
                 if let Some(saved) = self.saved_path(path) {
-                    self.0.insert(path.clone(), Handling::Relabelled(saved));
+                    self.marks.insert(path.clone(), Handling::Relabelled(saved));
                 }
             }
             _ => paths.iter().for_each(|path| self.note_written(path)),
@@ -50,26 +55,28 @@ impl HandledPaths {
     pub(super) fn note_written(&mut self, path: &[String]) {
         // One mark covers a whole new directory, so copying a tree into the folder takes no memory here.
         if self.saved_path(path).is_some() {
-            self.0.insert(path.to_vec(), Handling::Written);
+            self.marks.insert(path.to_vec(), Handling::Written);
         }
     }
 
     fn rename(&mut self, from: &[String], to: &[String]) {
-        let handling = self.saved_path(from).map_or(Handling::Written, Handling::Relabelled);
-        let below = self.0.range(from.to_vec()..).take_while(|(path, _)| path.starts_with(from));
+        // An exchange of two entries is reported like a rename there and back.
+        let saved = self.saved_path(from).filter(|saved| saved != to);
+        let handling = saved.map_or(Handling::Written, Handling::Relabelled);
+        let below = self.marks.range(from.to_vec()..).take_while(|(path, _)| path.starts_with(from));
         for old in Vec::from_iter(below.map(|(path, _)| path.clone())) {
-            let moved = self.0.remove(&old).map(|mark| ([to, &old[from.len()..]].concat(), mark));
-            self.0.extend(moved);
+            let moved = self.marks.remove(&old).map(|mark| ([to, &old[from.len()..]].concat(), mark));
+            self.marks.extend(moved);
         }
-        self.0.insert(to.to_vec(), handling);
-        self.0.insert(from.to_vec(), Handling::Written);
+        self.marks.insert(to.to_vec(), handling);
+        self.marks.insert(from.to_vec(), Handling::Written);
     }
 
     /// Returns the path at which the entry that is now at `path` was saved, or `None` if it may have been written.
     pub(super) fn saved_path(&self, path: &[String]) -> Option<TreePath> {
         let mut saved = None;
         for end in 0..=path.len() {
-            match self.0.get(&path[..end]) {
+            match self.marks.get(&path[..end]) {
                 Some(Handling::Written) => return None,
                 Some(Handling::Relabelled(origin)) => saved = Some([origin, &path[end..]].concat()),
                 None => {}
@@ -80,7 +87,7 @@ impl HandledPaths {
 
     /// Returns the entries that were only renamed or given new metadata.
     pub(super) fn relabelled(&self) -> Vec<TreePath> {
-        let relabelled = self.0.iter().filter(|(_, handling)| **handling != Handling::Written);
+        let relabelled = self.marks.iter().filter(|(_, handling)| **handling != Handling::Written);
         relabelled.map(|(path, _)| path.clone()).collect()
     }
 
@@ -88,21 +95,21 @@ impl HandledPaths {
     /// a renamed entry is stored.
     pub(super) fn note_checked(&mut self, paths: Vec<TreePath>) {
         for path in paths {
-            match self.0.get(&path) {
-                Some(Handling::Relabelled(origin)) if *origin == path => self.0.remove(&path),
-                _ => self.0.insert(path, Handling::Written),
+            match self.marks.get(&path) {
+                Some(Handling::Relabelled(origin)) if *origin == path => self.marks.remove(&path),
+                _ => self.marks.insert(path, Handling::Written),
             };
         }
     }
 
     /// Records that everything is saved, apart from the `unsaved` paths and the `pending` events.
     pub(super) fn note_saved(&mut self, unsaved: impl Iterator<Item = TreePath>, pending: &ChangedPaths) {
-        let handling_of = |path: &TreePath| match self.0.get(path) {
+        let handling_of = |path: &TreePath| match self.marks.get(path) {
             Some(relabelled) if self.saved_path(path).is_some() => relabelled.clone(),
             _ => Handling::Written,
         };
         let pending = pending.paths().map(|path| (path.clone(), handling_of(path)));
-        self.0 = pending.chain(unsaved.map(|path| (path, Handling::Written))).collect();
+        self.marks = pending.chain(unsaved.map(|path| (path, Handling::Written))).collect();
     }
 }
 
@@ -124,6 +131,7 @@ mod tests {
             ("mv d/a b; chmod b; mv b d/f", Some("d/a")),
             ("mv e/a e/f; mv e d", Some("e/a")),
             ("mv d x; mv e d; chmod d/f", Some("e/f")),
+            ("mv d/f d/a; mv d/a d/f", None),
             ("write d/f; chmod d/f", None),
             ("chmod d/f; write d/f", None),
             ("write d/a; mv d/a d/f", None),
@@ -131,7 +139,7 @@ mod tests {
             ("arrive d; chmod d/f", None),
             ("write d/f; mv d/a d/f", Some("d/a")),
         ] {
-            let mut handled = HandledPaths(BTreeMap::new());
+            let mut handled = HandledPaths { marks: BTreeMap::new(), scanned_until: 0 };
             for event in events.split("; ") {
                 let (verb, paths) = event.split_once(' ').expect("it has a path");
                 let paths = Vec::from_iter(paths.split(' ').map(path_of));

@@ -70,12 +70,9 @@ pub struct Difference {
     pub kind: DifferenceKind,
     /// The size, modification time and change time of the file on disk.
     stamp: Option<(u64, FileTime, FileTime)>,
-    /// The file's inode number, which tells it from a file with the same name and stamp in another directory.
+    /// The file's inode number, by which it is recognised after a rename.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     inode: Option<u64>,
-    /// The file's name on disk, if it was renamed and no version has the new name yet.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    new_name: Option<String>,
     /// The CID of the stored entry.
     stored: Option<String>,
     /// Whether the file has the size and the modification time of its stored entry, as it does after bit rot.
@@ -85,7 +82,7 @@ pub struct Difference {
 
 impl Difference {
     fn new(path: TreePath, kind: DifferenceKind) -> Self {
-        Self { path, kind, stamp: None, inode: None, new_name: None, stored: None, has_stored_stamp: false }
+        Self { path, kind, stamp: None, inode: None, stored: None, has_stored_stamp: false }
     }
 
     /// Returns whether both differences describe the same file on disk and the same stored entry.
@@ -93,15 +90,18 @@ impl Difference {
         (&self.path, self.stamp, &self.stored) == (&other.path, other.stamp, &other.stored)
     }
 
-    pub(super) fn name_on_disk(&self) -> Option<&String> {
-        self.new_name.as_ref().or(self.path.last())
+    /// Returns whether a file with this path and inode number may be the one that differs.
+    pub(super) fn may_be_about(&self, path: &[String], inode: u64) -> bool {
+        self.inode == Some(inode) || self.path == path
     }
 
-    /// Returns whether the file at `path` is the one that differs, and is unchanged. It may be in another directory,
-    /// because renaming a directory does not change the stamps of its files.
+    /// Returns whether the file at `path` is the one that differs, and has not been written since. It may have been
+    /// renamed, linked or given a new mode.
     pub(super) fn is_about(&self, path: &[String], status: &FileStatus) -> bool {
-        let has_moved = self.name_on_disk() == path.last() && self.inode == Some(status.id.inode);
-        (self.path == path || has_moved) && self.stamp == Some((status.size, status.modified, status.changed))
+        let Some((size, modified, changed)) = self.stamp else { return false };
+        // Some file systems assign new inode numbers at each mount.
+        let is_same_file = self.inode == Some(status.id.inode) || self.path == path && changed == status.changed;
+        is_same_file && size == status.size && modified == status.modified
     }
 
     /// Returns whether `found` shows that this difference remains. A file that is missing while the store still has it
@@ -349,7 +349,8 @@ impl FolderVerifier {
 }
 
 /// Returns the current paths of the unchanged files that `differences` are about, in the folder at `top`.
-async fn find_files(top: &Path, differences: Vec<Difference>) -> io::Result<Vec<TreePath>> {
+async fn find_files(top: &Path, mut differences: Vec<Difference>) -> io::Result<Vec<TreePath>> {
+    differences.retain(|known| known.stamp.is_some());
     if differences.is_empty() {
         return Ok(Vec::new());
     }
@@ -357,8 +358,7 @@ async fn find_files(top: &Path, differences: Vec<Difference>) -> io::Result<Vec<
     let finding = unblock(move || {
         let mut paths = Vec::new();
         search(&top, &[], |path, _| {
-            if differences.iter().any(|known| known.name_on_disk() == path.last())
-                && let Ok(status) = link_status(&top.join(path.join("/")))
+            if let Ok(status) = link_status(&top.join(path.join("/")))
                 && differences.iter().any(|known| known.is_about(path, &status))
             {
                 paths.push(path.to_vec());

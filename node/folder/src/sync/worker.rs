@@ -465,7 +465,7 @@ impl<D: SyncDirection> FolderWorker<D> {
         if unwatched.is_some() || !self.watcher.sees_everything(&self.record.mounts) {
             lock(&self.inbox.handled).note_written(&[]);
         } else if seems_well && !end.has_failed && end.left != WorkLeft::More {
-            self.note_all_saved();
+            self.note_all_saved(end.has_scanned_all.then(|| now - end.began));
         }
         let is_working_through = end.left == WorkLeft::More && end.has_version;
         let is_excused = !seems_well || is_working_through || self.deps.is_offline();
@@ -479,13 +479,19 @@ impl<D: SyncDirection> FolderWorker<D> {
         });
     }
 
-    /// Records that every file has its saved content, unless it is known to be waiting or skipped.
-    fn note_all_saved(&self) {
+    /// Records that every file has its saved content, unless it is known to be waiting or skipped. `full_scan` is
+    /// the duration of the round, if it has scanned the whole folder.
+    fn note_all_saved(&self, full_scan: Option<Duration>) {
         let skipped = self.view.borrow().skipped.clone();
         let top = self.record.path();
         let skipped = skipped.iter().map(|entry| changed_path(&top, Path::new(&entry.path)));
         let pending = lock(&self.inbox.pending);
-        lock(&self.inbox.handled).note_saved(skipped.chain(self.revisit.paths().cloned()), &pending.paths);
+        let mut handled = lock(&self.inbox.handled);
+        handled.note_saved(skipped.chain(self.revisit.paths().cloned()), &pending.paths);
+        if let Some(took) = full_scan {
+            let began = UNIX_EPOCH.elapsed().unwrap_or_default().saturating_sub(took);
+            handled.scanned_until = began.as_secs().cast_signed();
+        }
     }
 
     /// Reports the files that were renamed or given a new mode, but have lost their saved content. Call this before a

@@ -92,7 +92,7 @@ pub(super) fn ran(report: &BackupRunReport) -> Vec<String> {
     lines.extend(lacking.iter().take(MAX_PATHS).map(|path| format!("  {path}")));
     lines.extend(unsaved.iter().map(|name| format!("  any unsaved changes in {name}")));
     lines.extend(left_out(backup));
-    if *is_disk && backup.progress.is_none() {
+    if *is_disk && !backup.shares_disk && backup.progress.is_none() {
         lines.push("The disk can be unplugged.".to_owned());
     }
     lines

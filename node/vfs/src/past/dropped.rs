@@ -155,7 +155,12 @@ impl Past<'_> {
         let Some(archive) = &self.fs.deps.archive else { return Ok(()) };
         if let EntrySubject::Name(name) = subject {
             let held = archive.held(Some(name))?.into_iter().map(|held| held.publication);
-            if let Err(error) = self.list_as_dropped(name, &Vec::from_iter(held.filter(chosen)), false).await {
+            // Listing the versions that are still to be fetched as this machine's own drops ends their download.
+            let wanted = archive.wanted().into_iter();
+            let wanted = wanted.filter(|version| self.fs.deps.catalogue.name_behind(version).as_ref() == Some(name));
+            if let Err(error) =
+                self.list_as_dropped(name, &Vec::from_iter(held.chain(wanted).filter(chosen)), false).await
+            {
                 tracing::warn!(%error, "cannot list the dropped versions, so they may not be restorable");
             }
         }

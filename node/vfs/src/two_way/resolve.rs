@@ -166,7 +166,7 @@ impl Fs {
     }
 
     /// Like [`find_conflict`](Self::find_conflict), for a name that is not two-way. There, conflict copies come only
-    /// from a client's uploads.
+    /// from a client's uploads and from the mount.
     async fn find_uploaded_conflict(
         &self,
         tree: &EditableTree,
@@ -177,8 +177,10 @@ impl Fs {
         let links = View::of(self, tree.clone()).links(above).await?;
         let mut sides = Vec::new();
         for (shown, link) in links.iter().filter(|(shown, _)| original_name(shown) == name) {
-            let device = ConflictedCopy::parse(shown).map(|copy| copy.device.to_owned());
-            let labels = vec![device.unwrap_or_else(|| self.machine_name(&tree.head.publisher))];
+            let labels = vec![match ConflictedCopy::parse(shown) {
+                Some(copy) => copy.device.to_owned(),
+                None => self.last_writer(&tree.head, &[above, std::slice::from_ref(shown)].concat()).await,
+            }];
             sides.push(ConflictSide { name: shown.clone(), labels, is_file: true, members: vec![("", link.cid)] });
         }
         sides.sort_by_key(|side| side.name != name);

@@ -11,7 +11,7 @@ use p2p_node_content::inspect::{dag_error, fetch_error};
 use p2p_node_util::boxed;
 use p2p_protocol::{
     Codec,
-    dag::{ChildLink, DagNode, FileStep, FileWalker, decode},
+    dag::{ChildLink, DagNode, FileMetadata, FileStep, FileWalker, decode},
 };
 
 use super::{ViewedEntry, entry::ROOT_BYTES};
@@ -38,6 +38,8 @@ pub struct StoredLeaves {
     pub size: u64,
     /// The modification time, in Unix seconds and nanoseconds, if the file was stored with one.
     pub modified: Option<(i64, u32)>,
+    /// The permission bits, if the file was stored with them.
+    pub mode: Option<u32>,
     name: String,
     source: FetchJob,
     /// `None` once the last page is listed.
@@ -60,6 +62,7 @@ impl ViewedEntry {
             return Ok(StoredNode::File(Box::new(StoredLeaves {
                 size,
                 modified: None,
+                mode: None,
                 name,
                 source,
                 walker: None,
@@ -74,9 +77,16 @@ impl ViewedEntry {
             file @ (DagNode::Leaf(_) | DagNode::File { .. }) => {
                 let size = file.file_size().unwrap_or(0);
                 let walker = FileWalker::from_node(&file, link.cid, 0..size).map_err(|why| dag_error(&name, why))?;
-                let modified = file.metadata().mtime;
-                let mut leaves =
-                    Box::new(StoredLeaves { size, modified, name, source, walker: Some(walker), page: Vec::new() });
+                let FileMetadata { mode, mtime: modified } = file.metadata();
+                let mut leaves = Box::new(StoredLeaves {
+                    size,
+                    modified,
+                    mode,
+                    name,
+                    source,
+                    walker: Some(walker),
+                    page: Vec::new(),
+                });
                 leaves.next_page().await?;
                 StoredNode::File(leaves)
             }

@@ -31,7 +31,7 @@ fn pulled_disk() -> Result<(), String> {
     assert_eq!(home.shell("ls -A usb"), "");
     home.shell("rmdir usb; mv pocket usb");
     wait_until("it has run by itself", TIMEOUT, || check(snapshots(&home, "usb").len() == 2, "one snapshot"));
-    wait_until("it is idle", TIMEOUT, || check(home.text("backup").contains("can be unplugged"), "in use"));
+    wait_until("it is idle", TIMEOUT, || check(!home.text("backup").contains("In progress"), "in use"));
     judge(&home, "usb");
     Ok(())
 }

@@ -80,6 +80,7 @@ fn encrypted_without_a_name() -> Result<(), String> {
     back_up(&home, "usb");
     assert_eq!(home.fields("backup run usb", &["snapshots"]), ["0"]);
     assert!(home.text("backup").contains("does not protect against a disk failure"));
+    home.run("backup verify usb").ok();
     restic(&home, "usb", "check --read-data");
 
     let new = UserHome::new(founder().start(), "");

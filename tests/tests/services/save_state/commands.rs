@@ -127,7 +127,7 @@ async fn a_restored_version_is_saved_only_if_its_files_are() {
 #[tokio::test(start_paused = true)]
 async fn a_paused_folder_is_saved_until_it_changes() {
     for options in ["", "--two-way"] {
-        for change in ["put a/text 2", "put a/new 1", "rm a/text", "mv a b", "mkdir empty"] {
+        for change in ["put a/text 2", "put a/new 1", "rm a/text", "mv a b", "mkdir empty", "chmod 600 other"] {
             let mut home = Household::found(2).await;
             home.sh(DESK, "put a/text 1; put other 1");
             run(&mut home, DESK, &format!("sync ~/docs --exclude *.log {options}")).await;

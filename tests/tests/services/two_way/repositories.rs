@@ -99,15 +99,21 @@ async fn a_fetch_is_sent_and_survives_whatever_replaces_it() {
 
 #[tokio::test(start_paused = true)]
 async fn what_another_machine_prunes_stays_pruned() {
-    let mut home = with_repository("", "git push -q origin main:old").await;
-    home.change(DESK, &format!("{}; git -C p fetch -q", on_server("main2", "news"))).await;
-    home.sync(PI).await;
-    home.change(PI, "git -C p commit -q --allow-empty -m two").await;
-    home.sync(DESK).await;
-    home.change(PI, "cd p; git branch -qrd origin/old origin/main2; git gc -q --prune=now").await;
-    home.meet().await;
-    let left = "cd p; git branch -r --format='%(refname:short)'; git count-objects";
-    assert_eq!(home.sh(DESK, left), "origin/main\n0 objects, 0 kilobytes");
+    let prune = "git -C $(git -C p remote get-url origin) branch -qD news || :; git -C p fetch -q --prune";
+    let purge = format!("{prune}; git -C p reflog expire --expire=now --all; git -C p gc -q --prune=now");
+    // After a `gc`, nothing shows that the machine had the fetch, so it is added once more.
+    for (script, times, has_objects) in [(prune, 1, true), (&purge, 2, false)] {
+        let mut home = with_repository("", "").await;
+        home.change(DESK, &format!("{}; git -C p fetch -q", on_server("news", "news"))).await;
+        let commit = home.sh(DESK, "git -C p rev-parse origin/news");
+        for _ in 0..times {
+            home.meet().await;
+            home.change(PI, script).await;
+        }
+        home.meet().await;
+        assert_eq!(home.sh(DESK, "git -C p branch -r --format='%(refname:short)'"), "origin/main");
+        assert_eq!(home.sh(DESK, &format!("git -C p cat-file -t {commit} || :")) == "commit", has_objects);
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -133,7 +133,7 @@ impl Catalogue {
     }
 
     /// Returns the name that a version, snapshot or trash tree belongs to, if it can be determined.
-    pub(crate) fn name_behind(&self, publication: &Publication) -> Option<String> {
+    pub fn name_behind(&self, publication: &Publication) -> Option<String> {
         if publication.lineage.snapshot_of.is_none() {
             return publication.name.clone();
         }

@@ -72,7 +72,6 @@ impl NodeStatus<'_> {
         let is_unscanned = matches!(line.state, SyncState::Removed | SyncState::Apart | SyncState::Waiting);
         if let SaveState::LocalOnly(gaps) = &mut state
             && (line.unsaved && tokio::fs::try_exists(&path).await.unwrap_or(true)
-                || !line.differing.is_empty()
                 || is_unscanned && self.services.sync.may_have_changed(&path).await)
         {
             gaps.iter_mut().filter(|gap| gap.kind == GapKind::Blocked).for_each(|gap| gap.kind = GapKind::Changed);

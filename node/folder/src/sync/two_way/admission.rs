@@ -112,11 +112,20 @@ impl OpenFolder {
     /// Assigns to each changed file that is reported as damaged its saved content, so that only its new name or mode is
     /// sent.
     pub(super) fn keep_saved_content(&self, found: &mut FoundChanges, reported: &[Difference], layout: &StateLayout) {
+        if reported.is_empty() {
+            return;
+        }
         let saved_content = |scanned: &DirectoryOnDisk, name: &String| {
-            let mut namesakes = reported.iter().filter(|known| known.name_on_disk() == Some(name)).peekable();
-            namesakes.peek()?;
+            // A database's log has transactions that must be saved.
+            if scanned.files[name].has_companions {
+                return None;
+            }
+            let path = child_path(&scanned.path, name);
+            let mut alike =
+                reported.iter().filter(|known| known.may_be_about(&path, scanned.files[name].inode)).peekable();
+            alike.peek()?;
             let status = self.disk.open_path(&scanned.path, scanned.identity).ok()?.status_of(name).ok()?;
-            let known = namesakes.find(|known| known.is_about(&child_path(&scanned.path, name), &status))?;
+            let known = alike.find(|known| known.is_about(&path, &status))?;
             let (saved_name, note) = self.note_at(&known.path)?;
             as_saved(saved_name, note, layout)
         };

@@ -1,10 +1,11 @@
 //! Downloads an entry into a *slot*: a numbered staging file or directory in the folder's `.p2p-sync` directory.
 
-use std::{collections::HashSet, fs::File, io, sync::Arc};
+use std::{fs::File, io, sync::Arc};
 
 use bytes::Bytes;
 use futures::{
     StreamExt as _, TryStreamExt as _,
+    future::OptionFuture,
     stream::{self, BoxStream},
 };
 use p2p_node_content::{
@@ -27,7 +28,7 @@ use super::{
     FolderDisk,
     disk::RESERVED,
     entry::{DiskEntry, EntryDigest, MemberDirectory, locate_member},
-    git_fetches::OwnFetches,
+    git_fetches::{EarlierFiles, OwnFetches},
     metadata::Inheritance,
     partial::{PartialStem, open_partial},
     record::MIN_REUSED_BYTES,
@@ -66,7 +67,7 @@ pub(super) struct SlotWriter {
     /// The local entry that this one replaces, or of which it is a conflict copy.
     pub(super) replaced: Option<Arc<LocalSource>>,
     /// What the new entry takes over from `replaced`.
-    pub(super) fetches: OwnFetches,
+    pub(super) fetches: Option<OwnFetches>,
     /// The name stem of the partial files from which an interrupted download can resume. `None` in a round for small
     /// files, which may be overtaking a download to the same path.
     pub(super) partial: Option<PartialStem>,
@@ -80,8 +81,23 @@ pub(super) struct SlotWriter {
 #[derive(Debug)]
 pub(super) struct WrittenEntry {
     members: Vec<WrittenMember>,
-    /// See [`OwnFetches::earlier_paths`].
-    earlier_paths: Option<HashSet<String>>,
+    /// Set if the entry takes over fetches.
+    earlier: Option<EarlierFiles>,
+}
+
+/// The digests of an entry that is complete in its slot.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct FilledSlot {
+    /// The digest of what has arrived.
+    pub(super) digest: EntryDigest,
+    /// The digest with the fetches that it has taken over, if there are any.
+    pub(super) with_fetched: Option<EntryDigest>,
+}
+
+impl From<EntryDigest> for FilledSlot {
+    fn from(digest: EntryDigest) -> Self {
+        Self { digest, with_fetched: None }
+    }
 }
 
 #[derive(Debug)]
@@ -97,7 +113,7 @@ impl SlotWriter {
     pub(super) async fn write(&self, content: &EntryContent) -> io::Result<WrittenEntry> {
         if content.kind != StateKind::Repository {
             let members = self.write_members(content.links("").collect(), content.mode).await?;
-            return Ok(WrittenEntry { members, earlier_paths: None });
+            return Ok(WrittenEntry { members, earlier: None });
         }
         let listed = self.reader.list(content.node).await.map_err(io::Error::other)?;
         let objects = stored_objects(&self.reader, &listed).await;
@@ -108,12 +124,12 @@ impl SlotWriter {
         let different: Vec<_> = checks.buffer_unordered(CONCURRENT_MEMBERS).try_collect().await?;
         missing.extend(different.into_iter().flatten());
         let members = self.write_members(missing, None).await?;
-        Ok(WrittenEntry { members, earlier_paths: self.fetches.earlier_paths(&self.reader).await })
+        let earlier = OptionFuture::from(self.fetches.map(|fetches| fetches.earlier_files(&self.reader))).await;
+        Ok(WrittenEntry { members, earlier })
     }
 
-    /// Moves an entry's files from their partial files into the slot, and returns the digest of what has arrived.
-    /// Blocks.
-    pub(super) fn fill_slot(&self, WrittenEntry { members, earlier_paths }: &WrittenEntry) -> io::Result<EntryDigest> {
+    /// Moves an entry's files from their partial files into the slot. Blocks.
+    pub(super) fn fill_slot(&self, WrittenEntry { members, earlier }: &WrittenEntry) -> io::Result<FilledSlot> {
         for member in members {
             if let Some(partial) = &member.partial {
                 let (above, name) = self.locate(&member.path)?;
@@ -133,14 +149,17 @@ impl SlotWriter {
             let replaced = self.locate_in(&self.replaced, "").and_then(|(above, name)| above.open_directory(name)).ok();
             disk.adapt_repository(&private.open_directory(&slot)?, replaced.as_ref())?;
         } else if let [only] = &members[..] {
-            return Ok(group_id([(&*only.path, only.digest)]));
+            return Ok(group_id([(&*only.path, only.digest)]).into());
         }
-        let entry = DiskEntry::at(&private, &slot)?.ok_or(io::ErrorKind::NotFound)?;
-        let digest = entry.digest(&private, &slot)?;
-        if let Some(earlier) = earlier_paths {
-            self.keep_fetched(&entry, earlier)?;
+        let inspect = || DiskEntry::at(&private, &slot)?.ok_or(io::Error::from(io::ErrorKind::NotFound));
+        let entry = inspect()?;
+        let mut filled = FilledSlot::from(entry.digest(&private, &slot)?);
+        if let Some(earlier) = earlier
+            && self.keep_fetched(&entry, earlier)?
+        {
+            filled.with_fetched = Some(inspect()?.digest(&private, &slot)?);
         }
-        Ok(digest)
+        Ok(filled)
     }
 
     /// Writes the `members` concurrently. `mode` applies only to the entry's main file.

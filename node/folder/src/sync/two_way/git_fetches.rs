@@ -2,6 +2,9 @@
 //!
 //! A fetch is sent as a minor change, so a concurrent commit or fetch on another machine replaces it. Its objects and
 //! remote-tracking references are therefore added to the arriving repository, where the next scan finds them again.
+//!
+//! That must not undo a `fetch --prune` or `gc` on a machine that had received the fetch. The state does not show
+//! whether it had, so this is judged by the objects of the arriving repository.
 
 use std::{collections::HashSet, io};
 
@@ -16,11 +19,12 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     entry::{DiskEntry, EntryDigest, locate_member},
-    fetch::SlotWriter,
+    fetch::{FilledSlot, SlotWriter},
     record::FileNote,
     repository::{TRACKING, is_fetched, read_text},
 };
 
+const FETCH_HEAD: &str = "FETCH_HEAD";
 /// The directories of a repository whose files are named after their content. Pack indexes are included.
 const OBJECT_PREFIXES: [&str; 2] = ["objects/", "lfs/objects/"];
 /// The files below those directories that describe all objects, and so are valid only in their own repository.
@@ -33,47 +37,70 @@ pub(super) struct RepositoryBase {
     root: Vec<u8>,
     bytes: u64,
     digest: EntryDigest,
+    /// The digest after the fetches of the replaced repository were added, if there were any.
+    with_fetched: Option<EntryDigest>,
 }
 
 impl RepositoryBase {
     /// Returns the base for `stored` content that has `digest` on this disk, or `None` if it is not a repository.
-    pub(super) fn of(stored: &EntryContent, digest: EntryDigest) -> Option<Box<Self>> {
+    pub(super) fn of(stored: &EntryContent, FilledSlot { digest, with_fetched }: FilledSlot) -> Option<Box<Self>> {
         let ChildLink { cid, tsize: bytes } = stored.node;
-        (stored.kind == StateKind::Repository).then(|| Self { root: cid.to_bytes().to_vec(), bytes, digest }.into())
+        let base = || Self { root: cid.to_bytes().to_vec(), bytes, digest, with_fetched }.into();
+        (stored.kind == StateKind::Repository).then(base)
     }
 }
 
-/// What this machine has fetched into an entry that is about to be replaced.
-#[derive(Clone, Copy, Default, Debug)]
-pub(super) enum OwnFetches {
-    #[default]
-    None,
-    /// Whatever the stored repository with this root lacks.
-    Since(ChildLink),
-    /// Possibly anything, because the record has no base.
-    Unknown,
+/// What this machine has fetched into a repository that is about to be replaced.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct OwnFetches {
+    /// The stored repository without them, if it is known.
+    base: Option<ChildLink>,
+    /// Whether all of it was already added to an arriving repository once.
+    is_repeated: bool,
+}
+
+/// The files of a repository that is about to be replaced, as far as they are known not to come from a fetch.
+#[derive(Debug)]
+pub(super) struct EarlierFiles {
+    paths: HashSet<String>,
+    is_repeated: bool,
 }
 
 impl OwnFetches {
-    pub(super) fn of(note: &FileNote) -> Self {
-        match &note.base {
-            _ if note.kind != StateKind::Repository => Self::None,
-            Some(base) if note.digest == Some(base.digest) => Self::None,
-            Some(base) => Cid::from_bytes(&base.root)
-                .map_or(Self::Unknown, |cid| Self::Since(ChildLink { cid, tsize: base.bytes })),
-            None => Self::Unknown,
-        }
+    /// Returns `None` if the entry cannot have fetched anything.
+    pub(super) fn of(note: &FileNote) -> Option<Self> {
+        let Some(base) = &note.base else {
+            return (note.kind == StateKind::Repository).then_some(Self { base: None, is_repeated: false });
+        };
+        (note.digest != Some(base.digest)).then(|| Self {
+            base: Cid::from_bytes(&base.root).ok().map(|cid| ChildLink { cid, tsize: base.bytes }),
+            is_repeated: note.digest == base.with_fetched,
+        })
     }
 
-    /// Returns the paths in the repository that are known not to come from a fetch, or `None` if nothing was fetched.
-    pub(super) async fn earlier_paths(self, reader: &EntryReader) -> Option<HashSet<String>> {
-        let members = match self {
-            Self::None => return None,
-            // The base may have been pruned, in which case everything is kept.
-            Self::Since(root) => reader.list(root).await.unwrap_or_default(),
-            Self::Unknown => Vec::new(),
+    pub(super) async fn earlier_files(self, reader: &EntryReader) -> EarlierFiles {
+        // If the base is unknown or has been pruned, everything counts as fetched.
+        let members = match self.base {
+            Some(root) => reader.list(root).await.unwrap_or_default(),
+            None => Vec::new(),
         };
-        Some(members.into_iter().map(|member| member.path).collect())
+        EarlierFiles { paths: members.into_iter().map(|member| member.path).collect(), is_repeated: self.is_repeated }
+    }
+}
+
+impl EarlierFiles {
+    /// Returns whether the machine that sent the `arriving` files had the fetches among the `replaced` ones, and so has
+    /// removed on purpose whatever it lacks.
+    fn were_received(&self, replaced: &HashSet<&str>, arriving: &HashSet<&str>) -> bool {
+        let objects = replaced.iter().copied().filter(|path| is_object_file(path));
+        let (earlier, fetched): (Vec<_>, Vec<_>) = objects.partition(|path| self.paths.contains(*path));
+        let has_all = |paths: &[&str]| paths.iter().all(|path| arriving.contains(path));
+        let has_only_grown = has_all(&earlier) && arriving.difference(replaced).any(|path| is_object_file(path));
+        if !fetched.is_empty() && (has_all(&fetched) || has_only_grown) {
+            return has_all(&fetched);
+        }
+        // Without fetched objects, or after a `gc`, there is no evidence. A second removal then counts as deliberate.
+        self.is_repeated
     }
 }
 
@@ -89,36 +116,44 @@ fn collide(one: &str, other: &str) -> bool {
 }
 
 impl SlotWriter {
-    /// Adds to the `arriving` repository in the slot what was fetched into the replaced one. `earlier` are the paths
-    /// that the replaced repository had before. Blocks.
-    pub(super) fn keep_fetched(&self, arriving: &DiskEntry, earlier: &HashSet<String>) -> io::Result<()> {
+    /// Adds to the `arriving` repository in the slot what was fetched into the replaced one. Returns whether
+    /// anything was added. Blocks.
+    pub(super) fn keep_fetched(&self, arriving: &DiskEntry, earlier: &EarlierFiles) -> io::Result<bool> {
         let (private, slot) = self.locate("")?;
         let (above, name) = self.locate_in(&self.replaced, "")?;
         let replaced = DiskEntry::at(&above, &name)?.ok_or(io::ErrorKind::NotFound)?;
+        let files = replaced.files().filter(|(_, status)| status.kind == FileKind::File);
+        let own: HashSet<_> = files.map(|(path, _)| path.as_str()).collect();
+        let present: HashSet<_> = arriving.files().map(|(path, _)| path.as_str()).collect();
+        if earlier.were_received(&own, &present) {
+            return Ok(false);
+        }
+        let mut lacking = Vec::from_iter(own.difference(&present).copied());
+
         let config = read_text(arriving, &private, &slot, "config")?;
         let packed = read_text(arriving, &private, &slot, "packed-refs")?;
-        let present: HashSet<_> = arriving.files().map(|(path, _)| path.as_str()).collect();
         let packed_names = packed.lines().filter_map(|line| Some(line.split_once(' ')?.1));
         let taken = Vec::from_iter(packed_names.chain(present.iter().copied()).filter(|it| it.starts_with(TRACKING)));
-
-        let files = replaced.files().filter(|(_, status)| status.kind == FileKind::File);
-        let lacking = Vec::from_iter(files.map(|(path, _)| path.as_str()).filter(|path| !present.contains(path)));
         let is_new_reference = |path: &str| {
             path.starts_with(TRACKING)
                 && is_fetched(path, &config)
-                && !earlier.contains(path)
+                && !earlier.paths.contains(path)
                 && !taken.iter().any(|other| collide(path, other))
         };
         // A fetched branch may also need earlier objects, which the other machine has pruned.
         let keeps_all_objects = lacking.iter().any(|path| is_new_reference(path));
-        for path in lacking {
-            if is_new_reference(path) || is_object_file(path) && (keeps_all_objects || !earlier.contains(path)) {
-                let (source, file) = locate_member(StateKind::Repository, &above, &name, path)?;
-                let target = self.create_parents(private.open_directory(&slot)?, path)?;
-                self.link_or_copy(&source, &target, &file)?;
-            }
+        let is_kept_object = |path: &str| is_object_file(path) && (keeps_all_objects || !earlier.paths.contains(path));
+        lacking.retain(|path| is_new_reference(path) || is_kept_object(path));
+        // After a fetch from a URL, only this file refers to the objects.
+        if !lacking.is_empty() && !present.contains(FETCH_HEAD) && own.contains(FETCH_HEAD) {
+            lacking.push(FETCH_HEAD);
         }
-        Ok(())
+        for path in &lacking {
+            let (source, file) = locate_member(StateKind::Repository, &above, &name, path)?;
+            let target = self.create_parents(private.open_directory(&slot)?, path)?;
+            self.link_or_copy(&source, &target, &file)?;
+        }
+        Ok(!lacking.is_empty())
     }
 
     /// Returns the directory below `top` that is to contain `path`, and creates it if necessary.
@@ -135,7 +170,7 @@ impl SlotWriter {
         })
     }
 
-    /// Sharing the file is safe, because git replaces objects and references by renaming.
+    /// Sharing the file is safe, because the replaced repository is about to be deleted.
     fn link_or_copy(&self, source: &Dir, target: &Dir, name: &str) -> io::Result<()> {
         if source.hard_link(name, target, name).is_ok() {
             return Ok(());

@@ -192,7 +192,7 @@ impl<'a> CommitPlan<'a> {
                 Some(there) if equal.is_some() => there.content(),
                 _ => &read.content,
             };
-            note.base = beneath.map_or_else(|| RepositoryBase::of(stored, read.digest), |old| old.base.clone());
+            note.base = beneath.map_or_else(|| RepositoryBase::of(stored, read.digest.into()), |old| old.base.clone());
 
             if let Some(old) = old.filter(has_bytes).filter(has_metadata) {
                 note = FileNote { dots: old.dots.clone(), mode: old.mode, ..note };

@@ -18,8 +18,7 @@ use super::{
     OpenFolder,
     directories::MAX_SINGLE_SYNCS,
     disk::DirectoryCursor,
-    entry::EntryDigest,
-    fetch::{LocalSource, SlotWriter, WrittenEntry},
+    fetch::{FilledSlot, LocalSource, SlotWriter, WrittenEntry},
     git_fetches::{OwnFetches, RepositoryBase},
     metadata::Inheritance,
     overtake::LongTransfer,
@@ -60,7 +59,7 @@ struct StagedStep {
     slot: u64,
     /// The dots that the record had for this path when the download began.
     replaces: Option<Vec<(Dot, Dot)>>,
-    digest: Option<EntryDigest>,
+    filled: Option<FilledSlot>,
 }
 
 type UnfetchedStep = (StagedStep, (SlotWriter, EntryContent));
@@ -68,9 +67,9 @@ type WrittenStep = (StagedStep, (SlotWriter, io::Result<WrittenEntry>));
 type FetchedStep = Result<StagedStep, (WantedFile, String)>;
 
 impl StagedStep {
-    fn with_outcome(self, written: io::Result<EntryDigest>) -> FetchedStep {
+    fn with_outcome(self, written: io::Result<impl Into<FilledSlot>>) -> FetchedStep {
         match written {
-            Ok(digest) => Ok(Self { digest: Some(digest), ..self }),
+            Ok(filled) => Ok(Self { filled: Some(filled.into()), ..self }),
             Err(why) => Err((self.step, reason(&why))),
         }
     }
@@ -82,8 +81,8 @@ impl StagedStep {
             directory: *directory,
             disk_name: disk_name.clone(),
             new: file.as_ref().map(|(name, file)| FileNote {
-                digest: self.digest,
-                base: self.digest.and_then(|digest| RepositoryBase::of(file.content(), digest)),
+                digest: self.filled.map(|filled| filled.digest),
+                base: self.filled.and_then(|filled| RepositoryBase::of(file.content(), filled)),
                 ..FileNote::of(file, name, disk_name)
             }),
             logs: file.iter().flat_map(|(_, file)| &file.content().logs).map(|(log, _)| *log).collect(),
@@ -227,7 +226,7 @@ impl TwoWayRound<'_> {
         let slots = first_slot..first_slot + count as u64;
         let steps = slots.clone().zip(batch).map(|(slot, step)| {
             let replaces = lock(&self.folder.0).dots_at(&step);
-            StagedStep { step, slot, replaces, digest: None }
+            StagedStep { step, slot, replaces, filled: None }
         });
         let fetching = self.fetch_all(steps.collect(), syncs, &sources, &inheritances);
         let (fetched, overtaken) = self.let_others_pass(fetching, |_| LongTransfer::download(all, slots)).await?;
@@ -416,8 +415,8 @@ impl OpenFolder {
         self.record.file(step.directory, &step.disk_name).map(|note| note.dots.clone())
     }
 
-    fn fetches_at(&self, step: &WantedFile) -> OwnFetches {
-        self.record.file(step.directory, &step.disk_name).map(OwnFetches::of).unwrap_or_default()
+    fn fetches_at(&self, step: &WantedFile) -> Option<OwnFetches> {
+        OwnFetches::of(self.record.file(step.directory, &step.disk_name)?)
     }
 
     /// Returns the local entry that is likely to share content with the step's new entry.

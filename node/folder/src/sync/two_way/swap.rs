@@ -153,7 +153,7 @@ impl OpenFolder {
     /// Records that `placed` now has the name, and that the old file, if there was one, is displaced.
     fn note_swap(&mut self, swap: &FileSwap, placed: Option<FileNote>) {
         if let Some(old) = self.record.file(swap.directory, &swap.disk_name) {
-            if !matches!(OwnFetches::of(old), OwnFetches::None) {
+            if OwnFetches::of(old).is_some() {
                 // The fetched objects that the new repository has taken over must be sent again.
                 self.findings.look_again(&self.record.path(swap.directory), &swap.disk_name);
             }

@@ -45,6 +45,8 @@ const REST_FACTOR: u32 = 3;
 /// Maximum number of paths in each list of a result, because an API response line is limited to 4 MiB.
 const MAX_LISTED: usize = 4096;
 
+const PERMISSIONS: u32 = 0o777;
+
 /// The entries of a git repository in which every commit, tag and branch leaves a trace.
 const GIT_REFERENCES: [&str; 4] = ["HEAD", "packed-refs", "refs", "reftable"];
 
@@ -505,6 +507,10 @@ impl FolderWalk {
     fn compare_page(&self, open: &OpenPair, entry: &ComparedEntry, leaves: &StoredLeaves) -> io::Result<PageOutcome> {
         if entry.is_opaque {
             return Ok(PageOutcome::Equal);
+        }
+        let has_new_mode = leaves.mode.is_some_and(|stored| (stored ^ entry.status.mode) & PERMISSIONS != 0);
+        if matches!(self.reading, Reading::ChangedSince(_)) && has_new_mode && cfg!(unix) {
+            return Ok(PageOutcome::Different);
         }
         if entry.status.size != leaves.size || self.reading == Reading::Nothing {
             return Ok(PageOutcome::Different);

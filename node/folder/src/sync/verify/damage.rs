@@ -4,10 +4,13 @@
 //! no write to such a file, but it differs from its stored entry, it is reported like any unexplained difference. The
 //! round then keeps the stored entry.
 
-use std::{path::Path, sync::Arc};
+use std::{collections::BTreeSet, path::Path, sync::Arc};
 
 use futures::{StreamExt as _, stream};
-use p2p_node_content::ingest::is_database;
+use p2p_node_content::{
+    ingest::is_database,
+    scanner::{SearchStep, search},
+};
 use p2p_node_platform::{self as platform, FileKind, FileStatus};
 use p2p_node_util::{lock, progress::JobProgress};
 use p2p_node_vfs::{StoredNode, View, ViewedEntry, tree::TreePath};
@@ -25,9 +28,8 @@ const CONCURRENT_FILES: usize = 16;
 /// Returns the status of the file at `path`, if the watches would have reported any write to it. Blocks.
 fn watched_status(path: &Path) -> Option<FileStatus> {
     let status = platform::link_status(path).ok()?;
-    // Equal times mean that a write or a `touch` came last. A write through another link raises no event here.
-    let is_plain = status.kind == FileKind::File && !status.is_placeholder && status.links == 1;
-    if !is_plain || status.modified == status.changed {
+    // A write through another link raises no event here.
+    if status.kind != FileKind::File || status.is_placeholder || status.links > 1 {
         return None;
     }
     // A write through a memory map raises no event until the file is closed.
@@ -35,12 +37,39 @@ fn watched_status(path: &Path) -> Option<FileStatus> {
     (platform::has_writer(&file) != Some(true) && !is_database(&file, &status)).then_some(status)
 }
 
+/// Returns the files in the `renamed` directories whose metadata has changed at or after the Unix time `since`. A rename
+/// ends a directory's watches until the next scan, so a `chmod` there raises no event. Blocks.
+fn changed_below(top: &Path, renamed: &[TreePath], since: i64) -> BTreeSet<TreePath> {
+    let mut changed = BTreeSet::new();
+    for directory in renamed {
+        search(top, directory, |path, _| {
+            if platform::link_status(&top.join(path.join("/"))).is_ok_and(|status| status.changed.0 >= since) {
+                changed.insert(path.to_vec());
+            }
+            SearchStep::Enter
+        });
+    }
+    changed
+}
+
 impl ReportedDifferences {
     /// Checks the files that were only renamed or given a new mode.
     pub(in crate::sync) async fn check_relabelled(&self) {
         let inbox = self.view.borrow().inbox.clone();
         let paths = lock(&inbox.handled).relabelled();
-        self.check(paths.clone()).await;
+        if paths.is_empty() {
+            return;
+        }
+        let top = self.view.borrow().record.path();
+        let mut renamed = paths.clone();
+        let since = {
+            let handled = lock(&inbox.handled);
+            renamed.retain(|path| handled.saved_path(path).is_some_and(|saved| saved != *path));
+            handled.scanned_until
+        };
+        let mut suspects = unblock(move || Ok(changed_below(&top, &renamed, since))).await.unwrap_or_default();
+        suspects.extend(paths.iter().cloned());
+        self.check(suspects).await;
         lock(&inbox.handled).note_checked(paths);
     }
 
@@ -60,7 +89,7 @@ impl ReportedDifferences {
     }
 
     /// Reports those of the files at `paths` that are damaged. A file that cannot be compared is saved as usual.
-    async fn check(&self, paths: Vec<TreePath>) {
+    async fn check(&self, paths: BTreeSet<TreePath>) {
         if paths.is_empty() {
             return;
         }
@@ -88,6 +117,9 @@ impl ReportedDifferences {
         };
         let Some(saved_path) = lock(&inbox.handled).saved_path(&path) else { return Ok(None) };
         let Some(status) = look().await? else { return Ok(None) };
+        if status.modified.0 >= lock(&inbox.handled).scanned_until {
+            return Ok(None);
+        }
         let Some(link) = stored.link(&saved_path).await? else { return Ok(None) };
         let StoredNode::File(mut leaves) = top.node(saved_path.join("/"), link).await? else { return Ok(None) };
         if leaves.size != status.size {
@@ -112,7 +144,6 @@ impl ReportedDifferences {
         Ok(Some(Difference {
             stamp: Some((status.size, status.modified, status.changed)),
             inode: Some(status.id.inode),
-            new_name: if path == saved_path { None } else { path.last().cloned() },
             stored: Some(link.cid.to_string()),
             has_stored_stamp: true,
             ..Difference::new(saved_path, DifferenceKind::Content)

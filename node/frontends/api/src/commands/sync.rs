@@ -296,7 +296,7 @@ impl ApiCommand for SyncStopRequest {
     async fn execute(self, node: LocalNode, _: CommandContext) -> CommandResult<SyncLine> {
         let path = by_path_or_name(&node, self.path.0, self.typed).await;
         let short = shortfall(node.status().save_before_stop(&path).await);
-        let mut last = sync_line(node.fs(), node.folders().stop(&path).await?, 0);
+        let mut last = sync_line(node.fs(), node.folders().stop(&path).await?, MAX_VERIFY_SKIPPED);
         // These notes and warnings only apply to a folder that is still being synced.
         last.notes.clear();
         last.warnings.clear();

@@ -54,6 +54,16 @@ impl MountState {
         if has_any { Err(MountFaultKind::NotEmpty.into()) } else { Ok(()) }
     }
 
+    /// Makes the open files whose saves go to the conflicted copy `from` follow its rename within its directory.
+    fn follow_copy(&mut self, old_parent: InodeId, from: &str, new_parent: InodeId, to: &str) {
+        for (id, file) in &mut self.files {
+            let is_beside = self.inodes.get(*id).is_ok_and(|inode| inode.parent == old_parent);
+            if is_beside && new_parent == old_parent && file.copy_name.as_deref() == Some(from) {
+                file.copy_name = Some(to.to_owned());
+            }
+        }
+    }
+
     fn is_new_file(&self, id: InodeId) -> bool {
         self.files.get(&id).is_some_and(MountedFile::is_new)
     }
@@ -214,6 +224,7 @@ impl MountedTree {
         if let Some(file) = state.files.get_mut(&id) {
             file.copy_name = None;
         }
+        state.follow_copy(old_parent, from, new_parent, to);
         state.inodes.rename(id, new_parent, to)
     }
 }
