@@ -20,7 +20,7 @@ use super::{
         batches::{BatchKind, BatchName, TrashEntry},
         handovers::{HandoverTimes, day_of},
         periods::is_timed,
-        trash::is_scratch,
+        trash::{deletes_into_trash, is_scratch},
     },
     trash::CROWDED_VERSIONS,
 };
@@ -172,9 +172,27 @@ impl Past<'_> {
         Ok(entries)
     }
 
-    /// Returns the entries of those `handovers` that the trash of `current` keeps, given the ones that it already has.
+    /// Returns the handovers from other machines' versions on these `days`, which those machines will link into the
+    /// trash. Errors are ignored, because an uncounted handover only causes another one to be kept.
+    async fn handovers_of_others(&self, line: &Timeline, days: &HashSet<u64>) -> Vec<Handover> {
+        let versions = Vec::from_iter(line.versions().iter().filter(|version| version.is_content()));
+        let mut handovers = Vec::new();
+        for (at, old) in versions.iter().enumerate().filter(|(_, old)| old.publisher != self.fs.local()) {
+            if let Some(next) = versions[..at].iter().rfind(|next| next.continues(old))
+                && days.contains(&day_of(next.time_milliseconds))
+                && deletes_into_trash(next)
+            {
+                handovers.extend(self.handovers(line, old, next).await.unwrap_or_default());
+            }
+        }
+        handovers.retain(|handover| handover.kind == BatchKind::Replaced);
+        handovers
+    }
+
+    /// Returns the entries of those `handovers` that the trash of `line` keeps, given the ones that it already has or
+    /// will get from other machines.
     #[boxed]
-    pub(super) async fn kept_handovers(&self, current: &Publication, handovers: Vec<Handover>) -> Vec<TrashEntry> {
+    pub(super) async fn kept_handovers(&self, line: &Timeline, handovers: Vec<Handover>) -> Vec<TrashEntry> {
         if handovers.is_empty() {
             return Vec::new();
         }
@@ -187,8 +205,13 @@ impl Past<'_> {
             }
         }
         let days: HashSet<_> = handovers.iter().map(|handover| day_of(handover.milliseconds)).collect();
-        // Read errors are ignored, because an uncounted handover only causes another one to be kept.
-        for batch in self.trash_batches(current).await.unwrap_or_default() {
+        // A few handovers are all kept, which spares comparing the other machines' versions.
+        if times.has_many() {
+            for other in self.handovers_of_others(line, &days).await {
+                times.add(&other.path, other.milliseconds);
+            }
+        }
+        for batch in self.trash_batches(line.current()).await.unwrap_or_default() {
             let BatchName { kind, removed_milliseconds, .. } = batch.name;
             if kind == BatchKind::Replaced
                 && batch.dropped_until.is_none()

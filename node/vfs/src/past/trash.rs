@@ -103,7 +103,7 @@ impl Past<'_> {
             }
             examined = old.version;
         }
-        entries.extend(self.kept_handovers(line.current(), handovers).await);
+        entries.extend(self.kept_handovers(line, handovers).await);
         if !entries.is_empty() {
             record.oldest = self.change_trash(line.current(), entries, &|_| false, wait).await?;
         }

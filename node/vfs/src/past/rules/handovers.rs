@@ -1,7 +1,7 @@
 //! Limits how many handovers of one file the trash keeps, so that two machines which take turns on a database do not
 //! fill it. A *handover* is the replacement of one writer's content by another writer.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 
 use crate::tree::TreePath;
 
@@ -16,11 +16,16 @@ pub fn day_of(milliseconds: u64) -> u64 {
 
 /// The times of the known handovers of each file on each day, in Unix milliseconds.
 #[derive(Default, Debug)]
-pub struct HandoverTimes(HashMap<(TreePath, u64), Vec<u64>>);
+pub struct HandoverTimes(HashMap<(TreePath, u64), BTreeSet<u64>>);
 
 impl HandoverTimes {
     pub fn add(&mut self, path: &[String], milliseconds: u64) {
-        self.0.entry((path.to_vec(), day_of(milliseconds))).or_default().push(milliseconds);
+        self.0.entry((path.to_vec(), day_of(milliseconds))).or_default().insert(milliseconds);
+    }
+
+    /// Returns whether some file has at least half as many handovers on one day as are kept.
+    pub fn has_many(&self) -> bool {
+        self.0.values().any(|times| times.len() >= FIRST_OF_DAY / 2)
     }
 
     /// Returns whether a handover is among the first of its day, or is the last.
