@@ -40,7 +40,7 @@ pub enum FsError {
     BadName { name: String, why: p2p_protocol::catalogue::NameError },
     #[error("{shown} {} empty, but {name} is not, so it was left unchanged", if shown == "Standard input" { "was" } else { "is" })]
     Emptied { shown: String, name: String },
-    #[error("{0} has {MAX_VERSIONS} versions, which is the limit, and another would delete one that --keep retains")]
+    #[error("{0} has {MAX_VERSIONS} versions, which is the limit, and another would delete one that it is set to keep")]
     TooManyVersions(String),
     #[error("This name is encrypted, but the content is not")]
     NotSealed,

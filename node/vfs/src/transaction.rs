@@ -225,8 +225,8 @@ impl Transaction {
         self.push(TreeEdit::Attributes { path: path.to_vec(), link });
     }
 
-    /// Gives the entry that was just put at `path` the attributes that `from` has in `source`, which has the name's key.
-    /// A two-way name has none.
+    /// Gives the entry that was just put at `path` the attributes that `from` has in `source`, which has the name's
+    /// key. A two-way name has none.
     ///
     /// # Errors
     /// Fails if the attributes of `source` are unavailable.

@@ -11,7 +11,7 @@ use serde_json::Value;
 
 const SAMPLES: &str = include_str!("../../fixtures/records.txt");
 /// The fields of samples that the conversion drops.
-const RETIRED_FIELDS: [(&str, &str); 1] = [("state.json", "has_indexed_all")];
+const RETIRED_FIELDS: [(&str, &str); 2] = [("state.json", "has_indexed_all"), ("state.json", "keyless")];
 const PINS: RecordTable<u64> = RecordTable::json(RecordKind::Pin);
 const FILE: LocalStateFile<u64> = LocalStateFile::json("count", RecordPurpose { what: "a count", loss: "loses it" });
 

@@ -95,13 +95,15 @@ impl Difference {
         self.inode == Some(inode) || self.path == path
     }
 
-    /// Returns whether the file at `path` is the one that differs, and has not been written since. It may have been
-    /// renamed, linked or given a new mode.
-    pub(super) fn is_about(&self, path: &[String], status: &FileStatus) -> bool {
+    /// Returns whether the file at `path` in the folder at `top` is the one that differs, and has not been written
+    /// since. It may have been renamed, linked or given a new mode. If it was set aside for another file, as by a
+    /// forced `get`, it counts as a new file. Blocks.
+    pub(super) fn is_about(&self, top: &Path, path: &[String], status: &FileStatus) -> bool {
         let Some((size, modified, changed)) = self.stamp else { return false };
         // Some file systems assign new inode numbers at each mount.
         let is_same_file = self.inode == Some(status.id.inode) || self.path == path && changed == status.changed;
-        is_same_file && size == status.size && modified == status.modified
+        let is_set_aside = || link_status(&top.join(self.path.join("/"))).is_ok_and(|there| there.id != status.id);
+        is_same_file && size == status.size && modified == status.modified && (self.path == path || !is_set_aside())
     }
 
     /// Returns whether `found` shows that this difference remains. A file that is missing while the store still has it
@@ -359,7 +361,7 @@ async fn find_files(top: &Path, mut differences: Vec<Difference>) -> io::Result<
         let mut paths = Vec::new();
         search(&top, &[], |path, _| {
             if let Ok(status) = link_status(&top.join(path.join("/")))
-                && differences.iter().any(|known| known.is_about(path, &status))
+                && differences.iter().any(|known| known.is_about(&top, path, &status))
             {
                 paths.push(path.to_vec());
             }

@@ -19,13 +19,13 @@ use crate::{
 /// A machine or a device login. A writer id lasts only for one run, so the label identifies the writer, unless several
 /// machines have that label.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum EntryWriter {
+enum StateEntryWriter {
     Label(String),
     Run(WriterId),
 }
 
 /// For the root of each file, the writers of its entries. Identical files share a root.
-type WritersByRoot = HashMap<Cid, BTreeSet<EntryWriter>>;
+type WritersByRoot = HashMap<Cid, BTreeSet<StateEntryWriter>>;
 
 /// The writers of the entries that one state has removed from another, and of those that it has added.
 pub(crate) struct ChangedWriters {
@@ -72,8 +72,8 @@ impl Fs {
         }
         let seen = self.vector_of(new).await?;
         let writer_of = |dot: &Dot| match seen.label(dot.writer) {
-            label if self.deps.locate.peers_with_label(label).len() > 1 => EntryWriter::Run(dot.writer),
-            label => EntryWriter::Label(label.to_owned()),
+            label if self.deps.locate.peers_with_label(label).len() > 1 => StateEntryWriter::Run(dot.writer),
+            label => StateEntryWriter::Label(label.to_owned()),
         };
         let beyond = |files: &HashMap<Dot, Cid>, others: &HashMap<Dot, Cid>| {
             let mut writers = WritersByRoot::new();

@@ -59,9 +59,10 @@ async fn a_fetch_yields_to_a_commit_and_leaves_a_copy_of_what_cannot_be_repeated
 /// Returns a script that commits `message` to `branch` of the remote that `with_repository` has made.
 fn on_server(branch: &str, message: &str) -> String {
     format!(
-        "(cd $(git -C p remote get-url origin); tree=$(echo \"100644 blob $(echo {message} | git hash-object -w --stdin)\t\
-         {message}\" | git mktree); git branch -f {branch} $(git -c user.name=u -c user.email=u@example.org \
-         commit-tree -p main -m {message} $tree))"
+        r#"(cd $(git -C p remote get-url origin); blob=$(echo {message} | git hash-object -w --stdin)
+            tree=$(printf "100644 blob $blob\t{message}" | git mktree)
+            commit=$(git -c user.name=u -c user.email=u@example.org commit-tree -p main -m {message} $tree)
+            git branch -f {branch} $commit)"#
     )
 }
 
@@ -86,9 +87,8 @@ async fn a_fetch_is_sent_and_survives_whatever_replaces_it() {
             let moved = home.sh(DESK, "git -C $(git -C p remote get-url origin) rev-parse old");
             home.meet().await;
             for machine in [DESK, PI] {
-                let shown = format!(
-                    "cd p; git fsck >&2; for it in origin/news origin/other {moved}; do git log -1 --format=%s $it; done"
-                );
+                let commits = format!("origin/news origin/other {moved}");
+                let shown = format!("cd p; git fsck >&2; for it in {commits}; do git log -1 --format=%s $it; done");
                 assert_eq!(home.sh(machine, &shown), format!("news\n{other_branch}\nmoved"), "{other} {is_sent_first}");
                 assert_eq!(home.sh(machine, "git -C p log --format=%s").contains("two"), other.contains("two"));
                 assert_eq!(home.sync(machine).await.conflicts, 0);

@@ -247,7 +247,8 @@ impl WalkGuide for RoundGuide {
         };
         // A file without a stored entry is saved even if it may be damaged, because it has no other copy.
         if !found.is_new
-            && let Some(known) = self.differences.iter().find(|known| known.is_about(&own_path, &found.status))
+            && let Some(known) =
+                self.differences.iter().find(|known| known.is_about(&self.watcher.root, &own_path, &found.status))
         {
             lock(&self.found).former_paths.insert(own_path, vec![known.path.clone()]);
             return FileAdvice::Postpone;

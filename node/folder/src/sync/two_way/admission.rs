@@ -125,7 +125,7 @@ impl OpenFolder {
                 reported.iter().filter(|known| known.may_be_about(&path, scanned.files[name].inode)).peekable();
             alike.peek()?;
             let status = self.disk.open_path(&scanned.path, scanned.identity).ok()?.status_of(name).ok()?;
-            let known = alike.find(|known| known.is_about(&path, &status))?;
+            let known = alike.find(|known| known.is_about(&self.watcher.root, &path, &status))?;
             let (saved_name, note) = self.note_at(&known.path)?;
             as_saved(saved_name, note, layout)
         };

@@ -225,8 +225,8 @@ impl<'a> CommitPlan<'a> {
         }
     }
 
-    /// Sends a new mode, a new time or a git fetch as a minor change, and returns the file's `note` with the right dots.
-    /// `there` is the file that the state shows under its name.
+    /// Sends a new mode, a new time or a git fetch as a minor change, and returns the file's `note` with the right
+    /// dots. `there` is the file that the state shows under its name.
     fn amend(
         &mut self,
         disk_name: &str,

@@ -37,8 +37,8 @@ fn watched_status(path: &Path) -> Option<FileStatus> {
     (platform::has_writer(&file) != Some(true) && !is_database(&file, &status)).then_some(status)
 }
 
-/// Returns the files in the `renamed` directories whose metadata has changed at or after the Unix time `since`. A rename
-/// ends a directory's watches until the next scan, so a `chmod` there raises no event. Blocks.
+/// Returns the files in the `renamed` directories whose metadata has changed at or after the Unix time `since`. A
+/// rename ends a directory's watches until the next scan, so a `chmod` there raises no event. Blocks.
 fn changed_below(top: &Path, renamed: &[TreePath], since: i64) -> BTreeSet<TreePath> {
     let mut changed = BTreeSet::new();
     for directory in renamed {
