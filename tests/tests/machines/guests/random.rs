@@ -83,7 +83,9 @@ pub fn run() {
     desk.node.signal(Signal::CONT);
     let files = wait_until("all three agree", 3 * TIMEOUT, || {
         bench.sync();
-        let all = folders.each_ref().map(|folder| files_in(folder));
+        let mut all = folders.each_ref().map(|folder| files_in(folder));
+        // The client never uploads or deletes the partial download that it leaves behind when it is killed.
+        all[0].retain(|path, _| !path.contains(".~"));
         check(all[0] == all[1] && all[1] == all[2], format!("seed {seed}: {all:#?}")).map(|()| all[0].clone())
     });
     println!("{} contents are owed", saved.len());
