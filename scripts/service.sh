@@ -25,7 +25,7 @@ suite=${suite:-stable}
 prepare() {
     local tool groups=() code=0 hierarchy
     [[ $(id -u) == 0 ]] || skip "booting Debian needs root"
-    for tool in mmdebstrap systemd-nspawn unshare nsenter ip dpkg-deb fusermount3; do
+    for tool in mmdebstrap systemd-nspawn unshare nsenter ip dpkg-deb fusermount3 setfacl; do
         command -v "$tool" >/dev/null || skip "$tool is not installed"
     done
     [[ -c /dev/fuse ]] || skip "the kernel has no FUSE"
@@ -280,6 +280,27 @@ network() {
     eventually "the second machine gets it" has_letter laptop
 }
 
+# access_of FILE: prints the group and ACL of FILE in the service's synced folder
+access_of() { getfacl -np "/proc/$leader/root/srv/Family/$1" | sed 1,2d; }
+# Ids other than the service's own are unmapped under PrivateUsers, so the service cannot name them.
+access_lists() {
+    local here=/proc/$leader/root/srv/Family there=$work/laptop/Family
+    echo old | tee "$there/grouped" "$there/listed" >"$work/output"
+    eventually "files arrive" nas grep -q old /srv/Family/listed
+    eventually "both of them" nas grep -q old /srv/Family/grouped
+    chgrp 2001 "$here/grouped"
+    setfacl -m u:2002:--- "$here/listed"
+    setfacl -m d:u:2003:rw "$here/Tax"
+    echo new | tee "$there/grouped" "$there/listed" "$there/Tax/return" >"$work/output"
+    eventually "a file arrives under a default ACL that names another user" nas grep -q new /srv/Family/Tax/return
+    check "and inherits that ACL" prints '^user:2003:rw' access_of Tax/return
+    eventually "new content arrives in a file of another group" nas grep -q new /srv/Family/grouped
+    check "which gives the service's group no access" prints '^group::---' access_of grouped
+    eventually "new content arrives in a file whose ACL denies a user" nas grep -q new /srv/Family/listed
+    check "who still cannot read it" exits_with 1 denied \
+        nas setpriv --reuid 2002 --regid 2002 --clear-groups cat /srv/Family/listed
+}
+
 shared_folder() {
     mkdir -p "$work/laptop/Family"
     mkdir -m 775 "$work/laptop/Family/Tax"
@@ -292,6 +313,7 @@ shared_folder() {
     nas systemctl restart p2p-node
     check "the service syncs it into a folder of its group" nas p2p-node sync --two-way /srv/Family
     eventually "where the group may write into a subfolder" as ann touch /srv/Family/Tax/receipt
+    access_lists
     check "the service stops syncing it" nas p2p-node sync --stop /srv/Family
     check "and so does the second machine" laptop sync --stop "$work/laptop/Family"
 }

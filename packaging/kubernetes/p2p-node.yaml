@@ -65,8 +65,9 @@ spec:
           env:
             - {name: P2P_NODE_JOIN_FILE, value: /secret/code}
             - {name: P2P_NODE_METRICS, value: "0.0.0.0:9242"}
-            # The dashboard requires its token; the health endpoints do not.
+            # The dashboard requires its token and HTTPS; the health endpoints do not.
             - {name: P2P_NODE_HTTP, value: "0.0.0.0:4280"}
+            - {name: P2P_NODE_HTTPS, value: "true"}
             - name: P2P_NODE_LABEL
               valueFrom:
                 fieldRef: {fieldPath: metadata.name}

@@ -87,7 +87,10 @@ pub(crate) fn to_node(name: &str, walked: &WalkedEntry, stamp: Timestamp, undate
         Some(EntryAttributes { owner: None, .. }) => !SET_IDS,
         Some(_) => u32::MAX,
     };
-    let mode = mode.unwrap_or(default_mode) & allowed;
+    // An entry whose attributes are lost may be private.
+    let recorded =
+        if walked.lost_attributes.is_some() { Some(default_mode & 0o700) } else { attributes.and_then(|own| own.mode) };
+    let mode = mode.or(recorded).unwrap_or(default_mode) & allowed;
     let special = SPECIAL_BITS.iter().filter(|(posix, _)| mode & posix != 0).map(|(_, go)| go).sum::<u32>();
     let time = mtime.and_then(|(seconds, nanoseconds)| {
         Timestamp::new(seconds.clamp(*VALID_SECONDS.start(), *VALID_SECONDS.end()), nanoseconds.cast_signed()).ok()
@@ -134,12 +137,15 @@ pub(crate) fn metadata_of(node: &Node) -> FileMetadata {
 }
 
 /// Returns the attributes of a node. The owner is included whenever the node records one.
-pub(crate) fn attributes_of(Node { meta, .. }: &Node) -> EntryAttributes {
+pub(crate) fn attributes_of(node: &Node) -> EntryAttributes {
+    let meta = &node.meta;
     let extended = meta.extended_attributes.iter();
     EntryAttributes {
         owner: meta.uid.zip(meta.gid),
         hard_link: (meta.links > 1).then_some(meta.inode),
         extended: extended.map(|it| (it.name.clone().into_bytes(), it.value.clone().unwrap_or_default())).collect(),
+        mode: crate::form::recorded_mode_of(node),
+        patterns: crate::form::patterns_of(node),
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use futures::{StreamExt as _, stream};
 use libp2p::PeerId;
 use p2p_node_cluster::copies::fetch::ChunkSource;
 use p2p_protocol::{
@@ -9,10 +10,13 @@ use p2p_protocol::{
     dag::{ChildLink, DirectoryEditor, EntryAttributes, MAX_ENTRIES, OWN_ATTRIBUTES, attribute_name},
 };
 
-use crate::inspect::{ReadError, dag_error, fetch_error};
+use crate::inspect::{MAX_PATH_BYTES, ReadError, ResolvedNode, dag_error, fetch_error};
 
 /// Size hint for fetching a node of the attribute tree, which is typically a directory with few entries.
 const NODE_BYTES: u64 = 4096;
+const CONCURRENT_READS: usize = 64;
+/// Maximum number of entries whose modes are collected. A few nodes with repeated links can describe any number.
+const MAX_MODES: usize = 1 << 22;
 
 /// The location of one entry's attributes in the attribute tree.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -33,7 +37,22 @@ pub struct AttributeNode {
     pub(crate) chunks: Vec<(Chunk, PeerId)>,
 }
 
+impl<S: ChunkSource> ResolvedNode<S> {
+    /// Returns the mode that the version's attribute tree records for this entry.
+    pub async fn recorded_mode(&self) -> Option<u32> {
+        let root = self.attributes?;
+        let read =
+            async { AttributePlace::find(&self.source, root, &self.path, "").await?.read(&self.source, "").await };
+        read.await.unwrap_or_else(|_| AttributeNode::unknown()).own.mode
+    }
+}
+
 impl AttributeNode {
+    /// Returns the attributes of an entry whose own cannot be read. It may be private.
+    pub fn unknown() -> Self {
+        Self { own: EntryAttributes { mode: Some(0o600), ..EntryAttributes::default() }, ..Self::default() }
+    }
+
     /// Returns the location of the attributes of this directory's child `name`.
     pub fn child(&self, name: &str) -> AttributePlace {
         AttributePlace { link: self.entries.get(&*attribute_name(name)).copied(), inherited: self.own.owner }
@@ -56,6 +75,34 @@ impl AttributePlace {
             place = place.read(source, reference).await?.child(name);
         }
         Ok(place)
+    }
+
+    /// Returns the recorded modes of this entry and of everything below it, sorted by their relative paths.
+    ///
+    /// # Errors
+    /// Fails if a node of the tree is unavailable.
+    pub async fn modes(self, source: &impl ChunkSource, reference: &str) -> Result<Vec<(Vec<String>, u32)>, ReadError> {
+        let mut modes = Vec::new();
+        let mut count = 0;
+        let mut level = vec![(Vec::<String>::new(), self)];
+        while !level.is_empty() {
+            let read = |(path, place): (Vec<String>, Self)| async move { (path, place.read(source, reference).await) };
+            let mut nodes = stream::iter(std::mem::take(&mut level)).map(read).buffered(CONCURRENT_READS).boxed();
+            while let Some((path, node)) = nodes.next().await {
+                let node = node?;
+                count += node.entries.len();
+                if count > MAX_MODES || path.len() > MAX_PATH_BYTES {
+                    return Err(ReadError::TooManyEntries { reference: reference.to_owned(), most: MAX_MODES });
+                }
+                for stored in node.entries.keys().filter(|stored| *stored != OWN_ATTRIBUTES) {
+                    let name = stored.strip_prefix(OWN_ATTRIBUTES).unwrap_or(stored);
+                    level.push(([&path[..], &[name.to_owned()]].concat(), node.child(name)));
+                }
+                modes.extend(node.own.mode.map(|mode| (path, mode)));
+            }
+        }
+        modes.sort_unstable();
+        Ok(modes)
     }
 
     /// Returns a fingerprint that is equal for two locations if they give the same attributes to an entry and to

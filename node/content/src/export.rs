@@ -55,7 +55,7 @@ use p2p_node_util::{
 use p2p_protocol::{
     Chunk, Cid, PeerId,
     catalogue::BaseVersion,
-    dag::{DagError, DagNode, decode},
+    dag::{DagError, DagNode, EntryAttributes, decode},
 };
 use tokio::sync::{Semaphore, watch};
 use tokio_util::task::TaskTracker;
@@ -176,7 +176,7 @@ impl ExportService {
     /// Fetches, verifies and writes a file, directory or symbolic link. Dropping the future cancels the work and leaves
     /// the partial for the next `get` to resume.
     ///
-    /// Modes and times are restored if the DAG has them. Owners, set-id bits, hard links and extended attributes are
+    /// Modes and times are restored if the version has them. Owners, set-id bits, hard links and extended attributes are
     /// restored if the version has an attribute tree, and is this machine's or from a member of its private network.
     ///
     /// # Errors
@@ -292,12 +292,17 @@ async fn write<S: ChunkSource>(
     blocking: &BlockingPool,
     budget: &ReadBudget,
 ) -> Result<ExportOutcome> {
-    let spec = TargetSpec::of(&resolved);
+    let mut spec = TargetSpec::of(&resolved);
+    if spec.metadata.mode.is_none() {
+        // The partial of a private file or folder must be private from the start.
+        spec.metadata.mode = resolved.recorded_mode().await;
+    }
+    let node = decode(&resolved.chunk).map_err(|why| dag_error(&options.reference, why))?;
     let link = match resolved.node() {
         DagNode::Symlink { target, .. } => Some(target.clone()),
         _ => None,
     };
-    let (root, metadata) = (resolved.source.stored_cid(*resolved.chunk.cid()), resolved.node().metadata());
+    let root = resolved.source.stored_cid(*resolved.chunk.cid());
     let total_bytes = resolved.node().file_size().or(resolved.stated_bytes);
     let (reference, modes) = (options.reference.clone(), ModePolicy { umask: options.umask });
     let (existing, synced) = (options.existing, options.synced.clone());
@@ -316,6 +321,7 @@ async fn write<S: ChunkSource>(
             lost: 0,
         }),
         modes,
+        is_trusted: resolved.is_trusted,
         keep_going,
         existing,
         extras: (existing != OverwritePolicy::Refuse).then(Mutex::default),
@@ -332,16 +338,15 @@ async fn write<S: ChunkSource>(
         job.record_renamed(label.clone(), &target.name);
     }
     let began = UNIX_EPOCH.elapsed().unwrap_or_default();
-    let trusted = resolved.attributes.filter(|_| resolved.is_trusted);
     let writing = async {
-        let place = job.find_attributes(trusted, &resolved.path).await?;
+        let place = job.find_attributes(resolved.attributes, &resolved.path).await?;
         let attributes = job.attributes(place, String::new).await?;
-        let wanted = WantedState::new(metadata, attributes.as_ref().map(|node| node.own.clone()));
+        let wanted = WantedState::of_node(&node, attributes.as_ref().map(|node| &node.own), modes);
         let top =
             PartialTop { root: &resolved.chunk, wanted: wanted.clone(), attributes, key: place.map(|of| of.key()) };
-        Ok((write_partial(&job, &target, top, total_bytes, max_entries).await?, wanted, place.is_some()))
+        Ok((write_partial(&job, &target, top, total_bytes, max_entries).await?, wanted))
     };
-    let ((entry, differs), wanted, has_attributes) = match writing.await {
+    let ((entry, differs), wanted) = match writing.await {
         Ok(written) => written,
         Err(error) => {
             // Running writes must finish before the check for an empty partial: on a slow disk they may be its only
@@ -361,7 +366,7 @@ async fn write<S: ChunkSource>(
         target.record.save_top(&entry);
         if differs {
             spare_excluded(&mut extras, &target.path, &synced);
-            return target.commit(FinishedPartial { link, wanted, has_attributes, extras, unrestored, verified_at });
+            return target.commit(FinishedPartial { link, wanted, extras, unrestored, verified_at });
         }
         let path = target.path.clone();
         target.record.commit(&path, verified_at);
@@ -490,6 +495,8 @@ struct ExportJob<S> {
     chunks: Semaphore,
     stats: Mutex<ExportStats>,
     modes: ModePolicy,
+    /// Whether the publisher may set more than the permission bits.
+    is_trusted: bool,
     /// See [`GetOptions::keep_going`].
     keep_going: bool,
     existing: OverwritePolicy,
@@ -569,7 +576,11 @@ impl<S: ChunkSource> ExportJob<S> {
         for (chunk, from) in node.iter_mut().flat_map(|node| std::mem::take(&mut node.chunks)) {
             self.count(chunk.cid(), chunk.len(), from)?;
         }
-        Ok(node)
+        let mut node = node.unwrap_or_else(AttributeNode::unknown);
+        if !self.is_trusted {
+            node.own = EntryAttributes { mode: node.own.mode, ..EntryAttributes::default() };
+        }
+        Ok(Some(node))
     }
 
     /// Turns a missing chunk of the attribute tree into `None` and records the entry as skipped, so that lost
@@ -577,7 +588,7 @@ impl<S: ChunkSource> ExportJob<S> {
     fn unless_missing<T>(&self, read: Result<T, ReadError>, path: impl FnOnce() -> String) -> Result<Option<T>> {
         if let Err(ReadError::Missing { .. }) = read {
             let path = Some(path()).filter(|path| !path.is_empty()).unwrap_or_else(|| self.reference.clone());
-            self.record_skipped(path, "no reachable machine has its owner and extended attributes");
+            self.record_skipped(path, "no reachable machine has its permissions and other attributes");
             return Ok(None);
         }
         Ok(Some(read?))

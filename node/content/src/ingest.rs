@@ -16,6 +16,7 @@ mod database;
 mod error;
 mod feed;
 mod forwarded;
+mod inherited;
 mod leaves;
 mod listing;
 mod open_file;
@@ -76,6 +77,7 @@ pub use self::{
     error::AddError,
     feed::{FedFile, FileFeed},
     forwarded::{ForwardedTree, archive, forward_path},
+    inherited::InheritedRules,
     previous_version::{NoPreviousVersion, PreviousEntry, PreviousVersion},
     scan::{ScanOptions, TreeScan},
     stage::{FileAdvice, FoundFile, FoundRepository, SentCopies, StagedFolder, WalkFinding, WalkGuide},
@@ -95,8 +97,11 @@ pub struct ReadOptions {
     pub chunker: ChunkerKind,
     /// Keep modes and modification times.
     pub preserve: bool,
-    /// With `preserve`, also make a tree of the owners, hard links and extended attributes.
+    /// Also make an attribute tree: of the owners, hard links and extended attributes with `preserve`, and otherwise of
+    /// the private and executable modes.
     pub attributes: bool,
+    /// What the previous version and the synced folders inside the path add to these options.
+    pub inherited: Arc<InheritedRules>,
     /// Key for encrypting the chunks, if any.
     pub key: Option<ContentKey>,
     /// Exclude patterns in `.gitignore` syntax.

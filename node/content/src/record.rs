@@ -30,6 +30,7 @@ use std::{
 
 use bytes::{Buf as _, Bytes};
 use p2p_node_platform::{self as platform, PositionedIo as _};
+use p2p_protocol::Cid;
 
 pub(crate) use self::{
     directory::{PathId, RecordedBlock, RecordedDirectory},
@@ -44,6 +45,8 @@ pub const SCANS: &str = "scans";
 pub const OTHER_USER_SCANS: &str = "p2p-node-scans";
 /// Name of an empty file beside the records. Its mtime is the time of the last search for unused records.
 pub(crate) const MARKER: &str = "scan-records";
+/// Name of the note in which a scan cache has the CID of its content. No file name contains a slash.
+pub(crate) const CONTENT_NOTE: &[u8] = b"/content";
 /// The header: the root's id, the end of the committed blocks (8 bytes), and the time of the last scan (8).
 const HEADER_BYTES: u64 = 32;
 /// The start of a block: the directory's id, the length of the body (4 bytes), and its checksum (16).
@@ -264,6 +267,27 @@ fn block_header(id: PathId, body: &[u8], is_earlier: bool) -> Vec<u8> {
     let checksum = if is_earlier { id } else { id.child(b"/layout 2") }.child(body);
     // `RecordedBlock` bounds the length.
     [&id.0[..], &(body.len() as u32).to_be_bytes(), &checksum.0].concat()
+}
+
+/// Deletes the scan caches in `directory` whose content is no longer stored, because they hold the hashes of its files.
+/// Blocks.
+///
+/// # Errors
+/// Fails if the directory cannot be listed, or if a record cannot be deleted.
+pub fn drop_unstored(directory: &Path, is_stored: impl Fn(Cid) -> bool) -> io::Result<()> {
+    for entry in platform::if_found(fs::read_dir(directory))?.into_iter().flatten() {
+        let path = entry?.path();
+        let mut root = PathId([0; 16]);
+        let opened = File::open(&path).and_then(|file| file.read_exact_at(&mut root.0, 0));
+        // A record that is in use is skipped, because its scan is about to give it a new root.
+        let Ok(record) = opened.and_then(|()| FolderRecord::read(path.clone(), RecordUse::Read, root)) else {
+            continue;
+        };
+        if Cid::from_bytes(&record.load_note(root.child(CONTENT_NOTE))).is_ok_and(|content| !is_stored(content)) {
+            fs::remove_file(&path)?;
+        }
+    }
+    Ok(())
 }
 
 /// Deletes the records that were not used for [`MAX_AGE`].

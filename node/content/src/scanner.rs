@@ -29,7 +29,7 @@ use p2p_protocol::dag::MAX_ENTRIES;
 
 pub use self::{
     checkout::lasting_identity,
-    filter::{FolderFilter, PatternEdit},
+    filter::{FolderFilter, InnerFolder, PatternEdit},
     groups::{
         DATABASE_INDEX, REPOSITORY_ENTRIES, check_git_file, companion_endings, companions, database_of,
         is_database_size, is_log_header, is_temporary_in_repository, logs_beside, may_be_database,

@@ -6,6 +6,7 @@ use p2p_node_backup::{
     BackupError, BackupRestoreOptions, BackupService, BackupTarget, CheckOutcome, NewBackup, PruneMode, PruneOutcome,
     RestoralKind, RestoredName,
 };
+use p2p_node_platform::shell::command;
 use p2p_node_util::{boxed, plain_text::composed, progress::JobProgress};
 use p2p_node_vfs::{GapKind, SaveGap};
 use serde::{Deserialize, Serialize};
@@ -228,19 +229,16 @@ pub(crate) fn unsaved_dates(
 
 /// Converts `why` into a user-facing error, with a hint on what to run on the machine that writes the backup `name`.
 fn advise(why: BackupError, name: &str) -> Error {
-    let name = shlex::try_quote(name).unwrap_or(name.into());
+    let [run, prune, verify] = ["backup run {}", "backup prune {}", "backup verify {}"].map(|it| command(it, &[name]));
     let hint = match why {
         BackupError::Damaged(_) | BackupError::BadFile { .. } => {
-            format!(
-                "run `p2p-node backup run {name}` to store the lost data again, then `p2p-node backup verify {name}`"
-            )
+            format!("run `{run}` to store the lost data again, then `{verify}`")
         }
-        BackupError::Unmendable(_) => format!(
-            "run `p2p-node backup prune {name}` to discard the damaged data and keep the rest, then `p2p-node backup \
-             verify {name}`"
-        ),
+        BackupError::Unmendable(_) => {
+            format!("run `{prune}` to discard the damaged data and keep the rest, then `{verify}`")
+        }
         BackupError::PasswordChanged(_) => {
-            format!("set the new password with `p2p-node backup add {name} TARGET --password-file FILE`")
+            format!("set the new password with `{}`", command("backup add {} TARGET --password-file FILE", &[name]))
         }
         _ => return why.into(),
     };

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use p2p_node_cluster::peers::clock_check::unix_seconds;
-use p2p_node_vfs::{FsError, LoginAccount, LoginMark};
+use p2p_node_vfs::{FsError, LoginAccount, LoginMark, PathAnchor};
 use p2p_protocol::catalogue::WriterKind;
 
 use crate::{
@@ -68,13 +68,13 @@ impl DeviceAccount {
         }
     }
 
-    /// Returns a folder that the login is limited to and that is now in the trash. Browser logins are skipped, because
+    /// Returns a folder that the login is limited to and that was removed or replaced. Browser logins are skipped, because
     /// their users can see that the folder is missing.
     fn removed_name(&self) -> Option<String> {
-        if self.login.kind == LoginKind::Browser {
+        if self.login.kind != LoginKind::Drive {
             return None;
         }
-        self.login.scope.only.iter().find(|name| self.node.fs().is_in_trash(name)).cloned()
+        self.login.scope.only.iter().find(|name| self.login.scope.has_lost(self.node.fs(), name)).cloned()
     }
 
     /// Returns a name that the login cannot write to because another writer has claimed it.
@@ -83,7 +83,7 @@ impl DeviceAccount {
     /// folder therefore counts only if the login is used for uploads and has no other folder to write to.
     fn claimed_name(&self) -> Option<ClaimedName> {
         let LoginLine { kind, scope, last_sent, .. } = &self.login;
-        if *kind == LoginKind::Browser || scope.read_only {
+        if *kind != LoginKind::Drive || scope.read_only {
             return None;
         }
         let claim_on = |name: &String| {
@@ -125,6 +125,10 @@ impl LoginAccount for DeviceAccount {
 
     fn is_limited(&self) -> bool {
         !self.login.scope.sees_all()
+    }
+
+    fn grants(&self) -> &[PathAnchor] {
+        &self.login.scope.grants
     }
 
     fn reserve(&self, bytes: u64, outside: u64) -> Result<(), FsError> {

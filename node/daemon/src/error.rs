@@ -137,7 +137,7 @@ impl FollowUp {
             Self::DropPatterns => "repeat them, or pass --yes",
             Self::AllowPhones => {
                 "turn on Phone access under This machine in the dashboard; or start the daemon with \
-                 `--http 0.0.0.0:4280`, or behind a proxy with --http-origin"
+                 `--http 0.0.0.0:4280 --https`, or behind a proxy with --http-origin"
             }
         }
     }

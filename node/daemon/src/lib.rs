@@ -4,6 +4,7 @@ pub mod accounts;
 pub mod backups;
 mod calendar;
 mod devices;
+pub mod erasure;
 pub mod error;
 pub mod first_run;
 pub mod health;

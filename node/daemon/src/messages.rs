@@ -9,6 +9,7 @@ use p2p_node_cluster::{
 use p2p_node_content::{export::ExportError, import::ImportError, ingest::AddError, inspect::ReadError, pin::PinError};
 use p2p_node_folder::sync::FolderSyncError;
 use p2p_node_net::NetError;
+use p2p_node_platform::shell::command;
 use p2p_node_store::StoreError;
 use p2p_node_util::blocking::BlockingError;
 use p2p_node_vfs::FsError;
@@ -36,16 +37,14 @@ const FREE_SPACE: &str = "free some space on the disk of the data directory to m
 /// Returns a hint with the command that restores `reference` into the synced `folder`. If the folder's path is not
 /// known here, the hint tells the user to run it on `machine`.
 fn get_into_folder(reference: &str, folder: Option<&std::path::Path>, machine: &str) -> String {
-    let quote = p2p_node_platform::shell::quote;
-    let reference = quote(reference.as_ref());
-    let reference = if reference.starts_with('-') { format!("-- {reference}") } else { reference };
-    match folder {
-        Some(folder) => {
-            let parents = if folder.is_dir() { "" } else { "--parents " };
-            format!("run `p2p-node get --merge {parents}{reference} {}`", quote(&folder.join("")))
-        }
-        None => format!("on {machine}, run `p2p-node get --merge {reference}` in the folder where it belongs"),
-    }
+    let Some(folder) = folder else {
+        return format!(
+            "on {machine}, run `{}` in the folder where it belongs",
+            command("get --merge {}", &[reference])
+        );
+    };
+    let pattern = if folder.is_dir() { "get --merge {} {}" } else { "get --merge --parents {} {}" };
+    format!("run `{}`", command(pattern, &[reference, &folder.join("").to_string_lossy()]))
 }
 
 impl From<ReadError> for Error {
@@ -76,9 +75,8 @@ impl From<ReadError> for Error {
             ReadError::InTrash(_) => Self::not_found(message)
                 .hint("`p2p-node restore` brings it back; `p2p-node ls --removed` lists the trash"),
             ReadError::AddedAgain { name, version } => {
-                let reference = p2p_node_platform::shell::quote(format!("{name}@{version}").as_ref());
-                Self::usage(message)
-                    .hint(format!("`p2p-node restore {reference}` restores the removed one as the next version"))
+                let restore = command("restore {}", &[&format!("{name}@{version}")]);
+                Self::usage(message).hint(format!("`{restore}` restores the removed one as the next version"))
             }
             ReadError::PathOrName { .. } => Self::usage(message),
             ReadError::UnknownRoot(_) => Self::not_found(message).hint("`p2p-node ls` lists the files and folders"),
@@ -101,7 +99,7 @@ impl From<ReadError> for Error {
             ReadError::RemoveOneVersion(_) => Self::usage(message)
                 .hint("delete earlier versions with `p2p-node forget`, or remove all versions with `p2p-node rm NAME`"),
             ReadError::HistoryOfOneVersion { name, .. } => {
-                Self::usage(message).hint(format!("run `p2p-node history {name}`"))
+                Self::usage(message).hint(format!("run `{}`", command("history {}", &[&name])))
             }
             ReadError::OtherPublisher { .. } => Self::refused(message)
                 .hint("run the same command on that machine: in an open network, names are not shared"),
@@ -183,11 +181,9 @@ impl From<FsError> for Error {
                  name (--name)",
             ),
             FsError::SyncedOneWay { name, machine } => {
-                let name = p2p_node_platform::shell::quote(name.as_ref());
-                Self::refused(message).hint(format!(
-                    "first run `p2p-node sync --two-way {name}` on {machine}, or `p2p-node release {name}` if that \
-                     machine is gone"
-                ))
+                let [sync, release] = ["sync --two-way {}", "release {}"].map(|pattern| command(pattern, &[&name]));
+                Self::refused(message)
+                    .hint(format!("first run `{sync}` on {machine}, or `{release}` if that machine is gone"))
             }
             FsError::MovesTwoWay(_) => Self::refused(message)
                 .hint("stop syncing each folder, and sync it again with --name; the history stays under the old name"),
@@ -206,8 +202,7 @@ impl From<FsError> for Error {
                 Self::refused(message).hint("first choose a version with `p2p-node restore NAME@VERSION`")
             }
             FsError::LogOfOther { database, .. } => {
-                let database = p2p_node_platform::shell::quote(database.as_ref());
-                Self::refused(message).hint(format!("`p2p-node restore {database}` restores both"))
+                Self::refused(message).hint(format!("`{}` restores both", command("restore {}", &[&database])))
             }
             FsError::NoConflict(_) => Self::not_found(message).hint("`p2p-node conflicts` lists the current conflicts"),
             FsError::NoConflictSide { .. } => Self::not_found(message).hint("pass one of these to --keep"),
@@ -220,10 +215,9 @@ impl From<FsError> for Error {
                 .hint("run `p2p-node status --dismiss`, then `restic repair index`, and back up again"),
             FsError::NoSecondCopy { .. } | FsError::Pin(_) => Self::failed(message),
             FsError::OtherWriter { name, machine, .. } => {
-                let name = p2p_node_platform::shell::quote(name.as_ref());
-                Self::refused(message).hint(format!(
-                    "choose another folder. If {machine} no longer writes to this one, run `p2p-node release {name}`"
-                ))
+                let release = command("release {}", &[&name]);
+                Self::refused(message)
+                    .hint(format!("choose another folder. If {machine} no longer writes to this one, run `{release}`"))
             }
             FsError::Add(why) => why.into(),
             FsError::Read(why) => why.into(),
@@ -488,16 +482,15 @@ impl From<NodeError> for Error {
                 .hint("to discard the data held only by this machine, start it with --archive=false"),
             NodeError::Rotation(_) => Self::refused(message),
             NodeError::OtherNetwork { path, .. } => Self::refused(message).hint(format!(
-                "to move the content into a private network, whose machines can then read it, run `p2p-node \
-                 --data-dir {} network join CODE --keep-content` (`network create` has that option too); to leave it \
-                 where it is, use a different --data-dir for the other network",
-                p2p_node_platform::shell::quote(&path)
+                "to move the content into a private network, whose machines can then read it, run `{}` (`network \
+                 create` has that option too); to leave it where it is, use a different --data-dir for the other network",
+                command("--data-dir {} network join CODE --keep-content", &[&path.to_string_lossy()])
             )),
             NodeError::UnknownNetwork { path, .. } => Self::failed(message).hint(format!(
-                "run `p2p-node --data-dir {} network join CODE` with a join code of that network, or with its \
-                 recovery code (for an open network, start with --network NAME); if you have neither, `network \
-                 create --keep-content` moves the files into a new network",
-                p2p_node_platform::shell::quote(&path)
+                "run `{}` with a join code of that network, or with its recovery code (for an open network, start \
+                 with --network NAME); if you have neither, `network create --keep-content` moves the files into a \
+                 new network",
+                command("--data-dir {} network join CODE", &[&path.to_string_lossy()])
             )),
             NodeError::SealedName(_) => Self::refused(message).hint(
                 "nothing was changed: run `p2p-node network join CODE` with its join code or recovery code, or use \

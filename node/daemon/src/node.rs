@@ -513,8 +513,11 @@ impl LocalNode {
         node.apply_lock_outs().await;
         lock_out::follow_keys(&node);
         health::start(&node).await?;
-        drop(node.tasks().serve("links", shares::end_abandoned(node.downgrade())));
+        drop(node.tasks().serve("grants", shares::reviews::run(node.downgrade())));
         shares::revocations::start(&node);
+        let erasing =
+            futures::future::join(crate::erasure::run(node.downgrade()), crate::erasure::announce(node.downgrade()));
+        drop(node.tasks().serve("erasure", erasing));
         Ok(node)
     }
 

@@ -22,7 +22,10 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::time::rfc3339_ago;
 pub use self::{
-    access::{CertificateReport, DevicePassword, LinkReach, LoginCode, LoginKind, LoginLine, MountReport, ShareLine},
+    access::{
+        CertificateReport, DevicePassword, GrantState, LinkReach, LoginCode, LoginKind, LoginLine, MountReport,
+        ShareLine,
+    },
     backups::{
         BackupAccess, BackupLine, BackupProgress, BackupPruneReport, BackupRestoreLine, BackupRunReport, BackupState,
         BackupVerifyReport,

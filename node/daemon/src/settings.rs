@@ -112,6 +112,8 @@ pub struct Settings {
     pub http_origin: Vec<HttpOrigin>,
     /// Whether the dashboard also serves HTTPS. Other machines can then use only HTTPS.
     pub https: bool,
+    /// Whether nothing has decided `https`, so that it is on whenever the dashboard listens beyond the loopback.
+    pub https_follows_address: bool,
     /// The PEM files with the certificate chain and private key for HTTPS. Without them, the machine generates its own
     /// certificate.
     pub https_files: Option<(PathBuf, PathBuf)>,
@@ -457,6 +459,11 @@ impl Settings {
             return Err(Error::usage("An ephemeral machine stores no copies, so its role cannot be full")
                 .hint("omit --role or --ephemeral"));
         }
+        let is_exposed = matches!(partial.http, Some(ListenSetting::At(address)) if !address.ip().is_loopback());
+        let https_follows_address = partial.https.is_none()
+            && partial.https_cert.is_none()
+            && partial.http_origin.as_ref().is_none_or(Vec::is_empty)
+            && !p2p_node_store::convert::defaults_to_plain_http(&data_dir);
         if partial.https_cert.is_some() != partial.https_key.is_some() {
             return Err(Error::usage("A certificate and its key must be set together")
                 .hint("set both --https-cert and --https-key, which may name the same file"));
@@ -482,7 +489,8 @@ impl Settings {
             label: partial.label.map_or_else(|| Ok(Label::new(&host_name())), |text| check_label(&text))?,
             http: partial.http,
             http_origin: partial.http_origin.unwrap_or_default(),
-            https: partial.https.unwrap_or(partial.https_cert.is_some()),
+            https: partial.https.unwrap_or(partial.https_cert.is_some() || https_follows_address && is_exposed),
+            https_follows_address,
             https_files: partial.https_cert.zip(partial.https_key),
             outside_address: partial.outside_address,
             gateway: partial.gateway.unwrap_or(ListenSetting::Off),

@@ -3,11 +3,11 @@
 //! Every machine of a private network has the whole [`table`] of links, which peers exchange together with their status
 //! reports.
 
+pub(crate) mod reviews;
 pub(crate) mod revocations;
 mod table;
 
 use std::{
-    collections::HashMap,
     net::SocketAddr,
     sync::{Mutex, OnceLock},
     time::Duration,
@@ -15,8 +15,8 @@ use std::{
 
 use p2p_node_cluster::peers::clock_check::unix_seconds;
 use p2p_node_store::{LocalStateFile, RecordPurpose, StoredFormats, UnreadableRecords};
-use p2p_node_util::{boxed, lock};
-use p2p_node_vfs::{AnchorTrail, GapKind, PathAnchor, SaveGap, SaveState};
+use p2p_node_util::{boxed, lock, wording::counted};
+use p2p_node_vfs::{GapKind, GrantState, OmittedEntries, PathAnchor, SaveGap, SaveState};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
@@ -27,7 +27,7 @@ use crate::{
     error::{Error, Result},
     health,
     identity::{io_error, scope::LoginScope, web},
-    node::{LocalNode, WeakNode},
+    node::LocalNode,
     report::{LinkReach, ShareLine, rfc3339},
     settings::Settings,
 };
@@ -64,8 +64,6 @@ pub(crate) struct Shares {
     saved: Mutex<String>,
     /// When the table was last refreshed from a peer, in Unix seconds.
     asked: tokio::sync::Mutex<u64>,
-    /// For each active link, by id, how far its path has been followed through later versions.
-    trails: Mutex<HashMap<String, AnchorTrail>>,
 }
 
 impl Shares {
@@ -80,7 +78,6 @@ impl Shares {
             listener: OnceLock::new(),
             dashboard: OnceLock::new(),
             asked: tokio::sync::Mutex::default(),
-            trails: Mutex::default(),
         }
     }
 
@@ -132,11 +129,13 @@ impl LocalNode {
                 .hint("`p2p-node share` lists them, and `p2p-node share --stop` revokes one"));
         }
         let secret = format!("{:032x}", rand::random::<u128>());
-        let link = ShareLink { secret, reference, anchor, key_version: self.key_version() };
+        let login = self.fs().login_mark().map(|login| self.creator_mark(&login.id));
+        let link = ShareLink { secret, reference, anchor, key_version: self.key_version(), login };
         let until = unix_seconds() + lifetime.as_secs();
         let mut line = share_line(&origin, &link, until);
         line.reach = reach;
         line.warnings.extend(reach.map(reach_warning));
+        line.warnings.extend(self.omitted_warning(&link.anchor).await);
         line.warnings.extend(self.unsaved_warning(&link.anchor).await);
         if !self.fs().shares_names() {
             line.warnings.push("In an open network only this machine serves the link.".to_owned());
@@ -144,6 +143,16 @@ impl LocalNode {
         line.warnings.extend(self.take_shares(ShareTable::of(link, until)).await.err().map(|why| why.message));
         health::tell_all(self).await;
         Ok(line)
+    }
+
+    /// Returns a warning that says how many entries a new link does not serve, if any.
+    async fn omitted_warning(&self, anchor: &PathAnchor) -> Option<String> {
+        let shared = self.fs().view_anchor(anchor).await.ok()?.without_hidden().await.ok()?;
+        let OmittedEntries { count, example, is_complete } = shared.omitted().await;
+        let at_least = if is_complete { "" } else { "at least " };
+        let items = counted(count, "hidden or excluded item");
+        (count > 0)
+            .then(|| format!("The link omits {at_least}{items}, such as {example}. Each can be shared by its path."))
     }
 
     /// Returns a warning if unsaved changes mean that the link shows different content from what its creator sees, or
@@ -168,28 +177,32 @@ impl LocalNode {
         })
     }
 
-    /// Returns the active links of all machines, ordered by expiry time.
+    /// Returns the links of all machines that are neither revoked nor expired, ordered by expiry time.
     #[boxed]
     pub async fn list_shares(&self) -> Vec<ShareLine> {
         self.list_shares_in(&LoginScope::default()).await
     }
 
-    /// Returns the [active links](Self::list_shares) that a login with this `scope` may see.
+    /// Returns the [links](Self::list_shares) that a login with this `scope` may see.
     #[boxed]
     pub async fn list_shares_in(&self, scope: &LoginScope) -> Vec<ShareLine> {
         self.refresh_shares().await;
         let (origin, _) = self.share_origin().unwrap_or_default();
-        let table = self.shares().table.borrow();
-        let open =
-            table.open(unix_seconds(), self.key_version()).filter(|(link, _)| scope.sees_content(link.anchor.name()));
-        let line = |(link, until): (&ShareLink, u64)| {
-            let is_removed = self.fs().anchored_version(&link.anchor).is_none();
-            let warnings = Vec::from_iter(
-                is_removed.then(|| format!("{} was removed, so its link shows nothing.", link.reference)),
-            );
-            ShareLine { warnings, ..share_line(&origin, link, until) }
-        };
-        let mut lines: Vec<_> = open.map(line).collect();
+        let mut lines = Vec::new();
+        for (link, until) in self.open_links().into_iter().filter(|(link, _)| scope.covers(&link.anchor)) {
+            let (state, warning) = match self.fs().review_anchor(&link.anchor).await.map(|reviewed| reviewed.state()) {
+                Ok(GrantState::Active) => (GrantState::Active, None),
+                Ok(GrantState::Sleeping) => {
+                    (GrantState::Sleeping, Some("was moved or removed, so its link shows nothing until it is back"))
+                }
+                Ok(GrantState::Ended) => {
+                    (GrantState::Ended, Some("is no longer what was shared, so its link has ended"))
+                }
+                Err(_) => (GrantState::Sleeping, Some("cannot be read right now, so its link shows nothing")),
+            };
+            let warnings = Vec::from_iter(warning.map(|warning| format!("{} {warning}.", link.reference)));
+            lines.push(ShareLine { state, warnings, ..share_line(&origin, &link, until) });
+        }
         lines.sort_by(|a, b| a.until.cmp(&b.until));
         lines
     }
@@ -215,44 +228,20 @@ impl LocalNode {
                 untold.join(", ")
             ));
         }
-        Ok(ShareLine { until: rfc3339(unix_seconds() * 1000), ..line })
+        Ok(ShareLine { until: rfc3339(unix_seconds() * 1000), state: GrantState::Ended, ..line })
     }
 
-    /// Returns the target of the link with this secret, and its expiry time in Unix seconds.
-    ///
-    /// # Errors
-    /// Fails if it cannot be determined whether a different file or folder has replaced the one at the link's path.
+    /// Returns the anchor of the link with this secret, and its expiry time in Unix seconds.
     #[boxed]
-    pub async fn shared(&self, secret: &str) -> Result<Option<(PathAnchor, u64)>> {
+    pub async fn shared(&self, secret: &str) -> Option<(PathAnchor, u64)> {
         self.refresh_shares().await;
-        let found = {
-            let table = self.shares().table.borrow();
-            table.find(secret, unix_seconds(), self.key_version()).map(|(link, until)| (link.clone(), until))
-        };
-        let Some((link, until)) = found else { return Ok(None) };
-        // Opening a view publishes the drive's pending writes, which the check for a replaced path below must see.
-        let _viewed_again_by_the_caller = self.fs().view_anchor(&link.anchor).await;
-        if self.end_if_taken_over(&link).await? {
-            return Ok(None);
-        }
-        Ok(Some((link.anchor, until)))
+        let table = self.shares().table.borrow();
+        table.find(secret, unix_seconds(), self.key_version()).map(|(link, until)| (link.anchor.clone(), until))
     }
 
-    /// Revokes a link if its file or folder was deleted and a different one now has its path. Returns whether it was
-    /// revoked.
-    async fn end_if_taken_over(&self, link: &ShareLink) -> Result<bool> {
-        let id = id_of(&link.secret);
-        let mut trail = lock(&self.shares().trails).get(&id).cloned().unwrap_or_default();
-        let followed = self.fs().follow_anchor(&link.anchor, &mut trail).await;
-        if !trail.is_taken_over() {
-            lock(&self.shares().trails).insert(id, trail);
-            followed?;
-            return Ok(false);
-        }
-        let stopped = self.shares().table.borrow().stopping(|other| other == link);
-        let _kept_by_the_peers = self.take_shares(stopped).await;
-        self.fs().note_ended_link(&link.anchor).await;
-        Ok(true)
+    fn open_links(&self) -> Vec<(ShareLink, u64)> {
+        let table = self.shares().table.borrow();
+        table.open(unix_seconds(), self.key_version()).map(|(link, until)| (link.clone(), until)).collect()
     }
 
     /// Resolves within a second after the link with this secret has expired or been revoked.
@@ -318,6 +307,7 @@ fn share_line(origin: &str, link: &ShareLink, until: u64) -> ShareLine {
         until: rfc3339(until.saturating_mul(1000)),
         warnings: Vec::new(),
         reach: None,
+        state: GrantState::Active,
     }
 }
 
@@ -327,34 +317,4 @@ fn reach_warning(reach: LinkReach) -> String {
         LinkReach::Network => "where its address is reachable, such as on your home network",
     };
     format!("The link works only {place}. To share more widely, set --share-listen and --share-origin on one daemon.")
-}
-
-/// Revokes the links whose target was replaced by a different file or folder of the same name. This runs in the
-/// background, because pruning old versions would remove the evidence of the replacement.
-pub(crate) async fn end_abandoned(node: WeakNode) -> Option<()> {
-    let mut table = node.upgrade()?.shares().table.subscribe();
-    let fs = node.upgrade()?.fs().clone();
-    loop {
-        table.wait_for(|table| table.open(unix_seconds(), 0).next().is_some()).await.ok()?;
-        // Subscribe before checking the links, so that no removal between the check and the subscription is missed.
-        let mut changes = fs.watch(None).await.ok()?;
-        let abandoned = table.borrow().stopping(|link| fs.is_abandoned(&link.anchor));
-        let _kept_by_the_peers = node.upgrade()?.take_shares(abandoned).await;
-        let open = Vec::from_iter(table.borrow().open(unix_seconds(), 0).map(|(link, _)| link.clone()));
-        let ids = Vec::from_iter(open.iter().map(|link| id_of(&link.secret)));
-        lock(&node.upgrade()?.shares().trails).retain(|id, _| ids.contains(id));
-        for link in &open {
-            let _tried_again_at_a_visit = node.upgrade()?.end_if_taken_over(link).await;
-        }
-        while let Ok(change) = changes.next().await?
-            && !change.publication.removed
-        {
-            let name = change.publication.name.as_deref();
-            let mut links = Vec::from_iter(table.borrow().open(unix_seconds(), 0).map(|(link, _)| link.clone()));
-            links.retain(|link| link.anchor.name() == name);
-            for link in &links {
-                let _tried_again_at_a_visit = node.upgrade()?.end_if_taken_over(link).await;
-            }
-        }
-    }
 }

@@ -10,10 +10,12 @@
 mod blind_spots;
 mod busy;
 mod changes;
+mod exclusions;
 mod handling;
 mod intake;
 mod interrupt;
 pub(crate) mod known;
+pub(crate) mod long_patterns;
 mod loss_watch;
 pub(crate) mod memory_file;
 mod network_mark;
@@ -55,6 +57,7 @@ use p2p_node_util::{
     lock,
     plain_text::composed,
     progress::JobProgress,
+    wording::first_few,
     worker::TaskGroup,
 };
 use p2p_node_vfs::{Fs, FsError, SyncedSource};
@@ -125,7 +128,7 @@ pub enum FolderSyncError {
          others"
     )]
     NotOneWay(String),
-    #[error("the new patterns would replace these: {}", .0.join(", "))]
+    #[error("the new patterns would replace these: {}", first_few(.0, options::MAX_LISTED))]
     EndsPatterns(Vec<String>),
     #[error("{} and the stored folder {name} both have files: {counts}", path.display())]
     Differs { path: PathBuf, name: String, counts: FirstContact },
@@ -264,8 +267,10 @@ pub enum SyncDecision {
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum EarlierPatterns {
-    /// The earlier patterns are dropped.
+    /// The earlier patterns stay in force until the user confirms their end.
     #[default]
+    Hold,
+    /// The earlier patterns are dropped.
     End,
     /// The earlier patterns stay in force.
     Keep,
@@ -410,7 +415,10 @@ impl SyncService {
     ///
     /// # Errors
     /// Fails if the store cannot be read.
-    pub fn start(deps: SyncDeps, tasks: TaskGroup) -> Result<Self, StoreError> {
+    pub async fn start(deps: SyncDeps, tasks: TaskGroup) -> Result<Self, StoreError> {
+        if let Err(error) = long_patterns::remove_unused(&deps.store).await {
+            tracing::debug!(%error, "cannot delete unused lists of patterns");
+        }
         let records: BTreeMap<_, _> =
             SyncRecord::load_all(&deps.store)?.into_iter().map(|of| (of.path(), of)).collect();
         let service = Self { deps, tasks, folders: Arc::default(), changing: Arc::default() };
@@ -424,6 +432,7 @@ impl SyncService {
                     name: record.name.clone(),
                     path: record.path(),
                     exclude: record.options.exclude.clone(),
+                    is_encrypted: record.options.encrypt,
                     stand_ins: if may_differ { Some(record_access.clone()) } else { None },
                 }
             };
@@ -556,6 +565,7 @@ impl SyncService {
         let is_new = !was_listed || one_way.is_some();
         let ended = self.give_patterns(path, &mut command)?;
         let given = command.options.exclude.clone();
+        let held_note = exclusions::held_note(&command.options.omitted);
         let mut outcome = if command.earlier_patterns == EarlierPatterns::Ask && !ended.is_empty() {
             if !is_new {
                 requests.send(holding_back(command)).await.map_err(|_| FolderSyncError::Stopped)?;
@@ -579,7 +589,8 @@ impl SyncService {
             let record = view.borrow().record.clone();
             report.notes.insert(0, record.options.describe(record.is_two_way, self.deps.copies_of(&record)));
         }
-        let report = outcome?;
+        let mut report = outcome?;
+        report.notes.extend(held_note);
         let verifier = self.verifier(path).map_err(|_| FolderSyncError::Stopped)?;
         Ok((verifier.scanned_folder().await, report))
     }
@@ -624,25 +635,6 @@ impl SyncService {
         Ok((verifier.folder(), comparison))
     }
 
-    /// Sets the command's exclude patterns to those that the folder will have from now on. Returns the earlier patterns
-    /// that the command did not repeat.
-    fn give_patterns(&self, path: &Path, command: &mut SyncCommand) -> Result<Vec<String>> {
-        let mut folders = lock(&self.folders);
-        let folder = folders.get_mut(path).ok_or(FolderSyncError::Stopped)?;
-        let earlier = folder.record().options;
-        let ended = earlier.patterns_ended_by(&command.options);
-        let given = &mut command.options.exclude;
-        match command.earlier_patterns {
-            EarlierPatterns::Keep if !ended.is_empty() => *given = earlier.patterns_with(given),
-            EarlierPatterns::Ask if !ended.is_empty() => *given = earlier.patterns_narrowed_by(given),
-            _ => {}
-        }
-        if !given.is_empty() {
-            folder.last_given.clone_from(given);
-        }
-        Ok(ended)
-    }
-
     /// Restarts a one-way folder whose conversion to two-way sync has failed. The patterns `given` with the failed
     /// command are excluded too.
     async fn resume_one_way(&self, mut record: SyncRecord, given: &[String]) -> Result<(), StoreError> {
@@ -681,6 +673,7 @@ impl SyncService {
         record.options = given.clone();
         let mut recalled = known::recall(&self.deps, &self.records(), &record).await?;
         recalled.matches.extend(carried);
+        recalled.matches.extend(self.deps.options_of_versions(&record.name).await?);
         record.options = SyncOptions::combine(&recalled.matches, path);
         // A pending decrease is dropped, because the user may have raised the number since the stop.
         let is_increase = record.options.replicas > self.deps.copies_of(&record);

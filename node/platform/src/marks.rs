@@ -1,12 +1,9 @@
 //! Interprets the file attributes, flags and tags of Windows and macOS. The logic is compiled on every system, so that
 //! it is tested on all of them.
 
-use std::{ffi::OsStr, io};
+use std::ffi::OsStr;
 
-use crate::{Dir, FileHandle as _, FileKind};
-
-/// The extended attribute in which Finder stores a file's tags and their colours.
-const FINDER_TAGS: &[u8] = b"com.apple.metadata:_kMDItemUserTags";
+use crate::{Dir, FileKind};
 
 /// The `FILE_ATTRIBUTE_*` bits of an entry (MS-FSCC, "File Attributes").
 #[derive(Clone, Copy)]
@@ -68,22 +65,6 @@ impl Dir {
     /// Returns whether an entry is a [placeholder](crate::FileStatus::is_placeholder). Makes no system call on Linux.
     pub fn has_placeholder(&self, name: &OsStr) -> bool {
         !cfg!(target_os = "linux") && self.status_of(name).is_ok_and(|status| status.is_placeholder)
-    }
-
-    /// Copies the Finder tags of the file `name` to the file `new` in `into`, which is about to replace it. Does
-    /// nothing outside macOS.
-    pub fn pass_on_tags(&self, name: &str, into: &Self, new: &str) {
-        if cfg!(target_os = "macos") {
-            // Failing to copy a tag must not block another machine's edit.
-            let _lost = self.copy_attribute(name, into, new, FINDER_TAGS);
-        }
-    }
-
-    pub(crate) fn copy_attribute(&self, name: &str, into: &Self, new: &str, attribute: &[u8]) -> io::Result<()> {
-        match self.open_file(name)?.extended_attributes()?.get(attribute) {
-            Some(value) => into.open_file(new)?.set_extended_attribute(attribute, Some(value)),
-            None => Ok(()),
-        }
     }
 }
 

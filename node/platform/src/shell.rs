@@ -28,6 +28,42 @@ pub fn quote(path: &Path) -> String {
     if cfg!(windows) { quote_for_windows(text) } else { quote_for_posix(text) }
 }
 
+/// The options of this program that take no value, and that an advised command may have before its other arguments.
+const FLAGS: [&str; 7] = ["--confirm", "--force", "--merge", "--parents", "--preserve", "--removed", "--two-way"];
+
+/// Returns the arguments of a command of this program, made by replacing each `{}` in `pattern` with the next of
+/// `values`. A value that begins with a dash is placed so that it is not read as an option.
+pub fn arguments_of(pattern: &str, values: &[&str]) -> Vec<String> {
+    debug_assert_eq!(pattern.matches("{}").count(), values.len(), "{pattern}");
+    let mut unused = values.iter().copied();
+    let mut arguments: Vec<String> = Vec::new();
+    let mut after_separator = Vec::new();
+    let mut previous = "";
+    for word in pattern.split(' ') {
+        let value = if word.contains("{}") { unused.next().unwrap_or_default() } else { "" };
+        let filled = word.replace("{}", value);
+        let is_dashed = word.starts_with("{}") && value.starts_with('-');
+        let is_of_option = previous.starts_with("--") && !FLAGS.contains(&previous) && !word.starts_with("--");
+        match arguments.last_mut() {
+            Some(option) if is_of_option && is_dashed => *option = format!("{option}={filled}"),
+            _ if is_of_option || word.starts_with("--") => arguments.push(filled),
+            _ if is_dashed || !after_separator.is_empty() => after_separator.push(filled),
+            _ => arguments.push(filled),
+        }
+        previous = word;
+    }
+    if !after_separator.is_empty() {
+        arguments.push("--".to_owned());
+    }
+    [arguments, after_separator].concat()
+}
+
+/// Returns a command of this program that can be pasted into the user's shell. See [`arguments_of`].
+pub fn command(pattern: &str, values: &[&str]) -> String {
+    let quoted = arguments_of(pattern, values).into_iter().map(|argument| quote(argument.as_ref()));
+    quoted.fold("p2p-node".to_owned(), |line, argument| format!("{line} {argument}"))
+}
+
 /// Prepares a command for splitting by POSIX rules. On Windows, its backslashes are escaped, because they are path
 /// separators there.
 pub fn to_posix(command: &str) -> Cow<'_, str> {
@@ -82,6 +118,27 @@ mod tests {
         assert_eq!(quote_for_windows(r"C:\a".into()), r"C:\a");
         assert_eq!(quote_for_windows(r"C:\a b\".into()), r#""C:\a b""#);
         assert_eq!(quote_for_windows(r"C:\$it's".into()), r"'C:\$it''s'");
+    }
+
+    #[cfg(unix)]
+    #[test]
+    fn a_pasted_command_gets_each_value_as_one_argument() {
+        let pasted = |pattern, values: &[&str]| {
+            let script = command(pattern, values).replacen("p2p-node", r"printf '%s|'", 1);
+            let output = std::process::Command::new("sh").args(["-c", &script]).output().expect("sh runs");
+            String::from_utf8(output.stdout).expect("it is text")
+        };
+        for name in ["My Taxes", "it's", "\"a\"", "a;b", "$HOME", "`a`", "*", "~", "#a", "a\\b", "a\nb"] {
+            assert_eq!(pasted("get {}/PATH DIR --force", &[name]), format!("get|{name}/PATH|DIR|--force|"));
+        }
+        for (pattern, expected) in [
+            ("history {}", "history|--|-a b|"),
+            ("get --merge {} DIR", "get|--merge|--|-a b|DIR|"),
+            ("backup add {} TARGET --password-file FILE", "backup|add|--password-file|FILE|--|-a b|TARGET|"),
+            ("add PATH --name {} --reread", "add|PATH|--name=-a b|--reread|"),
+        ] {
+            assert_eq!(pasted(pattern, &["-a b"]), expected);
+        }
     }
 
     #[test]

@@ -54,22 +54,6 @@ fn a_batch_is_synced_in_a_hidden_directory() {
 }
 
 #[test]
-fn tags_are_passed_on_without_the_other_attributes() {
-    let files = TwoFiles::new();
-    let old = files.dir.open_file("a").unwrap();
-    // Use a different attribute name, because Linux rejects the one that Finder uses.
-    match old.set_extended_attribute(b"user.tags", Some(b"Red")) {
-        Err(why) if is_unsupported(&why) => return,
-        tagged => tagged.unwrap(),
-    }
-    old.set_extended_attribute(b"user.encoding", Some(b"latin-1")).unwrap();
-    files.dir.copy_attribute("a", &files.dir, "b", b"user.tags").unwrap();
-    let found = files.dir.open_file("b").unwrap().extended_attributes().unwrap();
-    assert_eq!(found[&b"user.tags"[..]], b"Red");
-    assert!(!found.contains_key(&b"user.encoding"[..]));
-}
-
-#[test]
 fn a_read_only_file_is_removed() {
     let files = TwoFiles::new();
     let path = files.work.path().join("a");

@@ -161,6 +161,12 @@ pub fn current_group() -> u32 {
     rustix::process::getegid().as_raw()
 }
 
+/// Returns whether the file system of `path` stores modes. The others report the same mode for every file.
+pub fn stores_modes(path: &Path) -> bool {
+    const WITHOUT_MODES: [&str; 8] = ["FAT", "exFAT", "NTFS", "NTFS or exFAT", "msdos", "exfat", "ntfs", "vboxsf"];
+    !file_system::name_of(path).is_some_and(|name| WITHOUT_MODES.contains(&name.as_str()))
+}
+
 /// Returns whether this process may change the owner of files.
 pub fn is_superuser() -> bool {
     current_user() == 0

@@ -169,6 +169,11 @@ pub fn open_file_limit() -> u64 {
     u64::MAX
 }
 
+/// Returns whether the file system of `path` stores modes.
+pub fn stores_modes(_path: &Path) -> bool {
+    false
+}
+
 /// Returns whether this process may change the owner of files.
 pub fn is_superuser() -> bool {
     false

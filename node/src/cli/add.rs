@@ -1,8 +1,8 @@
 //! `add PATH…`: adds files and folders, or only hashes or lists them.
 
+pub(super) mod patterns;
 mod photo_dates;
 
-use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, builder::RangedI64ValueParser};
@@ -15,17 +15,17 @@ use p2p_node_api::{
     },
     wire::WirePath,
 };
-use p2p_node_content::{ingest, ingest::ReadOptions, scanner};
+use p2p_node_content::{ingest, ingest::ReadOptions};
 use p2p_node_daemon::{
     error::{Error, Kind, Result},
     report::{AddOptions, Added, ChunkerChoice, Encryption, SkippedFile},
     settings::{MAX_REPLICAS, units::parse_size},
 };
-use p2p_node_platform::{console, shell};
-use p2p_node_util::{io_reason::reason, plain_text};
+use p2p_node_platform::console;
 use serde::Serialize;
 use tokio_util::io::ReaderStream;
 
+use self::patterns::{exclude_patterns, warn_unmatched};
 use super::{
     global::{GlobalOptions, absolute, daemon_client, daemon_dir},
     output::{self, CliFailure, Printer, single_result, warn_version_mismatch},
@@ -37,14 +37,8 @@ use super::{
 pub(super) const PIECE_BYTES: usize = 256 * 1024;
 /// Maximum number of skipped paths to print. The JSON output has more.
 pub(super) const SKIPPED_SHOWN: usize = 20;
-/// Maximum total size of the exclude patterns, which are sent with the request.
-const MAX_PATTERN_BYTES: usize = 16 * 1024;
 /// Allowed range of a fixed chunk size, in bytes.
 const CHUNK_SIZES: std::ops::RangeInclusive<u64> = 1024..=p2p_protocol::MAX_CHUNK_BYTES as u64;
-
-/// Maximum size of a pattern file, with allowance for comments and UTF-16. A limit is needed because the path may be a
-/// device that never ends.
-const MAX_PATTERN_FILE_BYTES: u64 = 1 << 20;
 
 /// Arguments of `add`.
 #[derive(Args, Clone, Debug)]
@@ -69,7 +63,7 @@ pub struct AddArgs {
     /// later versions
     #[arg(long)]
     pub preserve: bool,
-    /// Do not store this metadata, even if the previous version has it
+    /// Store only which files are private or executable, even if the previous version has more
     #[arg(long, conflicts_with = "preserve")]
     pub no_preserve: bool,
     /// Print the CID without storing anything (needs no daemon)
@@ -79,7 +73,8 @@ pub struct AddArgs {
     /// identical files share storage, but other machines can tell if you stored a file that they also have
     #[arg(long, value_name = "HOW", num_args = 0..=1, require_equals = true, default_missing_value = "random", value_parser = parse_encryption, conflicts_with = "only_hash")]
     pub encrypt: Option<Encryption>,
-    /// Skip paths that match PATTERN (.gitignore syntax, as in .p2pignore files); may be repeated
+    /// Skip paths that match PATTERN (.gitignore syntax, as in .p2pignore files); may be repeated; with --name it also
+    /// applies to later versions, until --exclude ''
     #[arg(long, value_name = "PATTERN")]
     pub exclude: Vec<String>,
     /// Read exclude patterns from FILE, one per line
@@ -116,7 +111,7 @@ impl AddArgs {
             preserve: self.preserve,
             no_preserve: self.no_preserve,
             encrypt: self.encrypt,
-            exclude: exclude_patterns(&self.exclude, &self.exclude_from)?,
+            exclude: exclude_patterns(&self.exclude, &self.exclude_from, &self.paths)?,
             one_file_system: self.one_file_system,
             reread: self.reread,
             no_dereference: self.no_dereference,
@@ -130,39 +125,10 @@ impl AddArgs {
     }
 }
 
-/// Returns the patterns in `files`, followed by those `given` on the command line.
-pub(super) fn exclude_patterns(given: &[String], files: &[PathBuf]) -> Result<Vec<String>> {
-    let mut exclude = Vec::new();
-    for file in files {
-        let cannot = |why: &str| Error::usage(format!("The patterns in {} cannot be used: {why}", text::path(file)));
-        let mut bytes = Vec::new();
-        let read =
-            std::fs::File::open(file).and_then(|file| file.take(MAX_PATTERN_FILE_BYTES + 1).read_to_end(&mut bytes));
-        if read.map_err(|why| cannot(&reason(&why)))? as u64 > MAX_PATTERN_FILE_BYTES {
-            return Err(cannot("the file is larger than 1 MiB"));
-        }
-        let text = plain_text::decode(&bytes).ok_or_else(|| cannot("it is not UTF-8 or UTF-16 text"))?;
-        exclude.extend(scanner::PatternList::lines(&text).map(str::to_owned));
-    }
-    // The last match wins, so the command line overrides the files, as in git.
-    exclude.extend(given.iter().map(|pattern| with_home(pattern)));
-    if exclude.iter().map(String::len).sum::<usize>() > MAX_PATTERN_BYTES {
-        return Err(Error::usage("The exclude patterns exceed 16 KiB").hint("move them to .p2pignore files"));
-    }
-    Ok(exclude)
-}
-
-/// Expands `~/`, which a shell leaves alone inside quotes and after `=`.
-fn with_home(pattern: &str) -> String {
-    shell::in_home(pattern).unwrap_or_else(|| pattern.to_owned())
-}
-
-/// Warns about each pattern `given` on the command line that is `unmatched`. Patterns from files are not checked,
-/// because a file may list many that do not apply.
-pub(super) fn warn_unmatched(given: &[String], unmatched: impl Fn(&String) -> bool) {
-    for pattern in given.iter().filter(|pattern| !pattern.is_empty() && unmatched(&with_home(pattern))) {
-        output::warn(&format!("--exclude {pattern} matches nothing."));
-    }
+/// Returns the options for a request that travels in a header, which is too small for a long list of patterns. The
+/// daemon reads no folder for such a request.
+pub(super) fn without_patterns(options: &AddOptions) -> AddOptions {
+    AddOptions { exclude: Vec::new(), ..options.clone() }
 }
 
 /// Naming and replication options shared by `add` and `import`.
@@ -246,11 +212,7 @@ pub(super) async fn run(args: AddArgs, global: &GlobalOptions, output: &mut Prin
     // `--only-hash` and `--dry-run` must skip the data directory, as a real add does.
     let own_data = daemon_dir(global).ok();
     if args.dry_run {
-        let keep_going = match daemon_client(global) {
-            Ok(client) => remote::keeps_going(client).await,
-            Err(_) => false,
-        };
-        return run_dry(&args, &read_options(&options, keep_going), own_data.as_deref(), output);
+        return run_dry(&args, &options, daemon_client(global).ok(), own_data.as_deref(), output).await;
     }
     let client = if args.only_hash { None } else { Some(daemon_client(global)?) };
     let remote = match &client {
@@ -325,7 +287,8 @@ async fn put_staged(
     output: &mut Printer,
 ) -> Result<Option<Kind>, CliFailure> {
     let body = futures::stream::iter([Ok(output.encode(&staged)?.into())]);
-    let (mut lines, mut first_error) = (client.call_with(&PutStagedRequest { options }, body).await?, None);
+    let (mut lines, mut first_error) =
+        (client.call_with(&PutStagedRequest { options: without_patterns(&options) }, body).await?, None);
     while let Some(outcome) = lines.next(|_| {}).await? {
         let (failed, is_incomplete) = match outcome {
             Ok(added) => (print_added(&added, output)?, !added.skipped.is_empty()),
@@ -351,7 +314,7 @@ async fn send_request(
 ) -> Result<Added> {
     let answer = if is_stdin(path) {
         let content = ReaderStream::with_capacity(tokio::io::stdin(), PIECE_BYTES);
-        client.call_with(&AddStreamRequest { options: options.clone() }, content).await?
+        client.call_with(&AddStreamRequest { options: without_patterns(options) }, content).await?
     } else {
         let request = AddRequest { path: WirePath(absolute(path)?), shown: shown.to_owned(), options: options.clone() };
         client.call(&request).await?
@@ -412,14 +375,16 @@ struct DryRunReport<'a> {
 }
 
 /// Lists the files that would be added. As in a real add, a failing path does not stop the others.
-fn run_dry(
+async fn run_dry(
     AddArgs { paths, exclude, .. }: &AddArgs,
-    read: &ReadOptions,
+    options: &AddOptions,
+    client: Option<ApiClient>,
     own_data: Option<&Path>,
     output: &mut Printer,
 ) -> Result<(), CliFailure> {
     let (mut first_error, mut all_unmatched) = (None, Vec::new());
     for path in paths {
+        let read = remote::dry_run_options(client.as_ref(), path, options).await;
         let (shown, mut written) = (path.to_string_lossy(), Ok(()));
         let mut print_file = |file: String| {
             if !output.is_json() && written.is_ok() {
@@ -431,7 +396,7 @@ fn run_dry(
             let note = "standard input would be added as one file; a dry run does not read it".to_owned();
             Ok(ingest::DryRunSummary { files: 1, notes: vec![note], ..ingest::DryRunSummary::default() })
         } else {
-            ingest::dry_run_add(&absolute(path)?, &shown, read.clone(), own_data, print_file).map_err(Error::from)
+            ingest::dry_run_add(&absolute(path)?, &shown, read, own_data, print_file).map_err(Error::from)
         };
         written?;
         output.flush()?;

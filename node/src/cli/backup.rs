@@ -245,9 +245,8 @@ impl BackupClient<'_> {
         }
         let mut failure = Error::new(Kind::Incomplete, format!("{count} of {} were not fully restored", lines.len()));
         if let Some(lost) = lines.iter().find(|line| line.still_lost) {
-            let name = p2p_node_platform::shell::quote(lost.name.as_ref());
-            let resume = format!("`p2p-node sync {name} --resume`");
-            failure = failure.hint(format!("to upload newer files, run {resume} on a machine that syncs the folder"));
+            let resume = p2p_node_platform::shell::command("sync {} --resume", &[&lost.name]);
+            failure = failure.hint(format!("to upload newer files, run `{resume}` on a machine that syncs the folder"));
         } else if lines.iter().any(|line| !line.lacking.is_empty()) {
             failure = failure.hint("the backup may be damaged; try another backup, or an earlier date with --at");
         }

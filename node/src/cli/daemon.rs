@@ -153,7 +153,7 @@ pub struct DaemonArgs {
     /// network, or a new one at the first start]
     #[arg(long, value_name = "CODE", conflicts_with_all = ["join_file", "network"])]
     pub join: Option<String>,
-    /// Read the join code from FILE, which keeps it out of the process list
+    /// Read the join code from FILE, which keeps it out of the shell's history
     #[arg(long, value_name = "FILE", conflicts_with = "network", value_hint = clap::ValueHint::FilePath)]
     pub join_file: Option<PathBuf>,
     /// Join the open network NAME; anyone who can reach this machine can read its content and store data on it
@@ -168,7 +168,8 @@ pub struct DaemonArgs {
     #[arg(long, value_name = "URL")]
     pub http_origin: Vec<HttpOrigin>,
     /// Also serve HTTPS at --http, and require it from other machines; without --https-cert, this machine creates a
-    /// certificate, which `p2p-node web --certificate` shows
+    /// certificate, which `p2p-node web --certificate` shows [default: true if other machines can reach --http, unless
+    /// --http-origin names a proxy]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true, value_parser = BoolishValueParser::new())]
     pub https: Option<bool>,
     /// PEM certificate chain for HTTPS, also used at --share-listen; reloaded every minute [default: none]
@@ -314,6 +315,10 @@ fn run_in_foreground(args: DaemonArgs, global: &GlobalOptions) -> Result<(), Cli
     system_service::refuse_root(&data_dir)?;
     let interactive = listeners::given_interactively([args.http, args.gateway, args.metrics, args.share_listen]);
     let settings = Settings::load(&data_dir, args.config.as_deref(), args.partial()?, |name| std::env::var_os(name))?;
+    if let Some(code) = &args.join {
+        let overridden = ["P2P_NODE_NETWORK", "P2P_NODE_JOIN_FILE"];
+        p2p_node_platform::process::move_to_environment("--join", code, "P2P_NODE_JOIN", &overridden);
+    }
     if let Some(marker) = &settings.mount_check {
         mount_check::check(marker, &settings.data_dir)?;
     }

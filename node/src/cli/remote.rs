@@ -17,7 +17,7 @@ use futures::{
 use p2p_node_api::{
     client::{ApiClient, ContentStream},
     commands::{
-        add::read_options,
+        add::{LocalSource, read_options},
         parent::RememberRequest,
         previous_version::{PreviousVersionRequest, PreviousVersionResponse},
         remote::{ForwardedAddRequest, MissingChunk, OpenRequest, OpenResponse, ServedChunk, encode_chunk_request},
@@ -26,7 +26,7 @@ use p2p_node_api::{
 use p2p_node_content::{
     distinct_chunks::DistinctChunks,
     export::{ExportOutcome, GetOptions, ReferencedLogs, write_out},
-    ingest::{AddError, ForwardedTree, PreviousEntry, PreviousVersion, ScanOptions, forward_path},
+    ingest::{AddError, ForwardedTree, PreviousEntry, PreviousVersion, ReadOptions, ScanOptions, forward_path},
     inspect::ResolvedNode,
     record::OTHER_USER_SCANS,
 };
@@ -36,7 +36,10 @@ use p2p_node_daemon::{
     report::{AddOptions, Added, Encryption, Got},
 };
 use p2p_node_util::{blocking::BlockingPool, lock, progress::JobProgress, worker::Workers};
-use p2p_node_vfs::{ChunkSource, FetchError, folder_base::identify_async};
+use p2p_node_vfs::{
+    ChunkSource, FetchError,
+    folder_base::{FolderId, identify_async},
+};
 use p2p_protocol::{Chunk, Cid, PeerId, seal::ContentKey};
 use tokio::{
     sync::{mpsc, oneshot, watch},
@@ -44,6 +47,7 @@ use tokio::{
 };
 
 use super::{
+    add::without_patterns,
     global::absolute,
     others,
     output::{call_for_one, single_result, warn_version_mismatch},
@@ -84,17 +88,8 @@ async fn forward(
     meter: &ProgressMeter,
 ) -> Result<Added> {
     let folder = identify_async(path).await;
-    let request = PreviousVersionRequest {
-        name: options.name.clone(),
-        path: Vec::new(),
-        key: options.encrypt.is_some(),
-        folder,
-        replace: options.replace,
-        local: options.local,
-        into: options.into.clone(),
-    };
-    let previous = RemotePreviousVersion { client: client.clone(), request };
-    let known = previous.query(Vec::new()).await?;
+    let previous = RemotePreviousVersion::of(client, folder, options);
+    let known = previous.inheritance(path, options).await?;
     let key = match options.encrypt {
         None => known.key,
         Some(Encryption::Random) => Some(known.key.unwrap_or_else(rand::random::<[u8; 32]>)),
@@ -105,10 +100,12 @@ async fn forward(
     };
     let mut read = read_options(options, known.keep_going);
     read.preserve |= known.preserve && !options.no_preserve;
-    read.attributes = known.attributes;
+    read.attributes = true;
+    read.inherited = known.inherited.unwrap_or_default().into();
     read.key = key.map(ContentKey::new);
     let label = absolute(path)?.file_name().and_then(|name| name.to_str()).unwrap_or_default().to_owned();
-    let request = ForwardedAddRequest { shown: shown.to_owned(), label, options: options.clone(), key, folder };
+    let request =
+        ForwardedAddRequest { shown: shown.to_owned(), label, options: without_patterns(options), key, folder };
 
     let (pieces, receiver) = mpsc::channel(QUEUE_CAPACITY);
     let (path, named, own_data) = (path.to_owned(), shown.to_owned(), client.data_dir().to_owned());
@@ -144,12 +141,19 @@ async fn forward(
     }
 }
 
-/// Whether the daemon has `keep-going` enabled; false if no daemon answers.
-pub(super) async fn keeps_going(client: ApiClient) -> bool {
-    RemotePreviousVersion { client, request: PreviousVersionRequest::default() }
-        .query(Vec::new())
-        .await
-        .is_ok_and(|answer| answer.keep_going)
+/// Returns the options with which an add of `path` would read it. Without a daemon, nothing is inherited.
+pub(super) async fn dry_run_options(client: Option<&ApiClient>, path: &Path, options: &AddOptions) -> ReadOptions {
+    let Some(client) = client else { return read_options(options, false) };
+    let local = AddOptions { local: true, ..options.clone() };
+    let mut previous = RemotePreviousVersion::of(client, identify_async(path).await, &local);
+    let mut known = previous.inheritance(path, options).await;
+    if known.is_err() {
+        // A dry run also lists the files for a name that the add itself would be refused.
+        previous.request = PreviousVersionRequest::default();
+        known = previous.inheritance(path, options).await;
+    }
+    let Ok(known) = known else { return read_options(options, false) };
+    ReadOptions { inherited: known.inherited.unwrap_or_default().into(), ..read_options(options, known.keep_going) }
 }
 
 /// The previous version of a name, queried through the daemon.
@@ -159,6 +163,25 @@ struct RemotePreviousVersion {
 }
 
 impl RemotePreviousVersion {
+    fn of(client: &ApiClient, folder: Option<FolderId>, options: &AddOptions) -> Self {
+        let request = PreviousVersionRequest {
+            name: options.name.clone(),
+            key: options.encrypt.is_some(),
+            folder,
+            replace: options.replace,
+            local: options.local,
+            into: options.into.clone(),
+            ..PreviousVersionRequest::default()
+        };
+        Self { client: client.clone(), request }
+    }
+
+    /// Asks what an add of `path` inherits.
+    async fn inheritance(&self, path: &Path, options: &AddOptions) -> Result<PreviousVersionResponse> {
+        let source = Some(LocalSource::at(&absolute(path)?, options).await);
+        call_for_one(&self.client, &PreviousVersionRequest { source, ..self.request.clone() }).await
+    }
+
     async fn query(&self, path: Vec<String>) -> Result<PreviousVersionResponse> {
         call_for_one(&self.client, &PreviousVersionRequest { path, ..self.request.clone() }).await
     }
@@ -201,7 +224,7 @@ async fn write(
     meter: &ProgressMeter,
 ) -> Result<(ExportOutcome, Option<ReferencedLogs>)> {
     let (requests, asked) = mpsc::channel::<Bytes>(QUEUE_CAPACITY);
-    let request = OpenRequest { reference: options.reference.clone(), fresh, takes_missing: true };
+    let request = OpenRequest { reference: options.reference.clone(), fresh };
     let content = client.content_with(&request, receiver_stream(asked).map(Ok)).await?;
     warn_version_mismatch(content.version_difference());
     let mut records = DaemonRecordReader { content, buffer: BytesMut::new() };
@@ -224,7 +247,7 @@ async fn write(
         .map_err(|why| Error::failed(format!("{} cannot be read: {why}", options.reference)))?;
     found.origin = opened.origin;
     if let Some((root, path)) = opened.attributes {
-        (found.attributes, found.path, found.is_trusted) = (root.parse().ok(), path, true);
+        (found.attributes, found.path, found.is_trusted) = (root.parse().ok(), path, opened.is_trusted);
     }
     let answers = tokio::spawn(dispatch_responses(records, shared.clone()));
 

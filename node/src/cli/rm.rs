@@ -80,13 +80,12 @@ fn removal_note(RmResponse { changed, all_connected, undo, paths }: &RmResponse)
         (None, false) => " on all connected machines",
     };
     let undo = undo.as_ref().map(|UndoHint { reference, until }| {
-        let separator = if reference.starts_with('-') { "-- " } else { "" };
         let when = if until.is_empty() {
             "To undo".to_owned()
         } else {
             format!("To undo until {}", local_time::format(until))
         };
-        format!(" {when}: p2p-node restore {separator}{}", p2p_node_platform::shell::quote(reference.as_ref()))
+        format!(" {when}: {}", p2p_node_platform::shell::command("restore {}", &[reference]))
     });
     let what = match &paths[..] {
         [] => changed.name.clone(),

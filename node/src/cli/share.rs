@@ -7,7 +7,10 @@ use p2p_node_api::{
     client::ApiClient,
     commands::share::{ShareListRequest, ShareRequest, ShareStopRequest},
 };
-use p2p_node_daemon::{report::ShareLine, settings::units::parse_duration};
+use p2p_node_daemon::{
+    report::{GrantState, ShareLine},
+    settings::units::parse_duration,
+};
 
 use super::{
     columns::Columns,
@@ -62,7 +65,12 @@ async fn list(client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure
     let mut columns = Columns::new(&['<'; 4]);
     let row = |line: ShareLine| {
         line.warnings.iter().for_each(|warning| output::warn(&text::escape(warning)));
-        let row = [line.id, line.reference, format!("until {}", local_time::format(&line.until)), line.url];
+        let state = match line.state {
+            GrantState::Active => format!("until {}", local_time::format(&line.until)),
+            GrantState::Sleeping => format!("sleeping; expires {}", local_time::format(&line.until)),
+            GrantState::Ended => "ended".to_owned(),
+        };
+        let row = [line.id, line.reference, state, line.url];
         row.iter().map(|cell| text::escape(cell)).collect()
     };
     if columns.add_results(lines, row, output).await? == 0 {

@@ -17,10 +17,14 @@ use p2p_node_daemon::{
     report::{SyncLine, SyncState, SyncVerifyReport, WaitingLine, WaitingReason},
 };
 use p2p_node_folder::sync::{EarlierPatterns, SyncOptions};
+use p2p_node_platform::shell::command;
 use p2p_node_util::{plain_text::composed, similar::most_similar};
 
 use super::{
-    add::{SKIPPED_SHOWN, copies_parser, exclude_patterns},
+    add::{
+        SKIPPED_SHOWN, copies_parser,
+        patterns::{exclude_patterns, warn_unmatched},
+    },
     global::absolute,
     local_time,
     output::{self, CliFailure, Printer, all_results, call_checked, call_for_one},
@@ -73,7 +77,8 @@ pub struct SyncArgs {
     /// Let an empty folder replace a non-empty version
     #[arg(long, requires = "path", conflicts_with = "stop")]
     pub allow_empty: bool,
-    /// Skip paths that match PATTERN (.gitignore syntax, as in .p2pignore files); may be repeated
+    /// Skip paths that match PATTERN (.gitignore syntax, as in .p2pignore files); may be repeated; '' ends the earlier
+    /// patterns
     #[arg(long, value_name = "PATTERN", requires = "path")]
     pub exclude: Vec<String>,
     /// Read exclude patterns from FILE, one per line
@@ -127,7 +132,8 @@ pub(super) async fn run(args: SyncArgs, client: &ApiClient, output: &mut Printer
     let SyncArgs { name, confirm, replace, allow_empty, preserve, encrypt, replicas, two_way, yes, undo, .. } =
         args.clone();
     let options = SyncOptions {
-        exclude: exclude_patterns(&args.exclude, &args.exclude_from)?,
+        exclude: exclude_patterns(&args.exclude, &args.exclude_from, std::slice::from_ref(&path.0))?,
+        omitted: Vec::new(),
         preserve: preserve == Some(true),
         no_preserve: preserve == Some(false),
         encrypt,
@@ -139,7 +145,7 @@ pub(super) async fn run(args: SyncArgs, client: &ApiClient, output: &mut Printer
     if can_ask && two_way && name.is_none() {
         confirm_new_folder(&path.0, client).await?;
     }
-    let earlier_patterns = if can_ask { EarlierPatterns::Ask } else { EarlierPatterns::End };
+    let earlier_patterns = if can_ask { EarlierPatterns::Ask } else { EarlierPatterns::Hold };
     let mut request = SyncStartRequest {
         path,
         typed,
@@ -178,7 +184,7 @@ pub(super) async fn run(args: SyncArgs, client: &ApiClient, output: &mut Printer
         }
     };
     print(&line, output)?;
-    super::add::warn_unmatched(&args.exclude, |pattern| line.unmatched.contains(pattern));
+    warn_unmatched(&args.exclude, |pattern| line.unmatched.contains(pattern));
     line.warnings.iter().for_each(|warning| output::warn(warning));
     check_saved(&line, output)?;
     let kind = match line.state {
@@ -254,11 +260,8 @@ fn print_verified(report: &SyncVerifyReport, output: &mut Printer) -> Result<(),
 }
 
 fn differing_advice(folder: &SyncLine) -> String {
-    format!(
-        "To save a file as it is on the disk, run `touch FILE`. To restore its stored version, run `p2p-node get \
-         {}/PATH FILE --force`.",
-        p2p_node_platform::shell::quote(folder.name.as_ref())
-    )
+    let get = command("get {}/PATH FILE --force", &[&folder.name]);
+    format!("To save a file as it is on the disk, run `touch FILE`. To restore its stored version, run `{get}`.")
 }
 
 /// Parses a value of `--only` into path components. The value is relative to `folder`, or is a path into `folder` from
@@ -367,7 +370,7 @@ pub(super) fn describe(line: &SyncLine) -> String {
     }
     if line.confirm.is_some() {
         text += if line.missing { ". If it is lost, fetch it again:" } else { " If so:" };
-        text += &format!(" p2p-node sync --confirm {}", p2p_node_platform::shell::quote(Path::new(&line.path)));
+        text += &format!(" {}", command("sync --confirm {}", &[&line.path]));
     }
     if line.two_way && line.state == SyncState::DeletionsWait {
         text += " (if not: --undo)";

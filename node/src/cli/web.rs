@@ -112,6 +112,7 @@ impl DashboardLinks {
 /// Performs the requested action, or by default prints the login link.
 pub(super) async fn run(args: &WebArgs, client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
     let scope = LoginScope {
+        grants: Vec::new(),
         only: args.only.clone(),
         read_only: args.read_only,
         current_only: args.current_only,
@@ -252,8 +253,11 @@ async fn list_logins(client: &ApiClient, output: &mut Printer) -> Result<(), Cli
     let mut columns = Columns::new(&['<'; 6]);
     let row = |line: LoginLine| {
         let [created, seen] = [line.created, line.last_seen].map(|time| local_time::format(&time));
-        let way = if line.kind == LoginKind::Drive { " over WebDAV" } else { "" };
-        let rights = rights(&line.scope) + way;
+        let rights = match line.kind {
+            LoginKind::Browser => rights(&line.scope),
+            LoginKind::Drive => rights(&line.scope) + " over WebDAV",
+            LoginKind::Owner => "has the owner's rights".to_owned(),
+        };
         let sent = line.last_sent.map(|time| format!("last sent {}", local_time::format(&time)));
         let sent = sent.unwrap_or_else(|| "nothing sent".to_owned());
         vec![line.id, line.label, format!("since {created}"), format!("last seen {seen}"), sent, rights]

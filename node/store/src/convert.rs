@@ -32,6 +32,15 @@ const RETIRED_PREFIXES: [&[u8]; 2] = [b"abilities/", b"recent/"];
 /// Records or rows handled at a time: one index batch.
 const PAGE: usize = 64;
 
+/// An empty file that marks a directory which was converted from a release whose dashboard used plain HTTP by default.
+const PLAIN_HTTP: &str = "plain-http";
+
+/// Returns whether the dashboard of this directory uses plain HTTP unless the user asks for HTTPS. An existing machine
+/// keeps that default, because Android's Nextcloud app drops the photos that a server refuses. Blocks.
+pub fn defaults_to_plain_http(root: &Path) -> bool {
+    root.join(PLAIN_HTTP).exists() || is_due(root).unwrap_or(false)
+}
+
 /// Returns whether the directory has an earlier format.
 pub(super) fn is_due(root: &Path) -> Result<bool, StoreError> {
     Ok(layout::read_format(root)?.is_some_and(|format| format < FORMAT))
@@ -44,6 +53,11 @@ pub(super) fn convert(root: &Path, log: &mut SegmentLog, table: &IndexTable) -> 
         remove_records(log, table, prefix)?;
     }
     table.index().sync()?;
+    let mark = root.join(PLAIN_HTTP);
+    // On a disk without a free inode, the conversion must still succeed, so that the user can free space.
+    if let Err(error) = super::replace_private_file(&mark, &[]) {
+        tracing::warn!(%error, "cannot create {}; set `https = false` to keep plain HTTP", mark.display());
+    }
     layout::mark_current(root)?;
     tracing::info!("{} now has format {FORMAT}, which earlier versions of p2p-node cannot open.", root.display());
     Ok(())

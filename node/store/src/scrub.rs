@@ -90,10 +90,25 @@ impl Store {
     /// Verifies chunks and erases removed ones from `position` on; `None` starts a new pass. Covers about `bytes` of
     /// payload, and at least one chunk. The caller sets the pace. Does nothing for an in-memory store.
     pub async fn scrub_step(&self, position: Option<ScrubCursor>, bytes: u64) -> Result<ScrubStep, StoreError> {
+        self.step(position, bytes, ScrubScope::All).await
+    }
+
+    /// Like [`scrub_step`](Self::scrub_step), but only erases removed chunks, and does not read the others.
+    pub async fn erase_step(&self, position: Option<ScrubCursor>, bytes: u64) -> Result<ScrubStep, StoreError> {
+        self.step(position, bytes, ScrubScope::Removed).await
+    }
+
+    async fn step(
+        &self,
+        position: Option<ScrubCursor>,
+        bytes: u64,
+        scope: ScrubScope,
+    ) -> Result<ScrubStep, StoreError> {
         let shared = Arc::clone(&self.inner.shared);
         let step = move || {
             ScrubReader {
                 shared: &shared,
+                scope,
                 budget: bytes,
                 found: ScrubFindings::default(),
                 payload: Vec::new(),
@@ -126,9 +141,17 @@ impl Store {
     }
 }
 
+/// The chunks that a step reads.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ScrubScope {
+    All,
+    Removed,
+}
+
 /// State of one scrub step.
 struct ScrubReader<'a> {
     shared: &'a StoreState,
+    scope: ScrubScope,
     /// Payload bytes after which the step ends.
     budget: u64,
     found: ScrubFindings,
@@ -243,9 +266,13 @@ impl ScrubReader<'_> {
         eraser: &mut Eraser<'_>,
     ) -> Result<(), StoreError> {
         let indexed = self.shared.with_index(|table| table.chunk(&entry.key()))?;
+        let indexed = indexed.filter(|indexed| indexed.location == location);
+        if indexed.is_some() && self.scope == ScrubScope::Removed {
+            return Ok(());
+        }
         let at = location.offset + HEADER_BYTES as u64;
         let read = walk.read_into(at, &mut self.payload);
-        let Some(indexed) = indexed.filter(|indexed| indexed.location == location) else {
+        let Some(indexed) = indexed else {
             self.dead_bytes += self.payload.len() as u64;
             // An unreadable payload is overwritten too, if possible.
             if read.is_err() || !is_erased(&self.payload) {
@@ -272,6 +299,9 @@ impl ScrubReader<'_> {
 
     /// Marks all chunks indexed in an unreadable range of a segment as suspects. Each call scans the whole index.
     fn suspect_range(&mut self, number: u32, range: Range<u64>) -> Result<(), StoreError> {
+        if self.scope == ScrubScope::Removed {
+            return Ok(());
+        }
         let shared = self.shared;
         for chunk in paged(PAGE, |after| shared.with_index(|table| table.chunks(after, PAGE))) {
             let (_, indexed) = chunk?;

@@ -4,22 +4,10 @@ use std::borrow::Cow;
 
 use icu_normalizer::{ComposingNormalizerBorrowed, DecomposingNormalizerBorrowed};
 
-/// Decodes UTF-8 or UTF-16, with or without a byte order mark. Returns `None` for anything else.
+/// Decodes UTF-8, or the encoding that a byte order mark names. Returns `None` if the text is malformed.
 pub fn decode(bytes: &[u8]) -> Option<String> {
-    let wide = |bytes: &[u8], read: fn([u8; 2]) -> u16| {
-        let (pairs, rest) = bytes.as_chunks::<2>();
-        let units: Vec<u16> = pairs.iter().map(|pair| read(*pair)).collect();
-        String::from_utf16(&units).ok().filter(|_| rest.is_empty())
-    };
-    match bytes {
-        [0xff, 0xfe, rest @ ..] => wide(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => wide(rest, u16::from_be_bytes),
-        [0xef, 0xbb, 0xbf, rest @ ..] => std::str::from_utf8(rest).ok().map(str::to_owned),
-        // Without a byte order mark, UTF-16 is recognised by the zero byte in its first character, if that is ASCII.
-        [first, 0, ..] if *first != 0 => wide(bytes, u16::from_le_bytes),
-        [0, second, ..] if *second != 0 => wide(bytes, u16::from_be_bytes),
-        _ => std::str::from_utf8(bytes).ok().map(str::to_owned),
-    }
+    let (text, _, is_malformed) = encoding_rs::UTF_8.decode(bytes);
+    (!is_malformed).then(|| text.into_owned())
 }
 
 /// Normalises a name to NFC. macOS writes `é` as two characters, other systems as one.
@@ -94,8 +82,6 @@ mod tests {
             ["\u{feff}", text].concat().into_bytes(),
             wide(&[0xff, 0xfe], u16::to_le_bytes),
             wide(&[0xfe, 0xff], u16::to_be_bytes),
-            wide(&[], u16::to_le_bytes),
-            wide(&[], u16::to_be_bytes),
         ];
         for bytes in saved {
             assert_eq!(decode(&bytes).as_deref(), Some(text), "{bytes:?}");

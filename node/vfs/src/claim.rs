@@ -71,6 +71,8 @@ pub struct SyncedSource {
     pub path: PathBuf,
     /// The folder's exclude patterns.
     pub exclude: Vec<String>,
+    /// Whether the folder is stored encrypted.
+    pub is_encrypted: bool,
     /// Set if file names on the local disk may be substitutes for different stored names.
     pub stand_ins: Option<std::sync::Arc<dyn StandInNames>>,
 }

@@ -27,7 +27,7 @@ use p2p_protocol::{
 
 pub(crate) use self::{
     body::{BaseTrust, CommitTarget, VersionCommit},
-    edits::{EditSource, QueuedEdits, deleted},
+    edits::{CommandOrigin, EditSource, QueuedEdits, deleted},
     whole::{NewRoot, WholeCommit, WholeTree},
 };
 use crate::{Fs, FsError, Result, SaveState, past::rules::periods::RetentionRule, tree::Placed};

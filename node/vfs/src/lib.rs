@@ -88,7 +88,7 @@ use p2p_protocol::placement::PairPolicy;
 pub use p2p_node_content::scanner::is_log_header;
 
 pub use self::{
-    anchor::{AnchorTrail, PathAnchor},
+    anchor::{GrantState, PathAnchor, ReviewedAnchor},
     claim::{Author, StandInNames, SyncedSource},
     commit::{CopyWait, Receipt, VersionRemark},
     conflicted_copy::original_name,
@@ -101,7 +101,7 @@ pub use self::{
     notices::FsNotice,
     past::{
         ChangeCounts, DroppedVersion, FileChange, FileChangeKind, ForgetMode, Forgotten, NameUsage, Past, PathVersion,
-        RemovedPath, SharedDrop,
+        RemovedPath, SharedDrop, erasure::ErasureProgress,
     },
     reference::TypedReference,
     remove::RemovalTarget,
@@ -114,7 +114,7 @@ pub use self::{
     transaction::{
         AddSource, ChunkStaging, Durability, If, KeyChoice, StagedFile, Transaction, TreeParent, TreeRequest,
     },
-    view::{FsEntry, StoredLeaves, StoredNode, View, ViewedEntry, WalkedEntry},
+    view::{FsEntry, OmittedEntries, StoredLeaves, StoredNode, View, ViewedEntry, WalkedEntry},
     what_if::LossForecast,
 };
 use self::{journal::JournalTotals, search::SearchService, tree::UseCache, volume::VolumeShared};
@@ -177,6 +177,8 @@ struct FsShared {
     /// The notices as they were last listed.
     last_notices: Mutex<Vec<FsNotice>>,
     uses: UseCache,
+    anchors: anchor::AnchorReviews,
+    erasures: past::erasure::Erasures,
     arrivals: database::DatabaseArrivals,
     landmarks: limited::LandmarkCache,
     recent_puts: journal::RecentPuts,
@@ -198,6 +200,7 @@ impl Fs {
     /// Fails if the store cannot be read.
     pub fn start(deps: FsDeps) -> Result<Self, StoreError> {
         let fs = Self { deps: Arc::new(deps), shared: Arc::default(), login: None };
+        fs.load_erasures()?;
         fs.start_acknowledgements()?;
         fs.resume_volumes()?;
         drop(fs.deps.tasks.serve("needs of waiting writes", fs.clone().report_needed_chunks()));
@@ -217,6 +220,7 @@ pub fn stored_formats() -> Vec<&'static dyn p2p_node_store::StoredFormat> {
         journal::record::FORMATS,
         notices::FORMATS,
         past::dropped::FORMATS,
+        past::erasure::FORMATS,
         past::retention::FORMATS,
         past::trash::FORMATS,
         rebase::FORMATS,

@@ -20,7 +20,7 @@ use p2p_protocol::{
 pub(crate) use self::landmarks::LandmarkCache;
 use self::landmarks::{TreeLandmarks, folded_path, is_reserved};
 use crate::{
-    Fs, FsError, Result, View,
+    Fs, FsError, PathAnchor, Result, View,
     commit::{NewRoot, WholeTree},
     tree::{EditableTree, TreeComparer, TreeEdit, TreePath, join_path, roots},
 };
@@ -67,6 +67,51 @@ fn check_touched(name: &str, touched: &[TouchedPath<'_>], protected: &[TreePath]
 impl Fs {
     pub(crate) fn is_limited(&self) -> bool {
         self.login.as_ref().is_some_and(|login| login.is_limited())
+    }
+
+    /// Returns the anchor that limits this handle's login to some versions of `name`.
+    pub(crate) fn grant_for(&self, name: &str) -> Option<&PathAnchor> {
+        self.login.as_ref()?.grants().iter().find(|grant| grant.has_name(name))
+    }
+
+    /// Returns whether this handle's login may read `version`.
+    pub fn may_see(&self, version: &Publication) -> bool {
+        let grants = self.login.as_ref().map_or(&[][..], |login| login.grants());
+        grants.is_empty() || grants.iter().any(|grant| grant.shows(version))
+    }
+
+    /// Returns whether every version that `reference` can resolve to, however a command reads it, is one that the
+    /// `grants` show. A reference that resolves to nothing passes.
+    #[boxed]
+    pub async fn is_granted(&self, reference: &str, grants: &[PathAnchor]) -> bool {
+        let fs = self.without_login();
+        let shows = |version: &Publication| grants.iter().any(|grant| grant.shows(version));
+        for reading in [reference.to_owned()].into_iter().chain(fs.deps.inspect.machine_reading(reference)) {
+            if let Some((current, batch, _)) = fs.past().find_in_trash(&reading).await {
+                if grants.iter().any(|grant| grant.shows(&current) && grant.shows_number(batch.name.version)) {
+                    continue;
+                }
+                return false;
+            }
+            let is_shown = match fs.find_version(&reading) {
+                Ok((version, _)) => shows(&version),
+                // A drive chooses one of the folders, and commands fail or choose this machine's own.
+                Err(ReadError::Ambiguous { name, .. }) => {
+                    let is_bare = fs.deps.inspect.numbered_path(&reading).is_none();
+                    is_bare && fs.view(&name).await.is_ok_and(|view| shows(&view.tree().head))
+                }
+                Err(_) => true,
+            };
+            if !is_shown {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Returns whether `reference` is a dropped version that this handle's login may see.
+    pub fn can_restore_dropped(&self, reference: &str) -> bool {
+        self.past().find_dropped(reference).is_ok_and(|found| found.is_some())
     }
 
     /// Checks that this handle's login may remove or rename the name of `version`.
@@ -125,6 +170,10 @@ impl Fs {
     pub(crate) async fn check_limited_tree(&self, whole: &WholeTree, edits: &[TreeEdit]) -> Result<()> {
         let name = whole.request.name.as_deref().unwrap_or_default();
         let is_new = whole.known_roots.is_empty();
+        // A new folder in the place of the login's removed one would end its grant.
+        if self.grant_for(name).is_some_and(|grant| !grant.is_unbound()) {
+            return Err(FsError::TopFolder(name.to_owned()));
+        }
         let mut landmarks = TreeLandmarks::default();
         match &whole.root {
             NewRoot::Empty if is_new => {}
@@ -154,6 +203,9 @@ impl Fs {
     pub(crate) async fn check_limited_restore(&self, version: &Publication) -> Result<()> {
         if !self.is_limited() {
             return Ok(());
+        }
+        if !self.may_see(version) {
+            return Err(ReadError::UnknownName(version.name.clone().unwrap_or_default()).into());
         }
         let shared = self.deps.catalogue.shared(&version.subject());
         let Some(line) = shared.timeline_of(version).filter(|line| line.is_active()) else {

@@ -11,7 +11,7 @@ use p2p_node_util::lock;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, ReadBuf};
 
-use crate::{Fs, FsError, Result, file::patch::MAX_FILE_BYTES};
+use crate::{Fs, FsError, PathAnchor, Result, file::patch::MAX_FILE_BYTES};
 
 /// The login that has made a write.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -28,6 +28,8 @@ pub trait LoginAccount: fmt::Debug + Send + Sync {
     fn mark(&self) -> LoginMark;
     /// Returns whether the login is forbidden to change top-level folders, exclude patterns and git repositories.
     fn is_limited(&self) -> bool;
+    /// Returns the anchors of the folders that the login is limited to. Without any, it may read all versions.
+    fn grants(&self) -> &[PathAnchor];
     /// Reserves space for `bytes` of incoming data. `outside` is the number of bytes that are already reserved but not
     /// yet in the store.
     ///
@@ -183,7 +185,8 @@ impl Fs {
         }
     }
 
-    pub(crate) fn login_mark(&self) -> Option<LoginMark> {
+    /// Returns the id and label of the login that this handle serves.
+    pub fn login_mark(&self) -> Option<LoginMark> {
         Some(self.login.as_ref()?.mark())
     }
 }

@@ -74,6 +74,7 @@ impl Fs {
     pub async fn history(&self, reference: &str) -> Result<Vec<Publication>, ReadError> {
         self.prepare_read(reference, false).await?;
         let mut versions = self.find_after_catalogue_sync(reference, || self.deps.inspect.history(reference)).await?;
+        versions.retain(|version| self.may_see(version));
         // Hide removals that only drop a machine's last version rather than removing the name.
         versions.retain(|version| !version.removed || version.lineage.snapshot_of.is_none());
         // Also hide a removal made on behalf of a locked-out or departed machine, if a later version exists.

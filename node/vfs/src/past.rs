@@ -8,6 +8,7 @@
 mod changes;
 mod deletions;
 pub(crate) mod dropped;
+pub(crate) mod erasure;
 mod expiry;
 mod forget;
 mod handovers;
@@ -62,7 +63,7 @@ impl Past<'_> {
         let shared = self.fs.deps.catalogue.shared(&version.subject());
         let line = shared.timeline_of(&version).ok_or_else(|| ReadError::UnknownName(reference.clone()))?;
         let mut versions = [line.versions(), &self.fs.snapshots(line)].concat();
-        versions.retain(Publication::is_content);
+        versions.retain(|version| version.is_content() && self.fs.may_see(version));
         // Sort the current version first. A head made from an outdated base can have a higher number without being its
         // successor.
         versions.sort_by_key(|version| Reverse((version == line.current(), version.version)));

@@ -98,6 +98,7 @@ impl Fs {
         };
         if now {
             self.deps.pin.unpin_timeline(&removed).await.map_err(|why| FsError::Pin(why.to_string()))?;
+            self.ask_for_erasure().await;
         }
         Ok(self.confirm(Receipt::of(removed), CopyWait::default()).await)
     }

@@ -81,7 +81,7 @@ impl Fs {
         let _permit = searches.acquire().await;
         let (search, text) = (index.begin_search(), &fold(text));
         let can_match = |version: &Publication| {
-            let is_wanted = only.is_none_or(|only| version.name.as_deref().is_some_and(|name| only.allows(name)));
+            let is_wanted = only.is_none_or(|only| only.shows(version));
             ready(is_wanted && (version.kind != ContentKind::File || has_words(&fold(shown_name(version)), text)))
         };
         let trees = self.deps.catalogue.list().try_filter(can_match).boxed();

@@ -25,7 +25,7 @@ pub use self::{
 };
 use crate::{
     Author, CopyWait, DatabaseLogs, Fs, FsError, Receipt, Result, SpaceClaim, View,
-    commit::{NewRoot, WholeCommit, WholeTree},
+    commit::{CommandOrigin, NewRoot, WholeCommit, WholeTree},
     database::keep_databases_whole,
     journal::{JournalWrite, WriteStep},
     rewrites::RewriteWatch,
@@ -75,6 +75,8 @@ pub struct Transaction {
     wait: CopyWait,
     /// Whether files that a command adds to a head are stored without modes and times, regardless of the name's policy.
     omits_attributes: bool,
+    /// Whether the edits only put back entries of earlier versions.
+    pub(crate) is_restore: bool,
     /// The groups of edits, each of which is atomic. New edits are appended to the last group.
     groups: Vec<Vec<TreeEdit>>,
     /// The staged files that are put. Their space stays reserved until the commit ends.
@@ -92,6 +94,7 @@ impl Transaction {
             base,
             wait,
             omits_attributes: false,
+            is_restore: false,
             groups,
             files: Vec::new(),
             read: Vec::new(),
@@ -372,7 +375,7 @@ impl Transaction {
         let is_empty = self.has_only_empty_files();
         // Do not check a first sync for mass rewrites, because its user has just chosen to replace the files.
         let is_watched = self.whole().is_some_and(|whole| whole.request.is_resumed);
-        let Self { fs, author, base, wait, mut groups, files, read, .. } = self;
+        let Self { fs, author, base, wait, mut groups, files, read, is_restore, .. } = self;
         let receipt = match (base, author.kind()) {
             (TransactionBase::Whole(whole), _) => {
                 WholeCommit { fs: &fs, whole: &whole, author, wait }.run(groups.concat()).await?
@@ -391,7 +394,8 @@ impl Transaction {
                 let is_single = groups.len() == 1;
                 groups.retain(|group| !group.is_empty());
                 let device = fs.login_mark().map(|login| login.label);
-                let receipt = fs.volume(&tree.name).edit(*tree, groups, wait, device).await?;
+                let origin = CommandOrigin { device: device.as_deref(), is_restore };
+                let receipt = fs.volume(&tree.name).edit(*tree, groups, wait, origin).await?;
                 if let (true, [Err(why)]) = (is_single, &receipt.placed[..]) {
                     return Err(why.clone());
                 }

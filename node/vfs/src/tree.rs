@@ -11,6 +11,7 @@ pub(crate) mod draft;
 mod file_bytes;
 mod kept_uses;
 mod losses;
+mod modes;
 mod store;
 pub(crate) mod uses;
 
@@ -33,6 +34,7 @@ pub(crate) use self::{
     diff::{TreeComparer, diff, roots, take_moves},
     draft::{DraftNodes, TreeDraft, apply_groups, fetch_node},
     kept_uses::UseCache,
+    modes::{attribute_root, recorded_modes},
     store::{StoredTree, TreeRoots, confirm_root, submit_all},
 };
 use crate::{Fs, FsDeps, FsError, Result, names::leads_to};

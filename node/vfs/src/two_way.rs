@@ -192,7 +192,10 @@ impl Fs {
             }
             None => (self.names().await.try_collect().await?, Vec::new()),
         };
-        let by_name = BTreeMap::from_iter(versions.into_iter().filter_map(|it| Some((it.name.clone()?, it))));
+        // The two-way state of a name merges all its timelines, so a login must be able to see each.
+        let sees_all = |name: &str| self.named(name).active().all(|line| self.may_see(line.current()));
+        let mut by_name = BTreeMap::from_iter(versions.into_iter().filter_map(|it| Some((it.name.clone()?, it))));
+        by_name.retain(|name, _| !self.is_limited() || sees_all(name));
         let mut conflicts = Vec::new();
         for (name, version) in by_name {
             let found = if self.two_way_versions(&name).is_some() {

@@ -4,13 +4,15 @@
 
 pub(crate) mod dates;
 mod entry;
+mod hidden;
 mod leaves;
 mod located;
+mod modes;
 mod walk;
 
 use std::{
     collections::HashMap,
-    sync::{Arc, Mutex, PoisonError, atomic::Ordering},
+    sync::{Arc, Mutex, OnceLock, PoisonError, atomic::Ordering},
 };
 
 use futures::{FutureExt as _, future::try_join_all};
@@ -25,6 +27,7 @@ use tokio::time::timeout;
 
 pub use self::{
     entry::FsEntry,
+    hidden::OmittedEntries,
     leaves::{StoredLeaves, StoredNode},
     located::ViewedEntry,
     walk::WalkedEntry,
@@ -47,6 +50,8 @@ pub struct View {
     draft: Arc<Mutex<TreeDraft<FetchJob>>>,
     /// A random id that changes with each unpublished write.
     revision: u64,
+    /// The view of the version's attribute tree, once it was needed.
+    attributes: Arc<OnceLock<Option<View>>>,
 }
 
 impl Fs {
@@ -129,7 +134,7 @@ impl View {
     pub(crate) fn of_nodes(fs: &Fs, nodes: DraftNodes<FetchJob>, root: Cid, tree: EditableTree) -> Self {
         let source = nodes.source.clone();
         let draft = Arc::new(Mutex::new(TreeDraft::new(nodes, root)));
-        Self { fs: fs.clone(), tree: Arc::new(tree), source, draft, revision: 0 }
+        Self { fs: fs.clone(), tree: Arc::new(tree), source, draft, revision: 0, attributes: Arc::default() }
     }
 
     /// Makes this handle's reads give up when no peer is sending.
@@ -232,7 +237,7 @@ impl View {
         if self.edited_metadata(path).await?.is_some() {
             return self.links(path).await;
         }
-        let mut links = ViewedEntry { view: self.clone(), path: path.to_vec(), entry }.links().await?;
+        let mut links = ViewedEntry { view: self.clone(), path: path.to_vec(), entry, hiding: None }.links().await?;
         links.sort_unstable_by(|a, b| a.0.cmp(&b.0));
         Ok(links)
     }

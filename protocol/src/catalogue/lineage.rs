@@ -45,7 +45,7 @@ impl From<&PeerId> for ShortPublisher {
 pub struct TimelineOrigin {
     /// The publisher of the first version.
     pub founder: ShortPublisher,
-    /// How many times the name was created again while its previous content was in the trash.
+    /// Grows each time that the name is created again after a removal.
     pub generation: u64,
 }
 

@@ -13,6 +13,7 @@ const PRESERVE: u8 = 2;
 const EDIT: u8 = 4;
 const UNCOPIED: u8 = 8;
 const PROVISIONAL: u8 = 16;
+const RESTORE: u8 = 32;
 /// Number of versions that a name keeps unless a user has chosen another number.
 pub const DEFAULT_KEEP: u64 = 10;
 
@@ -53,6 +54,8 @@ pub struct VersionTerms {
     /// Whether the publisher was unable to check with a quorum for newer versions. Heads that are not provisional take
     /// precedence.
     pub is_provisional: bool,
+    /// Whether the edit only puts back entries of earlier versions, which wakes the share links of those entries.
+    pub is_restore: bool,
 }
 
 impl VersionTerms {
@@ -61,7 +64,8 @@ impl VersionTerms {
             + u8::from(self.policy.preserve) * PRESERVE
             + u8::from(self.is_edit) * EDIT
             + u8::from(self.is_uncopied) * UNCOPIED
-            + u8::from(self.is_provisional) * PROVISIONAL;
+            + u8::from(self.is_provisional) * PROVISIONAL
+            + u8::from(self.is_restore) * RESTORE;
         let mut bytes = vec![TAG, flags];
         self.policy.keep.into_iter().for_each(|keep| put_varint(&mut bytes, keep));
         bytes
@@ -74,8 +78,9 @@ impl VersionTerms {
         let [flags] = take(&mut rest).ok()?;
         let keep = if flags & HAS_KEEP == 0 { None } else { Some(take_varint(&mut rest)?) };
         let policy = NamePolicy { keep, preserve: flags & PRESERVE != 0 };
-        let [is_edit, is_uncopied, is_provisional] = [EDIT, UNCOPIED, PROVISIONAL].map(|flag| flags & flag != 0);
-        let terms = Self { policy, is_edit, is_uncopied, is_provisional };
+        let [is_edit, is_uncopied, is_provisional, is_restore] =
+            [EDIT, UNCOPIED, PROVISIONAL, RESTORE].map(|flag| flags & flag != 0);
+        let terms = Self { policy, is_edit, is_uncopied, is_provisional, is_restore };
         (terms.encode() == bytes[..bytes.len() - rest.len()]).then_some((terms, rest))
     }
 }
@@ -91,7 +96,7 @@ mod tests {
         assert_eq!(terms.encode(), [4, 7, 0xac, 2]);
         assert_eq!(VersionTerms::decode(&[4, 7, 0xac, 2, 9]), Some((terms, &[9][..])));
         assert_eq!(VersionTerms::default().encode(), [4, 0]);
-        for unknown in [&[4, 32][..], &[4, 1], &[4, 1, 0x81, 0], &[5, 0]] {
+        for unknown in [&[4, 64][..], &[4, 1], &[4, 1, 0x81, 0], &[5, 0]] {
             assert_eq!(VersionTerms::decode(unknown), None);
         }
     }

@@ -14,6 +14,7 @@ mod daemon;
 mod duplicate_identity;
 mod edit;
 mod encrypted;
+mod erasure;
 mod few_peers;
 mod find;
 mod folders;

@@ -25,6 +25,11 @@ impl ModePolicy {
         mode & !(self.umask.unwrap_or(0) & 0o077)
     }
 
+    /// Applies the caller's umask, or the usual one, to a recorded mode.
+    pub(super) fn under_umask(self, mode: u32) -> u32 {
+        mode & !self.umask.unwrap_or(0o022)
+    }
+
     /// Returns the mode of a finished file that has none of its own, or `None` to keep the initial mode.
     pub(super) fn default_file_mode(self) -> Option<u32> {
         Some(0o666 & !self.umask?)

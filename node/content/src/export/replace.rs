@@ -39,8 +39,10 @@ pub(super) struct DirectoryMerge<'a> {
     /// Whether the version stores modes and mtimes. If so, they are also applied to existing directories and to files
     /// with identical content.
     pub(super) preserved: bool,
-    /// Whether the version has an attribute tree.
+    /// Whether the version stores owners and extended attributes.
     pub(super) has_attributes: bool,
+    /// The mode that the partial's directories have unless the version records one.
+    pub(super) plain_mode: Option<u32>,
     pub(super) unrestored: &'a UnrestoredSet,
 }
 
@@ -50,7 +52,7 @@ impl DirectoryMerge<'_> {
     pub(super) fn run(&self, from: &Dir, into: &Dir, wanted: WantedState, aside: OpenAside<'_>) -> io::Result<()> {
         let _ = unlock(from);
         while_writable(into, || from.names()?.iter().try_for_each(|name| self.entry(from, into, name, aside)))?;
-        if self.preserved {
+        if self.preserved || !wanted.metadata.is_empty() {
             wanted.over(into, Some(self.unrestored)).apply(into, None, self.unrestored)?;
         }
         Ok(())
@@ -63,7 +65,11 @@ impl DirectoryMerge<'_> {
         let is_directory = from.status_of(name)?.kind == FileKind::Directory;
         if there == FileKind::Directory && is_directory {
             let below = from.open_directory(name)?;
-            let wanted = WantedState::of(&below, self.has_attributes)?;
+            let wanted = match below.status()?.mode & 0o777 {
+                _ if self.preserved => WantedState::of(&below, self.has_attributes)?,
+                mode if self.plain_mode.is_some_and(|plain| plain != mode) => WantedState::default().limited_to(mode),
+                _ => WantedState::default(),
+            };
             self.run(&below, &into.open_directory(name)?, wanted, &mut || ensure_directory(&aside()?, name))?;
             return from.remove_directory(name);
         }
@@ -74,7 +80,7 @@ impl DirectoryMerge<'_> {
             if !can_link || into.hard_link(name, &aside, name).is_err() {
                 relocate(into, name, &aside, name)?;
             }
-        } else if !self.preserved {
+        } else if !self.preserved && from.status_of(name)?.mode == into.status_of(name)?.mode & 0o777 {
             return from.remove_file(name);
         }
         relocate(from, name, into, name)

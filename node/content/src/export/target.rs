@@ -105,7 +105,6 @@ pub(super) struct FinishedPartial {
     /// The metadata to apply to a symbolic link or to the root of a tree. A regular file's metadata has already been
     /// applied.
     pub(super) wanted: WantedState,
-    pub(super) has_attributes: bool,
     /// The entries of the target that are to be moved aside because the version lacks them.
     pub(super) extras: Vec<PathBuf>,
     pub(super) unrestored: Arc<UnrestoredSet>,
@@ -393,8 +392,9 @@ impl ExportTarget {
 
     /// Updates the target, which is `name` in `directory`.
     fn update(&self, directory: &Dir, name: &str, finished: &FinishedPartial) -> io::Result<()> {
-        let FinishedPartial { verified_at, unrestored, .. } = finished;
-        let update = DestinationUpdate { record: &self.record, verified_at: *verified_at, unrestored };
+        let FinishedPartial { wanted, verified_at, unrestored, .. } = finished;
+        let has_attributes = wanted.has_attributes();
+        let update = DestinationUpdate { record: &self.record, verified_at: *verified_at, has_attributes, unrestored };
         update.run((&self.parent, OsStr::new(&self.partial)), (directory, OsStr::new(name)), &self.path)?;
         self.merge_into.as_deref().map_or(Ok(()), Dir::sync_tree)
     }
@@ -402,12 +402,17 @@ impl ExportTarget {
     /// Moves the entries of the partial into an existing directory. Returns the name under which replaced files are
     /// kept.
     fn merge(&self, tree: &Dir, into: &Dir, finished: FinishedPartial) -> io::Result<Option<String>> {
-        let FinishedPartial { wanted, has_attributes, mut extras, unrestored, .. } = finished;
+        let FinishedPartial { wanted, mut extras, unrestored, .. } = finished;
         let (name, mut is_made) = (self.aside_name(), false);
         let mut aside = || ownership::open_directory(&self.parent, &name, 0o700).inspect(|_| is_made = true);
         // The partial may be inside the target.
         extras.retain(|extra| *extra != Path::new(&self.partial));
-        let merge = DirectoryMerge { preserved: !wanted.metadata.is_empty(), has_attributes, unrestored: &unrestored };
+        let merge = DirectoryMerge {
+            preserved: wanted.is_preserved(),
+            has_attributes: wanted.has_attributes(),
+            plain_mode: self.modes.default_dir_mode(),
+            unrestored: &unrestored,
+        };
         let merged =
             replace::move_aside(into, &extras, &mut aside).and_then(|()| merge.run(tree, into, wanted, &mut aside));
         if let (Err(why), true) = (&merged, is_made) {

@@ -284,6 +284,7 @@ async fn oversized_leaf_is_rejected_before_it_is_queued() {
     let cid = fixture.add("file", ReadOptions::default());
     let job = ExportJob {
         keep_going: false,
+        is_trusted: true,
         existing: OverwritePolicy::Refuse,
         extras: None,
         unrestored: Arc::default(),

@@ -8,7 +8,7 @@
 
 use std::{ffi::OsStr, io, path::Path, time::Duration};
 
-use p2p_node_platform::{Dir, FileKind, if_found};
+use p2p_node_platform::{Dir, FileHandle as _, FileKind, if_found};
 
 use super::{
     modes::unlock,
@@ -27,6 +27,8 @@ pub(super) struct DestinationUpdate<'a> {
     pub(super) record: &'a ExportRecord,
     /// Unix time at which the survey began.
     pub(super) verified_at: Duration,
+    /// Whether the version stores owners and extended attributes.
+    pub(super) has_attributes: bool,
     pub(super) unrestored: &'a UnrestoredSet,
 }
 
@@ -57,11 +59,16 @@ impl DestinationUpdate<'_> {
                 let new = new.get(id).ok_or_else(unsaved)?;
                 // A mode or attributes that the user changed locally are kept, unless they also differ between the old
                 // and the new version.
-                let has_new_attributes = new.attributes.is_some() && new.attributes != old.attributes;
+                let has_new_attributes = self.has_attributes && new.attributes != old.attributes;
                 let mut wanted = WantedState::of(&below, has_new_attributes)?;
                 let has_new_mode = new.metadata.mode.is_some() && new.metadata.mode != old.metadata.mode;
                 wanted.metadata.mode.take_if(|_| !has_new_mode && !has_new_attributes);
                 wanted.metadata.mtime = new.metadata.mtime;
+                if new.metadata.mtime.is_none() {
+                    // A version without `--preserve` never opens an existing directory to more users.
+                    let allowed = into.status()?.mode | 0o700;
+                    wanted.metadata.mode = wanted.metadata.mode.map(|mode| mode & allowed);
+                }
                 while_writable(&into, || self.update_directory(&below, &into, id, path))?;
                 from.0.remove_directory(from.1)?;
                 return wanted.apply(&into, None, self.unrestored).map(drop);

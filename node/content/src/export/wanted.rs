@@ -5,17 +5,22 @@ use std::{collections::BTreeSet, io, sync::Mutex};
 
 use p2p_node_platform::{self as platform, Dir, FileHandle, FileKind, FileStatus};
 use p2p_node_util::lock;
-use p2p_protocol::dag::{EntryAttributes, FileMetadata};
+use p2p_protocol::dag::{DagNode, EntryAttributes, FileMetadata};
+
+use super::modes::ModePolicy;
 
 const SET_USER: u32 = 0o4000;
 const SET_GROUP: u32 = 0o2000;
 const PERMISSIONS: u32 = 0o777;
+const OWNER: u32 = 0o700;
+const EXECUTE: u32 = 0o111;
 const GROUP: u32 = 0o070;
 const GROUP_AND_OTHERS: u32 = 0o077;
 /// FAT rounds a restored time by up to this many seconds.
 pub(super) const TIME_ROUNDING_SECONDS: u64 = 2;
 /// Name prefix of the extended attributes that grant privileges or are managed by the system.
 const SECURITY: &[u8] = b"security.";
+const ACCESS_ACL: &[u8] = b"system.posix_acl_access";
 
 /// A kind of metadata that could not be restored at the destination.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -27,6 +32,8 @@ pub(super) enum Unrestored {
     ExtendedAttributes,
     /// A file or folder was kept private, although the version lets other users read it.
     Sharing,
+    /// A replaced file's group or access control list could not be kept, so fewer users can read the new one.
+    Access,
 }
 
 /// Collects what a `get` could not restore.
@@ -48,13 +55,17 @@ impl UnrestoredSet {
             Unrestored::Times => Some("times"),
             Unrestored::HardLinks => Some("hard links"),
             Unrestored::ExtendedAttributes => Some("extended attributes or ACLs"),
-            Unrestored::Sharing => None,
+            Unrestored::Sharing | Unrestored::Access => None,
         };
         let names = all.iter().filter_map(name).collect::<Vec<_>>().join(", ");
         let lost =
             (!names.is_empty()).then(|| format!("some of these could not be restored at the destination: {names}"));
         let private = "private items in the destination were kept private, although this version lets others read them";
-        lost.into_iter().chain(all.contains(&Unrestored::Sharing).then(|| private.to_owned())).collect()
+        let narrowed =
+            "the group or ACL of a replaced file could not be kept, so its group has no access to the new file";
+        let others = [(Unrestored::Sharing, private), (Unrestored::Access, narrowed)];
+        let others = others.into_iter().filter(|(what, _)| all.contains(what)).map(|(_, note)| note.to_owned());
+        lost.into_iter().chain(others).collect()
     }
 }
 
@@ -63,8 +74,10 @@ impl UnrestoredSet {
 pub(super) struct WantedState {
     pub(super) metadata: FileMetadata,
     attributes: Option<EntryAttributes>,
-    /// Whether the mode and attributes were copied from the entry being replaced, rather than taken from the version.
+    /// Whether the attributes were copied from the entry being replaced, rather than taken from the version.
     is_carried_over: bool,
+    /// Whether the mode only limits that of an existing entry, because the version was stored without `--preserve`.
+    is_limit: bool,
 }
 
 impl WantedState {
@@ -78,7 +91,34 @@ impl WantedState {
         if attributes.is_none() {
             metadata.mode = metadata.mode.map(|mode| mode & PERMISSIONS);
         }
-        Self { metadata, attributes, is_carried_over: false }
+        Self { metadata, attributes, ..Self::default() }
+    }
+
+    /// Creates the state of a version's `node`. A mode that only its `attributes` record applies under the umask.
+    pub(super) fn of_node(node: &DagNode, attributes: Option<&EntryAttributes>, modes: ModePolicy) -> Self {
+        let is_preserved =
+            |own: &&EntryAttributes| own.owner.is_some() || own.hard_link.is_some() || !own.extended.is_empty();
+        let state = Self::new(node.metadata(), attributes.filter(is_preserved).cloned());
+        match attributes.and_then(|own| own.mode) {
+            Some(mode) if platform::HAS_MODES && state.metadata.mode.is_none() => {
+                state.limited_to(modes.under_umask(mode) | if node.is_directory() { OWNER } else { 0 })
+            }
+            _ => state,
+        }
+    }
+
+    pub(super) fn limited_to(self, mode: u32) -> Self {
+        Self { metadata: FileMetadata { mode: Some(mode), ..self.metadata }, is_limit: true, ..self }
+    }
+
+    /// Returns whether the version stores this entry's exact mode or its time.
+    pub(super) fn is_preserved(&self) -> bool {
+        self.metadata.mtime.is_some() || self.metadata.mode.is_some() && !self.is_limit
+    }
+
+    /// Returns whether the version stores this entry's owner and extended attributes.
+    pub(super) fn has_attributes(&self) -> bool {
+        self.attributes.is_some()
     }
 
     /// Reads the state of an already written directory, including its attributes if `with_attributes` is set.
@@ -94,17 +134,22 @@ impl WantedState {
     pub(super) fn over(mut self, existing: &impl FileHandle, private: Option<&UnrestoredSet>) -> Self {
         let Ok(status) = existing.status() else { return self };
         match (self.metadata.mode, private) {
-            (None, _) => {
-                self.metadata.mode = Some(status.mode & PERMISSIONS);
-                self.attributes = attributes_of(existing, &status).ok();
-                self.attributes.iter_mut().for_each(|of| of.extended.retain(|name, _| !name.starts_with(SECURITY)));
-                self.is_carried_over = true;
+            (None, _) => self.metadata.mode = Some(status.mode & PERMISSIONS),
+            (Some(limit), _) if self.is_limit => {
+                let kept = status.mode & limit & PERMISSIONS;
+                let executable = if status.kind == FileKind::File { limit & EXECUTE & kept >> 2 } else { 0 };
+                self.metadata.mode = Some(kept | executable);
             }
             (Some(mode), Some(unrestored)) if is_private(status.mode) && !is_private(mode) => {
                 self.metadata.mode = Some(mode & !GROUP_AND_OTHERS);
                 unrestored.note(Unrestored::Sharing);
             }
             _ => {}
+        }
+        if self.attributes.is_none() {
+            self.attributes = attributes_of(existing, &status).ok();
+            self.attributes.iter_mut().for_each(|of| of.extended.retain(|name, _| !name.starts_with(SECURITY)));
+            self.is_carried_over = true;
         }
         self
     }
@@ -115,10 +160,10 @@ impl WantedState {
             (wanted.owner.is_none_or(|owner| owner == status.owner) || !platform::is_superuser())
                 && file.extended_attributes().is_ok_and(|found| found == wanted.extended)
         };
+        let significant = if self.is_carried_over { PERMISSIONS } else { u32::MAX };
         self.metadata.mtime.is_none_or(|time| time == status.modified)
-            && (self.is_carried_over
-                || self.mode_for(status.owner).is_none_or(|mode| mode == status.mode)
-                    && self.attributes.as_ref().is_none_or(has_attributes))
+            && self.mode_for(status.owner).is_none_or(|mode| mode == status.mode & significant)
+            && (self.is_carried_over || self.attributes.as_ref().is_none_or(has_attributes))
     }
 
     /// Returns the mode to set on an entry that is owned by `user` and `group`. Rights meant for a different owner are
@@ -130,7 +175,10 @@ impl WantedState {
             mode &= !SET_USER;
         }
         if wanted.is_none_or(|wanted| wanted.1 != group) {
-            mode &= !SET_GROUP & if self.is_carried_over { !GROUP | (mode << 3 & GROUP) } else { u32::MAX };
+            mode &= !SET_GROUP;
+        }
+        if self.is_carried_over && wanted.is_some_and(|wanted| wanted.1 != group) {
+            mode &= !GROUP;
         }
         Some(mode)
     }
@@ -149,6 +197,7 @@ impl WantedState {
         let note =
             |what| Some(what).filter(|_| !self.is_carried_over).into_iter().for_each(|what| unrestored.note(what));
         let mut status = entry.status()?;
+        let mut allowed = u32::MAX;
         if let Some(EntryAttributes { owner, extended, .. }) = &self.attributes {
             if let Some(owner) = owner.filter(|owner| *owner != status.owner) {
                 let is_own = owner.0 == status.owner.0 || self.is_carried_over;
@@ -159,6 +208,9 @@ impl WantedState {
                 if status.owner != owner {
                     note(Unrestored::Owners);
                 }
+                if self.is_carried_over && self.mode_for(status.owner) != self.mode_for(owner) {
+                    unrestored.note(Unrestored::Access);
+                }
             }
             // Remove extended attributes that the version does not have: a new entry inherits the default access
             // control list of its directory.
@@ -168,8 +220,14 @@ impl WantedState {
             }
             // Reverse order sets `user.*` first, before an access control list can make the entry read-only.
             for (name, value) in extended.iter().rev().filter(|(name, value)| present.get(*name) != Some(*value)) {
-                if entry.set_extended_attribute(name, Some(value)).is_err() {
-                    note(Unrestored::ExtendedAttributes);
+                if entry.set_extended_attribute(name, Some(value)).is_ok() {
+                    continue;
+                }
+                note(Unrestored::ExtendedAttributes);
+                // The list may have been all that kept a user out.
+                if self.is_carried_over && name == ACCESS_ACL {
+                    allowed = !GROUP_AND_OTHERS;
+                    unrestored.note(Unrestored::Access);
                 }
             }
             if present != *extended {
@@ -178,7 +236,7 @@ impl WantedState {
         }
         // In a folder that a group shares, a directory keeps the set-group-id bit that it inherited.
         let inherited = if status.kind == FileKind::Directory { status.mode & SET_GROUP } else { 0 };
-        let mode = self.mode_for(status.owner);
+        let mode = self.mode_for(status.owner).map(|mode| mode & allowed);
         // Values that are already correct are not set again, because that would update the entry's ctime, and other
         // backup programs would see it as changed.
         if let Some(mode) = mode.or(default_mode).filter(|mode| mode | inherited != status.mode) {
@@ -217,7 +275,7 @@ pub(super) fn is_private(mode: u32) -> bool {
 }
 
 fn attributes_of(entry: &impl FileHandle, status: &FileStatus) -> io::Result<EntryAttributes> {
-    Ok(EntryAttributes { owner: Some(status.owner), hard_link: None, extended: entry.extended_attributes()? })
+    Ok(EntryAttributes { owner: Some(status.owner), extended: entry.extended_attributes()?, ..Default::default() })
 }
 
 /// Ignores the errors that occur if the file system does not support modes or times, or if a directory belongs to

@@ -138,6 +138,11 @@ impl TreeScan {
         self.directories.push(ScannedDirectory::load(&self.record, id, old_id));
     }
 
+    /// Records the root of the content that the finished scan describes.
+    pub(super) fn note_content(&mut self, root: Cid) {
+        self.record.save_note(self.record.root().child(crate::record::CONTENT_NOTE), &root.to_bytes());
+    }
+
     pub(super) fn leave(&mut self) {
         if let Some(ScannedDirectory { id, old_id, old, new }) = self.directories.pop() {
             self.record.save(id, new, (old_id == id).then_some(&old));

@@ -28,8 +28,9 @@ use p2p_protocol::{
 use self::directory::{ReadFrame, RepositoryRead};
 use super::{
     AddError, IngestBatch, PreviousEntry, ReadOptions, ReaderOutcome, Result, SCRATCH, ScanOptions, TreeScan,
-    WalkFinding, WalkGuide, batch::BatchPosition, chunk_set::IngestMarker, database::DatabaseFile, new_chunker,
-    open_file::OpenFile, read_failures::ReadFailures, scratch, walk_stats::WalkStats,
+    WalkFinding, WalkGuide, batch::BatchPosition, chunk_set::IngestMarker, database::DatabaseFile,
+    inherited::held_note, new_chunker, open_file::OpenFile, read_failures::ReadFailures, scratch,
+    walk_stats::WalkStats,
 };
 use crate::scanner::{
     EntryScanner, EntryVerdict, FolderFilter, ListedName, NOT_UTF8, PatternList, companions, is_temporary_in_repository,
@@ -69,6 +70,8 @@ pub(super) struct TreeReader {
     /// Number of failed attempts to read the git repository that is about to be entered.
     failed_attempts: usize,
     pub(super) filter: FolderFilter,
+    /// The previous version's patterns that apply although the user did not repeat them.
+    held_patterns: Vec<String>,
     /// The top-level path in the form that exclude patterns are resolved against. `inside` is the path of the current
     /// directory below it.
     place: PathBuf,
@@ -131,7 +134,7 @@ fn failure(why: &str) -> io::Error {
 impl TreeReader {
     /// Starts a walk of `path`. `shown` names the path in messages. Refuses a path inside the data directory
     /// `own_data`.
-    pub(super) fn open(path: &Path, shown: &str, options: ReadOptions, own_data: Option<&Path>) -> Result<Self> {
+    pub(super) fn open(path: &Path, shown: &str, mut options: ReadOptions, own_data: Option<&Path>) -> Result<Self> {
         let chunker = new_chunker(options.chunker, shown)?;
         if let Some(data) = own_data
             && let (Ok(data), Ok(path)) = (data.canonicalize(), path.canonicalize())
@@ -151,8 +154,12 @@ impl TreeReader {
             _ => AddError::Failed { shown: shown.to_owned(), why: reason(&why) },
         })?;
         PatternList::check(&options.exclude).map_err(|why| AddError::BadPattern { shown: shown.to_owned(), why })?;
+        let mut held_patterns = options.inherited.held_patterns(&options.exclude, path);
+        held_patterns.retain(|_| status.kind == FileKind::Directory);
+        options.exclude.splice(..0, held_patterns.clone());
         let filter = FolderFilter::default();
         filter.set_given(&options.exclude, path);
+        filter.set_inner(&options.inherited.inner, path);
         Ok(Self {
             chunker,
             profile: options.profile(),
@@ -168,6 +175,7 @@ impl TreeReader {
             repository: None,
             failed_attempts: 0,
             filter,
+            held_patterns,
             place: path.to_owned(),
             inside: Vec::new(),
             stats: WalkStats::default(),
@@ -194,12 +202,16 @@ impl TreeReader {
     }
 
     /// Returns the result once the walk is [`done`](Self::done).
-    pub(super) fn outcome(self) -> Result<ReaderOutcome> {
+    pub(super) fn outcome(mut self) -> Result<ReaderOutcome> {
+        if let (Some(scan), Some((root, ..))) = (&mut self.scan, &self.root) {
+            scan.note_content(root.cid);
+        }
         let whole = self.failures.is_empty();
         let mut notes = self.stats.notes();
         // A synced folder displays the filter's warnings itself, for as long as they apply.
         if self.guide.is_none() {
             notes.extend(self.filter.warnings());
+            notes.extend(held_note(&self.held_patterns));
         }
         match self.root {
             Some((link, kind, attributes)) if whole || self.options.keep_going => Ok(ReaderOutcome {
@@ -240,7 +252,7 @@ impl TreeReader {
             self.unreadable.extend(companions(&name).map(|name| UnreadableEntry::new(&name)));
         }
         if let Some(PreviousEntry { link, kind, attributes }) = previous {
-            let attributes = attributes.filter(|_| self.has_attributes());
+            let attributes = attributes.filter(|_| self.options.attributes);
             if let Some(scan) = &mut self.scan {
                 scan.keep(&name);
                 scan.keep(&attributes::recorded_name(&name));

@@ -2,16 +2,19 @@
 //! limited login to the names that it may access.
 
 use p2p_node_util::boxed;
+use p2p_protocol::catalogue::Publication;
 
 use super::{
     Inspect, ReadError,
     resolve::{ContentPathBase, split_key, split_version},
 };
 
-/// A set of permitted names.
+/// A set of permitted names, and of their permitted versions.
 pub trait NameFilter: Sync {
     /// Returns whether `name` is permitted.
     fn allows(&self, name: &str) -> bool;
+    /// Returns whether a version is permitted.
+    fn shows(&self, version: &Publication) -> bool;
 }
 
 impl Inspect {

@@ -1,12 +1,13 @@
 //! Decides which entries of a folder are excluded: by the folder's configured ("given") patterns, by the pattern files
 //! in its directories, by `--only`, or as operating system clutter.
 
+mod inner;
 mod reading;
 mod stashed_files;
 mod stashes;
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     path::Path,
     sync::{Arc, Mutex},
 };
@@ -14,7 +15,7 @@ use std::{
 use p2p_node_platform::FileStatus;
 use p2p_node_util::{lock, plain_text::composed};
 
-pub use self::reading::PatternEdit;
+pub use self::{inner::InnerFolder, reading::PatternEdit};
 use self::{reading::ReadPatternFiles, stashes::StashSearch};
 use super::{
     HoldCause, PATTERN_FILE, PatternList, database_of,
@@ -49,8 +50,12 @@ pub(super) struct DirectoryRules {
 #[derive(Default, Debug)]
 struct FilterRules {
     given: PatternList,
-    /// The configured patterns that have not matched anything so far.
-    unmatched: PatternList,
+    /// The configured patterns without those that are [held](HoldCause::Omitted), if any are.
+    repeated: Option<PatternList>,
+    /// The numbers of the configured patterns that have not matched anything so far.
+    unmatched: BTreeSet<usize>,
+    /// The synced folders inside this one, with their patterns.
+    inner: Vec<(InnerFolder, PatternList)>,
     /// The rules of each directory, keyed by depth and then by path, so that a deep entry needs lookups only at depths
     /// that have rules.
     directories: BTreeMap<usize, HashMap<Vec<String>, DirectoryRules>>,
@@ -109,7 +114,7 @@ impl<'a> FilterQuery<'a> {
 
 impl FilterRules {
     fn has_patterns(&self) -> bool {
-        !self.given.is_empty() || !self.directories.is_empty()
+        !self.given.is_empty() || !self.directories.is_empty() || !self.inner.is_empty()
     }
 
     /// Returns the rules at and above `directory` with their depths, the nearest first.
@@ -144,12 +149,12 @@ impl FilterRules {
     /// Returns the cause of the hold if an entry is excluded only by held patterns, which apply until the user confirms
     /// dropping them.
     fn hold_on(&self, query: FilterQuery<'_>) -> Option<HoldCause> {
-        use HoldCause::{Arrived, CheckedOut, Moved, Syncthing, Vanished};
+        use HoldCause::{Arrived, CheckedOut, Moved, Omitted, Syncthing, Vanished};
         let excludes = |last_hold| self.excludes(FilterQuery { last_hold, ..query });
         if !self.has_chosen(query) || excludes(None) {
             return None;
         }
-        [Syncthing, Arrived, Vanished, CheckedOut, Moved].into_iter().find(|cause| excludes(Some(*cause)))
+        [Syncthing, Arrived, Vanished, CheckedOut, Omitted, Moved].into_iter().find(|cause| excludes(Some(*cause)))
     }
 
     /// Matches an entry against the configured patterns, and then against the pattern files from the nearest upwards.
@@ -173,10 +178,18 @@ impl FilterRules {
             };
             list.verdict(&path[depth..], query.is_directory, &counts)
         };
-        if min_depth.is_none()
-            && let Some(verdict) = ask(&self.given, 0)
-        {
-            return Some(verdict);
+        if min_depth.is_none() {
+            let hides = |(folder, list): &(InnerFolder, PatternList)| {
+                let is_inside = query.directory.starts_with(&folder.path);
+                is_inside && ask(list, folder.path.len()) == Some(true) || folder.is_left_out && folder.path == path
+            };
+            if self.inner.iter().any(hides) {
+                return Some(true);
+            }
+            let repeated = self.repeated.as_ref().filter(|_| query.last_hold < Some(HoldCause::Omitted));
+            if let Some(verdict) = ask(repeated.unwrap_or(&self.given), 0) {
+                return Some(verdict);
+            }
         }
         // A two-way folder excludes a pattern file only if a pattern names it. Otherwise `.*` would keep the patterns
         // from reaching the other machines, which would then upload the excluded files.
@@ -238,9 +251,16 @@ impl FolderFilter {
     pub fn set_given(&self, patterns: &[String], top: &Path) {
         let given = PatternList::given(patterns, top);
         let rules = &mut *lock(&self.0);
-        rules.unmatched = given.clone();
+        rules.unmatched = (0..patterns.len()).collect();
         rules.given = given;
         rules.stashes.top = top.to_owned();
+    }
+
+    /// Sets the configured patterns that the user's last command repeated, if it omitted any. An entry that only the
+    /// omitted ones exclude is withheld. Blocks.
+    pub fn set_repeated(&self, patterns: Option<&[String]>, top: &Path) {
+        let repeated = patterns.map(|patterns| PatternList::given(patterns, top));
+        lock(&self.0).repeated = repeated;
     }
 
     /// Marks the folder as synced, which excludes the trash directories of other programs.
@@ -288,7 +308,8 @@ impl FolderFilter {
 
     /// Returns the configured patterns that have not matched anything.
     pub fn unmatched(&self) -> Vec<String> {
-        lock(&self.0).unmatched.texts()
+        let rules = lock(&self.0);
+        rules.unmatched.iter().map(|number| rules.given.text(*number).to_owned()).collect()
     }
 
     /// Returns whether an entry is excluded, judging by its name alone. `directory` must itself be included.
@@ -296,7 +317,7 @@ impl FolderFilter {
         let rules = &mut *lock(&self.0);
         let query = FilterQuery::new(directory, name, is_directory);
         if !rules.unmatched.is_empty() {
-            rules.unmatched.drop_matching(&query.path(), is_directory);
+            rules.given.note_matches(&query.path(), is_directory, &mut rules.unmatched);
         }
         !rules.has_chosen(query) || rules.excludes(query)
     }
@@ -391,7 +412,7 @@ mod tests {
     fn patterns_have_the_rules_of_gitignore() {
         let filter = FolderFilter::default();
         filter.set_given(&["*.tmp", "/cache/", "never"].map(str::to_owned), "/top".as_ref());
-        filter.set_directory(&[], file("*.log\r\n# a comment\r!keep.log\nbuild/\r\n!important.tmp\r\n"));
+        filter.set_directory(&[], file("*.log\r\n# a comment\r\n!keep.log\nbuild/\r\n!important.tmp\r\n"));
         filter.set_directory(&split("a"), file("!loud.log\nZu\u{308}rich\n/here\n#recycle\n#note"));
         for (path, is_directory, expected) in [
             ("a.tmp", false, true),

@@ -38,6 +38,8 @@ pub enum HoldCause {
     Vanished,
     /// The pattern file was replaced inside a git work tree, or by a file with an old mtime.
     CheckedOut,
+    /// A command gave the folder new `--exclude` patterns and did not repeat these. They stay in the folder's options.
+    Omitted,
     /// A directory on the path that the patterns name was renamed or moved.
     Moved,
     /// `git stash` has copied excluded files into a repository.
@@ -45,10 +47,10 @@ pub enum HoldCause {
 }
 
 impl HoldCause {
-    /// Returns whether one confirmation from the user covers both causes. `.stignore` and stashes each have their own
-    /// prompt.
+    /// Returns whether one confirmation from the user covers both causes. `.stignore`, omitted patterns and stashes
+    /// each have their own prompt.
     pub fn is_asked_with(self, other: Self) -> bool {
-        [Self::Syncthing, Self::Stashed].into_iter().all(|own| (self == own) == (other == own))
+        [Self::Syncthing, Self::Omitted, Self::Stashed].into_iter().all(|own| (self == own) == (other == own))
     }
 }
 

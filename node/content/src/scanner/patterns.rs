@@ -5,6 +5,7 @@
 //! compared in composed Unicode form. Where users commonly intend more than git's syntax expresses, a line has
 //! additional [readings](PatternLine), and matches if any of them does.
 
+mod index;
 pub(super) mod slips;
 pub(super) mod syncthing;
 mod whole_paths;
@@ -22,7 +23,10 @@ use p2p_node_util::{
     plain_text::{self, composed},
 };
 
-use self::whole_paths::{below_place, guesses_from_elsewhere};
+use self::{
+    index::PatternIndex,
+    whole_paths::{below_place, guesses_from_elsewhere},
+};
 
 /// Name of a directory's pattern file.
 pub const PATTERN_FILE: &str = ".p2pignore";
@@ -82,6 +86,18 @@ impl PatternLine {
     /// Parses a line of the pattern file in the directory `place`. In addition to git's syntax, the line may have
     /// Syncthing's prefixes, start with the path of that directory, end in a comment, or contain literal brackets.
     fn of_file(text: &str, place: &Path) -> Self {
+        Self::read(text, place, true)
+    }
+
+    /// Parses a configured pattern of the folder at `top`. Unlike a pattern file, it was written for this machine, so a
+    /// path into another existing directory does not mean an entry of this folder.
+    fn given(text: &str, top: &Path) -> Self {
+        let pattern = PatternList::without_top(text, top);
+        let is_elsewhere = Path::new(text).is_absolute() && Path::new(text).parent().is_some_and(Path::exists);
+        Self { text: text.to_owned(), ..Self::read(&pattern, top, !is_elsewhere) }
+    }
+
+    fn read(text: &str, place: &Path, may_be_moved: bool) -> Self {
         let mut line = Self::new(text, text);
         // Negated lines get no extra interpretations, because a wrong guess could re-include private files.
         if line.is_negated {
@@ -94,7 +110,7 @@ impl PatternLine {
             }
             meant = rest;
         }
-        for guess in guesses_from_elsewhere(meant, place).into_iter().flatten() {
+        for guess in guesses_from_elsewhere(meant, place).filter(|_| may_be_moved).into_iter().flatten() {
             line.readings.extend(Self::new(text, &guess).readings);
         }
         let anchored = below_place(&with_slashes(meant), place).map(|inside| format!("/{inside}"));
@@ -156,12 +172,26 @@ struct PatternSplit {
 #[derive(Clone, Default, Debug)]
 pub struct PatternList {
     lines: Vec<PatternLine>,
+    line_index: PatternIndex,
     splits: Vec<PatternSplit>,
+    split_index: PatternIndex,
 }
 
 impl PatternList {
     fn new(lines: Vec<PatternLine>) -> Self {
-        Self { splits: lines.iter().flat_map(PatternLine::splits).collect(), lines }
+        let mut list = Self::default();
+        lines.into_iter().for_each(|line| list.push(line));
+        list
+    }
+
+    fn push(&mut self, line: PatternLine) {
+        let is_exact = line.case == Case::Sensitive && !line.is_lower_case;
+        line.readings.iter().for_each(|reading| self.line_index.insert(reading, is_exact, self.lines.len()));
+        for split in line.splits() {
+            self.split_index.insert(&split.directory, is_exact, self.splits.len());
+            self.splits.push(split);
+        }
+        self.lines.push(line);
     }
 
     /// Rewrites the patterns that name paths through the directory `path` as the text of a pattern file inside that
@@ -171,7 +201,8 @@ impl PatternList {
             return None;
         }
         let path = joined(path);
-        let through = self.splits.iter().filter(|split| is_match(&split.directory, &path, true, split.case));
+        let candidates = self.split_index.candidates(&path).into_iter().map(|at| &self.splits[at]);
+        let through = candidates.filter(|split| is_match(&split.directory, &path, true, split.case));
         let lines: Vec<_> = through.map(|split| &*split.rest).collect();
         lines.iter().any(|line| !line.starts_with('!')).then(|| lines.join("\n"))
     }
@@ -181,17 +212,18 @@ impl PatternList {
         Self::new(Self::lines(text).map(|line| PatternLine::of_file(line, place)).collect())
     }
 
-    /// Returns the lines of a pattern file that are neither empty nor comments. Both CR and LF end a line.
+    /// Returns the lines of a pattern file that are neither empty nor comments. As in git, a lone CR ends no
+    /// line, because it is part of macOS's name `Icon\r`.
     pub fn lines(text: &str) -> impl Iterator<Item = &str> {
         let is_comment =
             |line: &str| line.starts_with('#') && !NO_COMMENTS.contains(&line.trim_end_matches([' ', '/']));
-        text.split(['\r', '\n']).filter(move |line| !line.is_empty() && !is_comment(line))
+        text.lines().filter(move |line| !line.is_empty() && !is_comment(line))
     }
 
     /// Parses the configured patterns of the folder at `top`. A leading `#` does not start a comment, and a pattern may
     /// start with the folder's own path. Blocks.
     pub fn given(patterns: &[String], top: &Path) -> Self {
-        Self::new(patterns.iter().map(|text| PatternLine::new(text, &Self::without_top(text, top))).collect())
+        Self::new(patterns.iter().map(|text| PatternLine::given(text, top)).collect())
     }
 
     /// Rewrites a configured pattern relative to the folder at `top`, so that it stays valid if the folder is moved.
@@ -227,20 +259,34 @@ impl PatternList {
             return None;
         }
         let path = joined(path);
-        let last = self.lines.iter().rev().find(|line| counts(&line.text) && line.matches(&path, is_directory))?;
+        let mut candidates = self.line_index.candidates(&path).into_iter().map(|at| &self.lines[at]);
+        let last = candidates.rfind(|line| counts(&line.text) && line.matches(&path, is_directory))?;
         Some(!last.is_negated)
     }
 
-    /// Drops the lines that match an entry.
-    pub(super) fn drop_matching(&mut self, path: &[&str], is_directory: bool) {
-        if !self.lines.is_empty() {
-            let path = joined(path);
-            self.lines.retain(|line| !line.matches(&path, is_directory));
+    /// Returns `Some(true)` if the last line that matches `path` excludes it, and `Some(false)` if it re-includes it.
+    pub fn excludes(&self, path: &[&str], is_directory: bool) -> Option<bool> {
+        self.verdict(path, is_directory, &|_| true)
+    }
+
+    /// Removes the numbers of the lines that match an entry from `unmatched`.
+    pub(super) fn note_matches(&self, path: &[&str], is_directory: bool, unmatched: &mut BTreeSet<usize>) {
+        let path = joined(path);
+        for at in self.line_index.candidates(&path) {
+            if unmatched.contains(&at) && self.lines[at].matches(&path, is_directory) {
+                unmatched.remove(&at);
+            }
         }
     }
 
-    pub(super) fn texts(&self) -> Vec<String> {
-        self.lines.iter().map(|line| line.text.clone()).collect()
+    pub(super) fn text(&self, number: usize) -> &str {
+        &self.lines[number].text
+    }
+
+    /// Returns a warning for each line of `text` that probably does not do what its author intended in the directory
+    /// `place`. Each warning starts with the line number. Blocks.
+    pub fn warnings(text: &str, place: &Path) -> Vec<String> {
+        slips::find_slips(text, place)
     }
 
     /// Returns the text of a directory's pattern file. Blocks.
@@ -256,7 +302,14 @@ impl PatternList {
         if bytes.len() as u64 > MAX_PATTERN_BYTES {
             return Err("it is over 1 MiB long".into());
         }
-        Ok(plain_text::decode(bytes).ok_or("it is not UTF-8 or UTF-16 text")?.to_string())
+        if bytes.starts_with(&[0xff, 0xfe]) && bytes.ends_with(b"\n") {
+            return Err("it is UTF-16 text to which UTF-8 was appended; save all of it as UTF-8".into());
+        }
+        let text = plain_text::decode(bytes).ok_or("it is not UTF-8 or UTF-16 text; save it as UTF-8")?;
+        if text.contains('\0') {
+            return Err("it contains NUL, as when UTF-16 is appended to UTF-8; save all of it as UTF-8".into());
+        }
+        Ok(text)
     }
 }
 
@@ -320,7 +373,7 @@ fn path_inside<'a>(pattern: &'a str, top: &Path) -> Option<&'a str> {
         relative = rest;
     }
     let has_entry = |name: &str| platform::link_status(&top.join(name)).is_ok();
-    let canonical = top.canonicalize().ok();
+    let canonical = relative.contains('/').then(|| top.canonicalize().ok()).flatten();
     let mut ends = relative.match_indices('/').map(|(at, _)| (&relative[..at], &relative[at + 1..])).rev();
     let own = ends.find(|(start, rest)| {
         let is_top = |top: &Path| top.ends_with(start);
@@ -382,6 +435,20 @@ mod tests {
     }
 
     #[test]
+    fn a_pattern_file_in_mixed_encodings_is_refused_with_the_cause() {
+        let wide = |text: &str| Vec::from_iter(text.encode_utf16().flat_map(u16::to_le_bytes));
+        assert_eq!(PatternList::decode(&wide("\u{feff}Zürich\r\n")).as_deref(), Ok("Zürich\r\n"));
+        for (bytes, cause) in [
+            ([b"*.tmp\n", &wide("taxes\r\n")[..]].concat(), "NUL"),
+            (wide("taxes\r\n"), "NUL"),
+            ([&wide("\u{feff}*.tmp\r\n")[..], b"taxes\n"].concat(), "appended"),
+            (b"Z\xfcrich\n".to_vec(), "not UTF-8"),
+        ] {
+            assert!(PatternList::decode(&bytes).is_err_and(|why| why.contains(cause)), "{bytes:?}");
+        }
+    }
+
+    #[test]
     fn given_patterns_do_what_people_mean() {
         let home = tempfile::tempdir().expect("a directory");
         let (top, own) = (home.path().join("Documents"), home.path().join("src"));
@@ -397,6 +464,9 @@ mod tests {
             (&own, "src/made", "src/made", "made"),
             (&top, &["build", "out"].join(std::path::MAIN_SEPARATOR_STR), "build/out", "build"),
             (&top, "#notes#", "#notes#", "notes"),
+            (&top, "private # mine", "a/private", "mine"),
+            (&top, "$HOME/Documents/private", "private", "a/private"),
+            (&top, "Icon[\r]", "Icon\r", "Icon"),
             (&top, "{A1B2}", "{A1B2}", "A1B2"),
             (&top, "*.{jpg,{png,gif}}", "a.gif", "a.txt"),
             (&top, "{a,b}", "{a,b}", "a,b"),

@@ -9,9 +9,11 @@ use std::{
     sync::Mutex,
 };
 
+use futures::{Stream, stream};
 use p2p_node_cluster::peers::clock_check::unix_seconds;
 use p2p_node_store::{LocalStateFile, RecordPurpose, StoredFormats, UnreadableRecords};
 use p2p_node_util::lock;
+use p2p_node_vfs::PathAnchor;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
@@ -36,6 +38,9 @@ const MAX_CODES: usize = 16;
 /// Maximum number of logins. A further login is refused, because revoking another would silently stop a device's
 /// uploads.
 pub(super) const MAX_LOGINS: usize = 100;
+/// Maximum number of the owner's browser logins, which do not count towards `MAX_LOGINS`. Beyond it, the least recently
+/// used one ends, because the owner can always log in again.
+const MAX_OWNER_LOGINS: usize = 32;
 
 /// A stored login of one device. Times are Unix seconds.
 #[derive(Clone, Default, Debug, Serialize, Deserialize)]
@@ -54,6 +59,9 @@ struct DeviceLogin {
     kind: LoginKind,
     #[serde(default)]
     scope: LoginScope,
+    /// One anchor for each name in the scope. A login from before format 5 has none until its first review.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    grants: Vec<PathAnchor>,
     #[serde(default)]
     meter: LoginMeter,
 }
@@ -71,7 +79,7 @@ struct OfferedLogin {
 impl DeviceLogin {
     fn new(hash: String, label: String, kind: LoginKind, scope: LoginScope) -> Self {
         let now = unix_seconds();
-        Self { hash, label, created: now, last_seen: now, kind, scope, ..Self::default() }
+        Self { hash, label, created: now, last_seen: now, kind, grants: scope.grants.clone(), scope, ..Self::default() }
     }
 
     fn id(&self) -> &str {
@@ -83,6 +91,10 @@ impl DeviceLogin {
     }
 
     fn line(&self) -> LoginLine {
+        let mut grants = self.grants.clone();
+        if grants.is_empty() {
+            grants.extend(self.scope.only.iter().map(|name| PathAnchor::with_history(name)));
+        }
         LoginLine {
             id: self.id().to_owned(),
             label: self.label.clone(),
@@ -90,14 +102,14 @@ impl DeviceLogin {
             last_seen: rfc3339(self.last_seen.saturating_mul(1000)),
             last_sent: self.meter.last_sent().map(|seconds| rfc3339(seconds.saturating_mul(1000))),
             kind: self.kind,
-            scope: self.scope.clone(),
+            scope: LoginScope { grants, ..self.scope.clone() },
         }
     }
 
     /// Returns whether there was space for the login.
     fn add_to(self, logins: &mut Vec<Self>) -> bool {
         logins.retain(Self::is_valid);
-        let has_space = logins.len() < MAX_LOGINS;
+        let has_space = logins.iter().filter(|login| login.kind != LoginKind::Owner).count() < MAX_LOGINS;
         if has_space {
             logins.push(self);
         }
@@ -128,7 +140,7 @@ fn new_secret() -> String {
 
 impl DeviceLogins {
     /// Loads the logins. Performs blocking I/O.
-    pub(crate) fn open(directory: &Path, unreadable: &UnreadableRecords) -> Self {
+    pub fn open(directory: &Path, unreadable: &UnreadableRecords) -> Self {
         let path = directory.join(FILE.name);
         let saved = FILE.load_readable(&path, unreadable);
         Self {
@@ -144,7 +156,8 @@ impl DeviceLogins {
     /// # Errors
     /// Fails if this machine has the maximum number of logins.
     pub fn check_space(&self) -> Result<()> {
-        if self.list().len() < MAX_LOGINS { Ok(()) } else { Err(IdentityError::TooManyLogins) }
+        let devices = self.list().into_iter().filter(|login| login.kind != LoginKind::Owner);
+        if devices.count() < MAX_LOGINS { Ok(()) } else { Err(IdentityError::TooManyLogins) }
     }
 
     /// Creates a code for one login. Returns the code and its expiry time in Unix seconds.
@@ -174,6 +187,24 @@ impl DeviceLogins {
             return Err(why);
         }
         Ok((password, line))
+    }
+
+    /// Creates a login with the owner's rights, and returns its secret. It is hashed with the `token` instead of the
+    /// salt, so it ends with the token. Performs blocking I/O.
+    pub fn new_owner_login(&self, token: &str, label: String) -> String {
+        let secret = new_secret();
+        let login = DeviceLogin::new(hash(token, &secret), label, LoginKind::Owner, LoginScope::default());
+        self.logins.send_modify(|logins| {
+            logins.retain(DeviceLogin::is_valid);
+            let owners = || logins.iter().enumerate().filter(|(_, other)| other.kind == LoginKind::Owner);
+            let oldest = owners().min_by_key(|(_, other)| (other.unused_until.is_none(), other.last_seen));
+            if let Some((at, _)) = oldest.filter(|_| owners().count() >= MAX_OWNER_LOGINS) {
+                logins.remove(at);
+            }
+            logins.push(DeviceLogin { unused_until: Some(login.created + CODE_SECONDS), ..login });
+        });
+        self.save_or_warn();
+        secret
     }
 
     /// Exchanges a login code for a browser's secret. `label` is used if the code has no label. Performs blocking I/O.
@@ -227,9 +258,31 @@ impl DeviceLogins {
         result
     }
 
-    /// Returns the logins that are still valid.
+    /// Replaces the grants of the login `id` with their reviewed forms. Performs blocking I/O.
+    pub(crate) fn set_grants(&self, id: &str, grants: Vec<PathAnchor>) {
+        self.logins.send_modify(|logins| {
+            if let Some(login) = logins.iter_mut().find(|login| login.id() == id) {
+                login.grants = grants;
+            }
+        });
+        self.save_or_warn();
+    }
+
+    /// Returns a stream that yields whenever a login is added, revoked or given other grants.
+    pub(crate) fn changes(&self) -> impl Stream<Item = ()> + use<> {
+        stream::unfold(self.logins.subscribe(), async |mut logins| logins.changed().await.ok().map(|()| ((), logins)))
+    }
+
+    /// Returns the logins that are still valid. An owner's login that was never used is omitted, because a browser that
+    /// is logged in already ignores the new one.
     pub fn list(&self) -> Vec<LoginLine> {
-        self.logins.borrow().iter().filter(|login| login.is_valid()).map(DeviceLogin::line).collect()
+        let is_spare = |login: &DeviceLogin| login.kind == LoginKind::Owner && login.unused_until.is_some();
+        self.logins
+            .borrow()
+            .iter()
+            .filter(|login| login.is_valid() && !is_spare(login))
+            .map(DeviceLogin::line)
+            .collect()
     }
 
     /// Revokes the login `id`, or all logins if `id` is `None`. Performs blocking I/O.
@@ -249,9 +302,15 @@ impl DeviceLogins {
         self.save()
     }
 
-    /// Revokes the codes that no device has exchanged for a login yet. May block while the logins are being saved.
+    /// Revokes what a replaced token has granted: the owner's logins, and the codes that no device has exchanged for a
+    /// login yet. Performs blocking I/O.
     pub(crate) fn end_codes(&self) {
         lock(&self.codes).clear();
+        let end_owners =
+            |logins: &mut Vec<DeviceLogin>| logins.extract_if(.., |it| it.kind == LoginKind::Owner).count() > 0;
+        if self.logins.send_if_modified(end_owners) {
+            self.save_or_warn();
+        }
     }
 
     /// Resolves when the login `id` has been revoked.

@@ -2,7 +2,8 @@
 
 use p2p_node_content::inspect::NameFilter;
 use p2p_node_util::{boxed, plain_text::composed};
-use p2p_node_vfs::Fs;
+use p2p_node_vfs::{Fs, PathAnchor};
+use p2p_protocol::catalogue::Publication;
 use serde::{Deserialize, Serialize};
 
 use crate::error::{Error, Result};
@@ -25,11 +26,18 @@ pub struct LoginScope {
     /// `status` warns if the device sends no request for this many seconds. Omitted if no warning is set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub warn_after: Option<u64>,
+    #[serde(skip)]
+    #[doc(hidden)]
+    pub grants: Vec<PathAnchor>,
 }
 
 impl NameFilter for LoginScope {
     fn allows(&self, name: &str) -> bool {
         self.sees(name)
+    }
+
+    fn shows(&self, version: &Publication) -> bool {
+        Self::shows(self, version)
     }
 }
 
@@ -45,19 +53,46 @@ impl LoginScope {
         self.only.is_empty() || self.only.iter().any(|own| composed(own) == composed(name))
     }
 
-    /// Returns whether the login may access content with this name. Unnamed content (`None`) is hidden from limited
-    /// logins.
-    pub fn sees_content(&self, name: Option<&str>) -> bool {
-        match name {
-            Some(name) => self.sees(name),
-            None => self.sees_all(),
+    /// Returns whether the login may read `version`. Unnamed content is hidden from limited logins.
+    pub fn shows(&self, version: &Publication) -> bool {
+        if self.only.is_empty() {
+            return version.name.is_some() || self.sees_all();
         }
+        self.grants.iter().any(|grant| grant.shows(version))
+    }
+
+    /// Returns whether the login may see the share link that has this anchor.
+    pub fn covers(&self, link: &PathAnchor) -> bool {
+        match link.name() {
+            None => self.sees_all(),
+            Some(_) if self.only.is_empty() => true,
+            Some(name) => self.grants.iter().any(|grant| grant.has_name(name) && grant.covers(link)),
+        }
+    }
+
+    /// Returns whether `name` is one of the login's folders, and was removed or replaced by another.
+    pub fn has_lost(&self, fs: &Fs, name: &str) -> bool {
+        let is_lost = |grant: &PathAnchor| grant.has_ended() || !grant.is_unbound() && fs.is_in_trash(name);
+        self.grants.iter().any(|grant| grant.has_name(name) && is_lost(grant))
+    }
+
+    /// Returns the scope with its grants brought up to date with the catalogue.
+    ///
+    /// # Errors
+    /// As [`Fs::review_anchor`].
+    #[boxed]
+    pub async fn reviewed(mut self, fs: &Fs) -> Result<Self> {
+        for grant in &mut self.grants {
+            *grant = fs.review_anchor(grant).await?.anchor;
+        }
+        Ok(self)
     }
 
     /// Refuses a reference that could resolve to anything outside the login's scope.
     #[boxed]
     pub async fn check(&self, fs: &Fs, reference: &str) -> Result<()> {
         let is_within = self.sees_all() || fs.stays_within(reference, self).await;
+        let is_within = is_within && (self.only.is_empty() || fs.is_granted(reference, &self.grants).await);
         let is_seen = is_within && (!self.current_only || fs.shows_only_current(reference).await);
         if is_seen { Ok(()) } else { Err(self.refusal()) }
     }

@@ -326,7 +326,7 @@ impl Services {
             batch_limit: BatchLimit::default(),
             verify_period: scrub_period,
         };
-        let sync = SyncService::start(sync_deps, workers.group())?;
+        let sync = SyncService::start(sync_deps, workers.group()).await?;
         let top_tasks = workers.group();
         if catalogue.shares_names() {
             trash::start(repair.clone(), trash_period, &top_tasks);

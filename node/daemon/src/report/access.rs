@@ -1,10 +1,11 @@
 //! Defines the JSON output for share links, device logins, the HTTPS certificate and mounts.
 
+pub use p2p_node_vfs::GrantState;
 use serde::{Deserialize, Serialize};
 
 use crate::identity::scope::LoginScope;
 
-/// Output of `share --json`: the link that was created or revoked, or one line per active link.
+/// Output of `share --json`: the link that was created or revoked, or one line per link.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ShareLine {
     /// ID of the link, for use with `share --stop`.
@@ -16,6 +17,9 @@ pub struct ShareLine {
     pub reference: String,
     /// When the link expires.
     pub until: String,
+    /// Whether the link works. If it does not, the first warning says why.
+    #[serde(default)]
+    pub state: GrantState,
     /// Warnings, such as that the address works only on this machine. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
@@ -100,6 +104,8 @@ pub enum LoginKind {
     Browser,
     /// The drive (WebDAV).
     Drive,
+    /// The dashboard with the owner's rights, for a browser that has opened the link from `web` or `open`.
+    Owner,
 }
 
 /// Output of `web --logins --json`: one line per device. `web --end-login` prints the revoked login in the same format.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use p2p_node_platform::shell::quote;
+use p2p_node_platform::shell::command;
 use p2p_node_vfs::{FsNotice, RewriteUndo, UnpublishedWrites};
 use serde::{Deserialize, Serialize};
 
@@ -71,27 +71,15 @@ impl From<&FsNotice> for NoticeLine {
 }
 
 fn advise_undo(undo: &RewriteUndo) -> String {
-    let typed = |reference: &str| {
-        let end_of_options = if reference.starts_with('-') { "-- " } else { "" };
-        format!("{end_of_options}{}", quote(reference.as_ref()))
-    };
+    let history = "reverts the whole folder; all later changes are then only in the history";
     match undo {
-        RewriteUndo::Restore { reference } => {
-            format!(
-                "`p2p-node restore {}` reverts the whole folder; all later changes are then only in the history",
-                typed(reference)
-            )
-        }
+        RewriteUndo::Restore { reference } => format!("`{}` {history}", command("restore {}", &[reference])),
         RewriteUndo::Replace { reference, parent } => {
-            format!(
-                "`p2p-node get --force {} {}` on that machine reverts the whole folder; all later changes are then \
-                 only in the history",
-                typed(reference),
-                quote(parent)
-            )
+            let get = command("get --force {} {}", &[reference, &parent.to_string_lossy()]);
+            format!("`{get}` on that machine {history}")
         }
         RewriteUndo::Copy { reference } => {
-            format!("`p2p-node get {} restored` fetches a copy of the previous version", typed(reference))
+            format!("`{}` fetches a copy of the previous version", command("get {} restored", &[reference]))
         }
     }
 }

@@ -51,8 +51,16 @@ impl SettingChange {
     pub fn apply(self, settings: &mut Settings) {
         match self {
             Self::Role(role) => settings.role = role,
-            Self::Http(address) => settings.http = Some(ListenSetting::At(address)),
-            Self::Https(is_on) => settings.https = is_on,
+            Self::Http(address) => {
+                settings.http = Some(ListenSetting::At(address));
+                if settings.https_follows_address {
+                    settings.https = !address.ip().is_loopback();
+                }
+            }
+            Self::Https(is_on) => {
+                settings.https = is_on;
+                settings.https_follows_address = false;
+            }
             Self::OutsideAddress(origin) => settings.outside_address = origin,
             Self::AlertUrl(url) => settings.alert_url = url,
         }

@@ -22,20 +22,21 @@ use crate::{
 };
 
 impl LocalNode {
-    /// Revokes the login of a device.
+    /// Revokes the login of a device, and the links that it made.
     ///
     /// # Errors
     /// Fails if the revocation cannot be saved. It then lasts only until the next restart.
     #[boxed]
     pub async fn end_login(&self, id: String) -> Result<()> {
         let key = self.revocation_key(&id);
+        let creator = self.creator_mark(&id);
         let node = self.clone();
         let ended = spawn_blocking(move || node.logins().end(Some(&id))).await;
-        self.revoke(Some(key)).await;
+        self.revoke(Some(key), |login| login == creator).await;
         Ok(ended.map_err(|why| Error::failed(format!("The login was not revoked: {why}")))??)
     }
 
-    /// Replaces the token, and revokes all logins and passwords.
+    /// Replaces the token, and revokes all logins and passwords, and the links that the logins made.
     ///
     /// # Errors
     /// Fails if the change cannot be saved.
@@ -49,12 +50,18 @@ impl LocalNode {
         });
         let web = replacing.await.map_err(|why| Error::failed(format!("The token was not replaced: {why}")))??;
         tracing::info!("the dashboard's token and all passwords were replaced");
-        self.revoke(key).await;
+        let any_login = self.creator_mark("");
+        self.revoke(key, |login| login.starts_with(&any_login)).await;
         Ok(web)
     }
 
     fn revocation_key(&self, credential: &str) -> String {
-        id_of(&format!("{}/{credential}", self.fs().local()))
+        id_of(&self.creator_mark(credential))
+    }
+
+    /// Returns the text that identifies one of this machine's logins in the whole network.
+    pub(super) fn creator_mark(&self, login: &str) -> String {
+        format!("{}/{login}", self.fs().local())
     }
 
     /// Returns the revocation key of the token. It is derived from the login salt, so it also covers the tokens that
@@ -65,10 +72,12 @@ impl LocalNode {
         Some(self.revocation_key(access.login_salt()))
     }
 
-    /// Records a revocation and sends it to the peers. The row is kept for `LOGIN_SECONDS`, by when the login has also
-    /// expired in any older copy of the data directory.
-    async fn revoke(&self, key: Option<String>) {
-        let _kept_by_the_peers = self.take_shares(ShareTable::of_stopped(key, unix_seconds() + LOGIN_SECONDS)).await;
+    /// Records a revocation, revokes the links of the logins that it `covers`, and tells the peers. The row is kept for
+    /// `LOGIN_SECONDS`, by when the login has also expired in any older copy of the data directory.
+    async fn revoke(&self, key: Option<String>, covers: impl Fn(&str) -> bool) {
+        let mut news = self.shares().table.borrow().stopping(|link| link.login.as_deref().is_some_and(&covers));
+        news.merge(ShareTable::of_stopped(key, unix_seconds() + LOGIN_SECONDS), unix_seconds());
+        let _kept_by_the_peers = self.take_shares(news).await;
         health::tell_all(self).await;
     }
 

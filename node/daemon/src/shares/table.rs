@@ -1,5 +1,5 @@
 //! Implements the replicated table of a network's share links. Tables merge to the same result in any order, because a
-//! row can only change from active to revoked.
+//! row only moves forward: its anchor [progresses](PathAnchor::progress), and in the end it is revoked.
 
 use std::{collections::BTreeMap, fmt};
 
@@ -24,6 +24,9 @@ pub(super) struct ShareLink {
     /// The version of the network key when the link was created. A later key invalidates the link, because a machine
     /// that it locks out knows the secret.
     pub(super) key_version: usize,
+    /// The login that made the link, as `PEER/ID`. Revoking the login revokes the link.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) login: Option<String>,
 }
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,6 +38,11 @@ struct ShareRow {
 }
 
 impl ShareRow {
+    /// Returns the order in which two forms of a row replace each other.
+    fn progress(&self) -> (bool, Option<(bool, u64)>) {
+        (self.link.is_none(), self.link.as_ref().map(|link| link.anchor.progress()))
+    }
+
     fn open(&self, now: u64, key_version: usize) -> Option<(&ShareLink, u64)> {
         Some((self.link.as_ref().filter(|link| now < self.until && link.key_version >= key_version)?, self.until))
     }
@@ -69,7 +77,7 @@ impl ShareTable {
         self.0.contains_key(key)
     }
 
-    /// Returns the active links, each with its expiry time.
+    /// Returns the links that are neither revoked nor expired, each with its expiry time.
     pub(super) fn open(&self, now: u64, key_version: usize) -> impl Iterator<Item = (&ShareLink, u64)> {
         self.0.values().filter_map(move |row| row.open(now, key_version))
     }
@@ -91,15 +99,14 @@ impl ShareTable {
         Self(rows.map(|(id, row)| (id.clone(), ShareRow { until: row.until, link: None })).collect())
     }
 
-    /// Merges `other` into this table, and returns whether that added or revoked any row. A row is kept for a week
+    /// Merges `other` into this table, and returns whether that added or changed any row. A row is kept for a week
     /// after it expires, for machines whose clocks are behind.
     pub(super) fn merge(&mut self, other: Self, now: u64) -> bool {
         let is_kept = |row: &ShareRow| now < row.until.saturating_add(WEEK);
         self.0.retain(|_, row| is_kept(row));
         let mut has_news = false;
         for (id, row) in other.0.into_iter().filter(|(_, row)| is_kept(row)) {
-            let stops = |known: &ShareRow| known.link.is_some() && row.link.is_none();
-            if self.0.get(&id).map_or(self.0.len() < 2 * MAX_ROWS, stops) {
+            if self.0.get(&id).map_or(self.0.len() < 2 * MAX_ROWS, |known| known.progress() < row.progress()) {
                 self.0.insert(id, row);
                 has_news = true;
             }
@@ -111,6 +118,9 @@ impl ShareTable {
         let mut hasher = blake3::Hasher::new();
         for (id, row) in &self.0 {
             hasher.update(id.as_bytes()).update(&[row.link.is_some().into()]);
+            if let Some((has_ended, since)) = row.progress().1 {
+                hasher.update(&[has_ended.into()]).update(&since.to_be_bytes());
+            }
         }
         hasher.finalize().to_hex()[..16].to_owned()
     }

@@ -14,14 +14,14 @@ use std::{
 use bytes::Bytes;
 use p2p_node_cluster::names::catalogue::{ChangeKind, now_milliseconds};
 use p2p_node_content::scanner::PatternMemory;
-use p2p_node_store::{RecordKind, RecordTable, StoredFormats};
+use p2p_node_store::{RecordKind, RecordTable, Store, StoreError, StoredFormats};
 use p2p_node_util::{plain_text::composed, rest::REST_INTERVAL};
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
 use super::{
-    Result, SyncDeps, SyncOptions, memory_file::PatternMemoryFile, options::with_relative_forms, record::SyncRecord,
-    short_hex, unblock,
+    Result, SyncDeps, SyncOptions, long_patterns, memory_file::PatternMemoryFile, options::with_relative_forms,
+    record::SyncRecord, short_hex, unblock,
 };
 
 /// The stopped folders, keyed by the hash of the path followed by the time of the stop.
@@ -45,6 +45,9 @@ struct KnownFolder {
     /// See [`lasting_identity`](p2p_node_content::scanner::lasting_identity).
     identity: Option<u64>,
     options: SyncOptions,
+    /// See [`SyncRecord::long_patterns`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    long_patterns: Option<String>,
     /// See [`SyncRecord::has_new_copy_count`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     has_new_copy_count: bool,
@@ -67,6 +70,7 @@ impl KnownFolder {
             name: composed(&record.name).into_owned(),
             identity: record.identity,
             options: record.options.clone(),
+            long_patterns: None,
             has_new_copy_count: record.has_new_copy_count,
             saved_at: record.time_milliseconds,
             stopped_at: None,
@@ -83,6 +87,7 @@ impl KnownFolder {
         let old_top = self.top();
         if old_top != top {
             options.exclude = with_relative_forms(&options.exclude, &old_top);
+            options.omitted = with_relative_forms(&options.omitted, &old_top);
         }
         options
     }
@@ -106,7 +111,7 @@ pub(super) async fn recall(deps: &SyncDeps, running: &[SyncRecord], new: &SyncRe
     STOPPED.list(&deps.store, &new.key_in(&STOPPED))?;
     let own = KnownFolder::of(new);
     let mut known = hashed::find(&deps.store, &own)?;
-    known.extend(STOPPED.list_readable(&deps.store, STOPPED.prefix())?.into_iter().map(|(_, folder)| folder));
+    known.extend(list_stopped(deps)?);
     known.extend(running.iter().map(KnownFolder::of));
     let latest = |is_match: &dyn Fn(&KnownFolder) -> bool| {
         known.iter().filter(|folder| is_match(folder)).max_by_key(|folder| folder.stopped_at.unwrap_or(u64::MAX))
@@ -131,6 +136,27 @@ pub(super) async fn recall(deps: &SyncDeps, running: &[SyncRecord], new: &SyncRe
     Ok(RecalledOptions { matches, held, has_new_copy_count })
 }
 
+/// Returns the paths and options of the stopped folders that had a name, in the order in which each path was stopped.
+pub(super) fn stopped(deps: &SyncDeps) -> Result<Vec<(PathBuf, SyncOptions)>> {
+    let folders = list_stopped(deps)?.into_iter().filter(|folder| !folder.name.is_empty());
+    Ok(folders.map(|folder| (folder.top(), folder.options)).collect())
+}
+
+fn list_stopped(deps: &SyncDeps) -> Result<Vec<KnownFolder>> {
+    let mut folders = Vec::new();
+    for (_, mut folder) in STOPPED.list_readable(&deps.store, STOPPED.prefix())? {
+        long_patterns::put_back(&deps.store, folder.long_patterns.take(), &mut folder.options)?;
+        folders.push(folder);
+    }
+    Ok(folders)
+}
+
+/// Returns the ids of the long pattern lists that stopped folders use.
+pub(super) fn long_patterns(store: &Store) -> Result<Vec<String>, StoreError> {
+    let folders = STOPPED.list(store, STOPPED.prefix())?;
+    Ok(folders.into_iter().filter_map(|(_, folder)| folder.long_patterns).collect())
+}
+
 /// Saves the `held` patterns for a folder that is about to be synced, so that they stay in force.
 pub(super) async fn hand_over(deps: &SyncDeps, record: &SyncRecord, held: PatternMemory) -> Result<()> {
     let file = PatternMemoryFile::of(deps, record);
@@ -145,7 +171,8 @@ pub(super) async fn remember(deps: &SyncDeps, record: &SyncRecord) -> Result<()>
         all.iter().filter_map(|(_, folder)| Some(folder.stopped_at? + 1)).fold(now_milliseconds(), u64::max);
     let key = Bytes::from([&record.key_in(&STOPPED)[..], &stopped_at.to_be_bytes()].concat());
     let held = short_hex(&key);
-    let new = KnownFolder { held, stopped_at: Some(stopped_at), ..KnownFolder::of(record) };
+    let mut new = KnownFolder { held, stopped_at: Some(stopped_at), ..KnownFolder::of(record) };
+    new.long_patterns = long_patterns::take_out(&deps.store, &mut new.options).await?;
 
     let source = PatternMemoryFile::of(deps, record);
     let target = PatternMemoryFile::named(deps, &new.held);

@@ -1,10 +1,17 @@
 //! Defines the options of a synced folder, and merges options from commands and from earlier records. Does no I/O.
 
-use std::{cmp::Reverse, path::Path};
+use std::{
+    cmp::Reverse,
+    collections::{HashMap, HashSet},
+    path::Path,
+};
 
 use p2p_node_util::wording::first_few;
 use p2p_node_vfs::tree::TreePath;
 use serde::{Deserialize, Serialize};
+
+/// Maximum number of patterns that a message lists. `--exclude-from` may have supplied thousands.
+pub(super) const MAX_LISTED: usize = 10;
 
 /// Options for how a folder is read and stored. The struct is [remembered](super::known) as a whole, so a new field
 /// survives stopping or moving the folder without further code.
@@ -13,6 +20,9 @@ use serde::{Deserialize, Serialize};
 pub struct SyncOptions {
     /// Exclude patterns in `.gitignore` syntax.
     pub exclude: Vec<String>,
+    /// The patterns in `exclude` that a later command did not repeat. They apply until the user confirms their end.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub omitted: Vec<String>,
     /// Whether modes, times and attributes are stored. This is the default for a new folder, unless `no_preserve` is
     /// set.
     pub preserve: bool,
@@ -28,33 +38,50 @@ pub struct SyncOptions {
 }
 
 impl SyncOptions {
-    /// Returns the current patterns that would be dropped if the `given` ones replaced them. Giving only an empty
-    /// pattern clears all patterns deliberately, so none is returned then.
+    /// Returns the current patterns that would be dropped if the `given` ones replaced them. An empty pattern ends them
+    /// deliberately, so none is returned then.
     pub(super) fn patterns_ended_by(&self, given: &Self) -> Vec<String> {
-        if given.exclude.iter().all(String::is_empty) {
+        if given.exclude.is_empty() || given.forgets_patterns() {
             return Vec::new();
         }
-        self.exclude.iter().filter(|old| !old.is_empty() && !given.exclude.contains(old)).cloned().collect()
+        let given: HashSet<_> = given.exclude.iter().collect();
+        self.exclude.iter().filter(|old| !old.is_empty() && !given.contains(old)).cloned().collect()
+    }
+
+    /// Returns whether the user has passed `--exclude ''`, which ends all patterns that were not given with it.
+    pub(super) fn forgets_patterns(&self) -> bool {
+        self.exclude.iter().any(String::is_empty)
+    }
+
+    /// Returns the patterns without the omitted ones, if there are any of those.
+    pub(super) fn repeated_patterns(&self) -> Option<Vec<String>> {
+        let omitted: HashSet<_> = self.omitted.iter().collect();
+        (!omitted.is_empty()).then(|| self.exclude.iter().filter(|own| !omitted.contains(own)).cloned().collect())
     }
 
     /// Returns the current patterns merged with the `given` ones. Both lists keep their order, because the last
     /// matching pattern wins.
     pub(super) fn patterns_with(&self, given: &[String]) -> Vec<String> {
-        let mut all = self.exclude.clone();
-        let mut place = all.len();
+        let places: HashMap<_, _> = self.exclude.iter().zip(0..).collect();
+        // The new patterns that precede each current one, or the end, in reverse order.
+        let mut before = vec![Vec::new(); self.exclude.len() + 1];
+        let mut seen = HashSet::new();
+        let mut place = self.exclude.len();
         for pattern in given.iter().rev() {
-            match all.iter().rposition(|known| known == pattern) {
-                Some(repeated) => place = repeated,
-                None => all.insert(place, pattern.clone()),
+            match places.get(pattern) {
+                Some(repeated) => place = *repeated,
+                None => before[place].extend(seen.insert(pattern).then_some(pattern)),
             }
         }
-        all
+        let groups = before.into_iter().enumerate().map(|(at, new)| new.into_iter().rev().chain(self.exclude.get(at)));
+        groups.flatten().cloned().collect()
     }
 
     /// Returns the current patterns merged with the `given` ones, omitting new `!` exceptions, which would include more
     /// files.
     pub(super) fn patterns_narrowed_by(&self, given: &[String]) -> Vec<String> {
-        let narrows = |new: &&String| !new.is_empty() && (!new.starts_with('!') || self.exclude.contains(new));
+        let current: HashSet<_> = self.exclude.iter().collect();
+        let narrows = |new: &&String| !new.is_empty() && (!new.starts_with('!') || current.contains(new));
         let narrowing = Vec::from_iter(given.iter().filter(narrows).cloned());
         // If there are no earlier patterns, a `!` can only be an exception to the given patterns, so it is kept.
         if self.exclude.is_empty() && !narrowing.is_empty() { given.to_vec() } else { self.patterns_with(&narrowing) }
@@ -65,6 +92,7 @@ impl SyncOptions {
     pub(super) fn update(&mut self, given: Self) {
         if !given.exclude.is_empty() {
             self.exclude = given.exclude;
+            self.omitted = given.omitted;
         }
         if !given.only.is_empty() {
             self.only = if given.only.iter().any(Vec::is_empty) { Vec::new() } else { given.only };
@@ -99,11 +127,10 @@ impl SyncOptions {
 
     /// Describes the options in effect, for the user. `copies` is the number of copies that the folder's name requires.
     pub(super) fn describe(&self, is_two_way: bool, copies: Option<u8>) -> String {
-        /// Maximum number of patterns that are listed. `--exclude-from` may have supplied thousands.
-        const MAX_LISTED: usize = 10;
         let mut parts = vec![if is_two_way { "two-way" } else { "one-way" }.to_owned()];
         parts.extend(copies.map(|copies| format!("{copies} {}", if copies == 1 { "copy" } else { "copies" })));
-        parts.push(if self.encrypt { "encrypted" } else { "not encrypted" }.to_owned());
+        let encrypted = "encrypted, but readable by every machine of this network";
+        parts.push(if self.encrypt { encrypted } else { "not encrypted" }.to_owned());
         if self.no_preserve && !is_two_way {
             parts.push("without times and modes".to_owned());
         }
@@ -128,15 +155,14 @@ fn union(mut lists: Vec<&[String]>, top: &Path) -> Vec<String> {
     let mut all = lists.first().map(|first| first.to_vec()).unwrap_or_default();
     for list in lists {
         let both_forms = with_relative_forms(&all, top);
+        let listed: HashSet<_> = list.iter().collect();
         let has_all =
-            |patterns: &[String]| patterns.iter().filter(|own| is_exception(own) || list.contains(own)).eq(list);
+            |patterns: &[String]| patterns.iter().filter(|own| is_exception(own) || listed.contains(own)).eq(list);
         if has_all(&all) || has_all(&both_forms) {
             continue;
         }
-        for pattern in list.iter().filter(|pattern| !is_exception(pattern)) {
-            all.retain(|earlier| earlier != pattern);
-            all.push(pattern.clone());
-        }
+        all.retain(|earlier| is_exception(earlier) || !listed.contains(earlier));
+        all.extend(list.iter().filter(|pattern| !is_exception(pattern)).cloned());
     }
     all
 }
@@ -146,13 +172,14 @@ fn union(mut lists: Vec<&[String]>, top: &Path) -> Vec<String> {
 /// A pattern that may begin with the folder's own path is repeated without that prefix. Both forms are kept, because
 /// only the old directory could show which was meant, and it may be gone.
 pub(super) fn with_relative_forms(patterns: &[String], top: &Path) -> Vec<String> {
+    let known: HashSet<_> = patterns.iter().collect();
     let mut all = Vec::new();
     for pattern in patterns {
         all.push(pattern.clone());
         let relative = pattern.trim_start_matches("./").trim_start_matches("../");
         let mut ends = relative.rmatch_indices(std::path::is_separator).map(|(at, _)| relative.split_at(at));
         let own = ends.find(|(start, rest)| !start.is_empty() && rest.len() > 1 && top.ends_with(start));
-        all.extend(own.map(|(_, rest)| rest.to_owned()).filter(|rest| !patterns.contains(rest)));
+        all.extend(own.map(|(_, rest)| rest.to_owned()).filter(|rest| !known.contains(rest)));
     }
     all
 }

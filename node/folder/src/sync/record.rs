@@ -10,7 +10,7 @@ use p2p_node_store::{RecordKind, RecordTable, Store, StoreError, StoredFormats};
 use p2p_node_vfs::tree::TreePath;
 use serde::{Deserialize, Serialize};
 
-use super::{SyncOptions, plan::RecentDeletions};
+use super::{SyncOptions, long_patterns, plan::RecentDeletions};
 
 /// The records of one-way folders. This table and the next two are keyed by the hash of the path, and survive a move to
 /// another network.
@@ -27,6 +27,9 @@ pub(super) struct SyncRecord {
     path: Vec<u8>,
     pub(super) name: String,
     pub(super) options: SyncOptions,
+    /// In the stored form only: the id of the patterns, if they are [too long](long_patterns) to be in `options`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) long_patterns: Option<String>,
     /// Whether the user has asked for a number of copies that the name does not have yet.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) has_new_copy_count: bool,
@@ -130,7 +133,17 @@ impl SyncRecord {
         // A one-way record that a crash has left must not take the place of an unreadable two-way one.
         let unreadable = store.unreadable().keys_under(TWO_WAY.prefix());
         records.retain(|(_, record)| !unreadable.contains(&record.key_in(&TWO_WAY)));
-        Ok(records.into_iter().chain(two_way).map(|(_, record)| record).collect())
+        let mut records = Vec::from_iter(records.into_iter().chain(two_way).map(|(_, record)| record));
+        for record in &mut records {
+            long_patterns::put_back(store, record.long_patterns.take(), &mut record.options)?;
+        }
+        Ok(records)
+    }
+
+    /// Returns the ids of the long pattern lists that synced folders use.
+    pub(super) fn long_patterns_in_use(store: &Store) -> Result<Vec<String>, StoreError> {
+        let records = [ONE_WAY.list(store, ONE_WAY.prefix())?, TWO_WAY.list(store, TWO_WAY.prefix())?].concat();
+        Ok(records.into_iter().filter_map(|(_, record)| record.long_patterns).collect())
     }
 
     pub(super) fn path(&self) -> PathBuf {
@@ -161,10 +174,12 @@ impl SyncRecord {
 
     /// Writes the record durably, if it has changed.
     pub(super) async fn save(&self, store: &Store) -> Result<(), StoreError> {
-        if self.table().get_readable(store, &self.key())?.as_ref() == Some(self) {
+        let mut stored = self.clone();
+        stored.long_patterns = long_patterns::take_out(store, &mut stored.options).await?;
+        if self.table().get_readable(store, &self.key())?.as_ref() == Some(&stored) {
             return Ok(());
         }
-        store.put_record(self.key(), self.table().encode(self)).await?;
+        store.put_record(self.key(), self.table().encode(&stored)).await?;
         // If a crash leaves both records, the two-way record wins, because it is loaded last.
         if self.is_two_way && ONE_WAY.get_readable(store, &self.key_in(&ONE_WAY))?.is_some() {
             store.remove_record(self.key_in(&ONE_WAY)).await?;

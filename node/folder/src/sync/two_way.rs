@@ -18,6 +18,7 @@ mod displaced;
 mod entry;
 mod fetch;
 mod first_contact;
+mod former_access;
 mod git_fetches;
 mod losses;
 mod metadata;

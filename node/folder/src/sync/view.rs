@@ -34,7 +34,7 @@ pub(super) struct WorkerView {
     unwatched: Option<String>,
     pub(super) pattern_warnings: Vec<String>,
     /// A warning about the entries whose modes could not be restricted.
-    pub(super) mode_warning: Option<String>,
+    pub(super) mode_warnings: Vec<String>,
     pub(super) obeys_syncthing: bool,
     /// Whether the folder's disk is known to accept every file name, so that no substitute names are needed.
     pub(super) takes_all_names: bool,
@@ -187,7 +187,7 @@ impl WorkerView {
             lacks_room: self.lacks_room,
             skipped: self.skipped.clone(),
             unwatched: self.unwatched.clone(),
-            warnings: self.pattern_warnings.iter().chain(&self.mode_warning).cloned().collect(),
+            warnings: self.pattern_warnings.iter().chain(&self.mode_warnings).cloned().collect(),
             obeys_syncthing: self.obeys_syncthing,
             is_two_way: self.record.is_two_way,
             only: self.record.options.only.iter().map(|path| path.join("/")).collect(),

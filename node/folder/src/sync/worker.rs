@@ -13,7 +13,7 @@ use std::{
 use futures::{FutureExt as _, future::BoxFuture};
 use p2p_node_cluster::names::catalogue::LiveChange;
 use p2p_node_platform::{self as platform, FileId};
-use p2p_node_util::{lock, plain_text::composed, progress::JobProgress};
+use p2p_node_util::{lock, plain_text::composed, progress::JobProgress, wording::first_few};
 use p2p_node_vfs::{Receipt, tree::TreePath};
 use p2p_protocol::catalogue::Publication;
 use tokio::{
@@ -30,6 +30,7 @@ use super::{
     known,
     loss_watch::LossSigns,
     memory_file::PatternMemoryFile,
+    options::MAX_LISTED,
     plan::VanishedFiles,
     record::SyncRecord,
     save_watch::{RoundAccount, SaveWatch},
@@ -310,7 +311,7 @@ impl<D: SyncDirection> FolderWorker<D> {
             request.notes.retain(|note| !report.notes.contains(note));
             report.notes.splice(..0, request.notes);
             if !ended.is_empty() {
-                report.notes.push(format!("the new patterns replaced these: {}", ended.join(", ")));
+                report.notes.push(format!("the new patterns replaced these: {}", first_few(ended, MAX_LISTED)));
             }
         }
         // On Windows, a watch prevents its disk from being ejected.

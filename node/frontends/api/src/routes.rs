@@ -42,8 +42,8 @@ use crate::{
     commands::{ApiCommand, CommandContext, CommandHandler, CommandRegistry, RequestContent, ResponseStream},
 };
 
-/// Maximum size of a JSON request body. Paths and references have at most a few KiB each.
-pub const MAX_REQUEST_BYTES: usize = 64 * 1024;
+/// Maximum size of a JSON request body. The longest is a list of 1 MiB of exclude patterns, with their quotes.
+pub const MAX_REQUEST_BYTES: usize = 4 << 20;
 /// Response pieces buffered for a slow client before the command is blocked.
 const QUEUE_CAPACITY: usize = 8;
 /// Interval between progress events.

@@ -19,10 +19,8 @@ impl DavCall {
             // missing.
             let mut versions = self.fs().all_names().await;
             while let Some(version) = versions.try_next().await? {
-                let Some(name) = version.name.filter(|_| version.kind != ContentKind::Symlink) else { continue };
-                if !self.scope.sees(&name) {
-                    continue;
-                }
+                let is_listed = version.kind != ContentKind::Symlink && self.scope.shows(&version);
+                let Some(name) = version.name.filter(|_| is_listed) else { continue };
                 let (path, size) = (vec![name.clone()], (version.kind == ContentKind::File).then_some(version.size));
                 // For an encrypted name, only the root chunk reveals whether it is a file or a folder.
                 let root =

@@ -212,10 +212,16 @@ impl DavCall {
     /// keep its local copy.
     fn check_presence(&self, name: &str) -> HttpResult<()> {
         let fs = self.fs();
-        if self.scope.only.is_empty() || !self.scope.sees(name) || fs.find_version(name).is_ok() {
+        if self.scope.only.is_empty() || !self.scope.sees(name) {
             Ok(())
-        } else if fs.is_in_trash(name) {
+        } else if self.scope.has_lost(fs, name) {
             Err(unavailable(format!("{name} was removed or renamed by its owner, and is kept on this device")))
+        } else if let Ok((version, _)) = fs.find_version(name) {
+            if self.scope.shows(&version) {
+                Ok(())
+            } else {
+                Err(unavailable(format!("{name} cannot be read right now")))
+            }
         } else if fs.knows_all_names() || fs.named(name).active().next().is_some() {
             Ok(())
         } else {

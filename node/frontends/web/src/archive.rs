@@ -3,7 +3,10 @@
 use bytes::Bytes;
 use futures::{FutureExt as _, StreamExt as _, future::BoxFuture, stream};
 use p2p_node_api::{commands::ResponseStream, encoding::ContentPiece, routes::ApiState};
-use p2p_node_content::inspect::ResolvedNode;
+use p2p_node_content::{
+    attributes::{AttributeNode, AttributePlace},
+    inspect::ResolvedNode,
+};
 use p2p_node_daemon::{
     error::{Error, Result},
     node::LocalNode,
@@ -38,11 +41,7 @@ pub(super) fn tar(
     let (pieces, receiver) = mpsc::channel(QUEUE_CAPACITY);
     let streamer = TarStreamer { fs: api.node.fs().clone(), pieces };
     drop(api.tasks().task(async move {
-        let made = match streamer.append_entry(found, reference, name, 0).await {
-            Ok(()) => streamer.send(Bytes::from_static(&[0; END_BYTES])).await,
-            Err(error) => Err(error),
-        };
-        if let Err(error) = made {
+        if let Err(error) = streamer.run(found, reference, name).await {
             let _gone = streamer.pieces.send(Err(error)).await;
         }
     }));
@@ -54,10 +53,20 @@ impl TarStreamer {
         self.pieces.send(Ok(ContentPiece(bytes))).await.map_err(|_| Error::failed("the client disconnected"))
     }
 
-    /// Appends an entry at `path`, recursively.
+    async fn run(&self, found: ResolvedNode, reference: String, name: String) -> Result<()> {
+        let mut place = None;
+        if let Some(root) = found.attributes {
+            place = Some(AttributePlace::find(&found.source, root, &found.path, &reference).await?);
+        }
+        self.append_entry(found, place, reference, name, 0).await?;
+        self.send(Bytes::from_static(&[0; END_BYTES])).await
+    }
+
+    /// Appends an entry at `path`, recursively. `place` locates its attributes.
     fn append_entry(
         &self,
         found: ResolvedNode,
+        place: Option<AttributePlace>,
         reference: String,
         path: String,
         depth: usize,
@@ -70,9 +79,14 @@ impl TarStreamer {
                 return Err(Error::failed(format!("{reference} cannot be put into an archive under the name {path}")));
             }
             let (metadata, size) = (found.node().metadata(), found.node().file_size());
+            let attributes = match place {
+                Some(place) => place.read(&found.source, &reference).await?,
+                None => AttributeNode::default(),
+            };
             let mut header = Header::new_gnu();
             let directory = found.node().is_directory();
-            header.set_mode(metadata.mode.unwrap_or(if directory { 0o755 } else { 0o644 }) & 0o777);
+            let mode = metadata.mode.or(attributes.own.mode);
+            header.set_mode(mode.unwrap_or(if directory { 0o755 } else { 0o644 }) & 0o777);
             header.set_mtime(metadata.mtime.and_then(|(seconds, _)| u64::try_from(seconds).ok()).unwrap_or(0));
             header.set_size(size.unwrap_or(0));
             if let DagNode::Symlink { target, .. } = found.node() {
@@ -92,8 +106,9 @@ impl TarStreamer {
             }
             for entry in self.fs.entries(&found, &reference).await? {
                 let (reference, path) = (format!("{reference}/{}", entry.name), format!("{path}/{}", entry.name));
+                let place = Some(attributes.child(&entry.name));
                 let inside = self.fs.child(&found, entry, &reference).await?;
-                self.append_entry(inside, reference, path, depth + 1).await?;
+                self.append_entry(inside, place, reference, path, depth + 1).await?;
             }
             Ok(())
         }

@@ -108,7 +108,7 @@ pub(crate) fn check_limit(rows: usize) -> Result<(), Error> {
 }
 
 /// Returns the row for the entry itself, as it appears in the listing of its parent folder.
-pub(crate) async fn own_row(ViewedEntry { view, path, mut entry }: ViewedEntry) -> FolderRow {
+pub(crate) async fn own_row(ViewedEntry { view, path, mut entry, .. }: ViewedEntry) -> FolderRow {
     if let Some((_, above)) = path.split_last() {
         view.date(above, std::slice::from_mut(&mut entry), false).await;
     } else if entry.kind == ContentKind::Directory {

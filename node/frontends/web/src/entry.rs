@@ -75,6 +75,7 @@ fn find(fs: &Fs, scope: &LoginScope, name: &str, query: &EntryQuery) -> Option<E
     let shared = fs.named(name);
     let matches = |version: &&Publication| {
         version.is_content()
+            && scope.shows(version)
             && query.version.is_none_or(|number| number == version.version)
             && version.publisher.to_string().ends_with(&query.machine)
             && version.root.to_string().ends_with(&query.cid)
@@ -97,6 +98,6 @@ fn find(fs: &Fs, scope: &LoginScope, name: &str, query: &EntryQuery) -> Option<E
         target: fs.edit_reference(name, line.current()),
         owner: owner.map(|owner| LabelledPeer { peer_id: owner.to_string(), label: fs.label(&owner) }),
         changeable: !scope.read_only && fs.may_change(line.current()),
-        heads: [line.current()].into_iter().chain(line.others()).map(head).collect(),
+        heads: [line.current()].into_iter().chain(line.others()).filter(|head| scope.shows(head)).map(head).collect(),
     })
 }

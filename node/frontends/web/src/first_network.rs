@@ -10,7 +10,7 @@ use p2p_node_api::server::{ServerShutdown, accept_loop};
 use p2p_node_daemon::{
     error::{Error, Result},
     first_run::pasted_network,
-    identity::{network::SavedNetwork, web::DashboardAccess},
+    identity::{logins::DeviceLogins, network::SavedNetwork, web::DashboardAccess},
 };
 use p2p_node_util::boxed;
 use serde::Deserialize;
@@ -63,17 +63,18 @@ struct SentChoice {
 #[boxed]
 pub async fn serve(
     listener: BoundHttpListener,
-    access: DashboardAccess,
+    (access, logins): (DashboardAccess, Arc<DeviceLogins>),
     question: NetworkQuestion,
     stop: ServerShutdown,
 ) {
-    let guard = Arc::new(DashboardGuard::before_first_start(access, listener.address()));
+    let guard = Arc::new(DashboardGuard::before_first_start(access, logins, listener.address()));
     let router = Router::new()
         .route("/login", get(login::follow_link).with_state(guard.clone()))
         .route("/api/v1/first-network", get(describe).post(choose).layer(Extension(stop.clone())).with_state(question))
         .merge(page::routes(page::FIRST_NETWORK))
         .layer(middleware::from_fn_with_state(guard, guard::check));
-    accept_loop(listener, router, stop, REQUEST_GRACE).await;
+    let prefixed = Router::new().fallback_service(router).layer(middleware::map_request(guard::strip_prefix));
+    accept_loop(listener, prefixed, stop, REQUEST_GRACE).await;
 }
 
 async fn describe(State(question): State<NetworkQuestion>, Extension(stop): Extension<ServerShutdown>) -> JsonAnswer {

@@ -1,7 +1,7 @@
 //! Access control and security headers for the dashboard.
 //!
 //! Any page open in the user's browser can send requests to the loopback address, and an attacker's domain can resolve
-//! to it (DNS rebinding). Every request therefore needs the token and a `Host` header that names this machine, and must
+//! to it (DNS rebinding). Every request therefore needs the token or a login, and a `Host` header that names this machine, and must
 //! not have a foreign `Origin`. WebDAV clients, Nextcloud's apps and restic may send their frontend's password instead
 //! of the token.
 //!
@@ -22,7 +22,7 @@ use axum::{
     extract::{MatchedPath, Request, State},
     http::{Extensions, HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header, uri::Authority},
     middleware::Next,
-    response::{AppendHeaders, IntoResponse as _, Response},
+    response::{IntoResponse as _, Response},
 };
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
@@ -38,7 +38,7 @@ use p2p_node_daemon::{
     https::HttpsCertificate,
     identity::{
         browser_code::BrowserCodes,
-        logins::{DeviceLogins, LOGIN_SECONDS},
+        logins::DeviceLogins,
         scope::LoginScope,
         web::{DashboardAccess, ReplacedAccess, machine_hosts, password_as_made},
     },
@@ -49,9 +49,10 @@ use p2p_node_daemon::{
 use p2p_node_dav::clients::ClientKind;
 
 use crate::{
+    cookie::{BelowLoginPath, LoginCookie, SetCookies, Transport, path_of, strip_login_path},
     login,
     rights::{Credential, OWNERS, credentials_for},
-    session::Visitor,
+    session::{Visitor, device_label},
 };
 
 /// Content security policy: the page loads only its own files. Inline scripts are forbidden, so injected markup cannot
@@ -59,8 +60,6 @@ use crate::{
 pub(super) const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; media-src 'self'; \
                       connect-src 'self'; frame-src 'self'; manifest-src 'self'; \
                       base-uri 'none'; form-action 'none'; frame-ancestors 'self'";
-/// Browsers accept a cookie with this prefix only over TLS, so a page served over plain HTTP cannot overwrite it.
-const SECURE_PREFIX: &str = "__Host-";
 /// Headers whose presence shows that a request came through a proxy, so that the browser may be on another machine.
 const PROXY_HEADERS: [&str; 5] = ["forwarded", "via", "x-forwarded-for", "x-forwarded-host", "x-real-ip"];
 
@@ -102,8 +101,7 @@ pub struct DashboardGuard {
     /// The token at start-up. It is valid until `replaced` holds a new token.
     first: DashboardAccess,
     replaced: ReplacedAccess,
-    /// Cookie name. It includes the port, because browsers share cookies across ports.
-    cookie: String,
+    cookie: LoginCookie,
     listen_ip: IpAddr,
     logins: Option<Arc<DeviceLogins>>,
     browser_codes: BrowserCodes,
@@ -119,7 +117,7 @@ impl DashboardGuard {
         Self {
             first,
             replaced,
-            cookie: format!("p2p-node-{}", address.port()),
+            cookie: LoginCookie::new(address.port()),
             listen_ip: address.ip(),
             logins: None,
             browser_codes: BrowserCodes::new(Duration::ZERO),
@@ -132,8 +130,9 @@ impl DashboardGuard {
 
     /// Creates the guard for the setup page, which is served before a node exists. At that point only the machine's own
     /// user can read the token.
-    pub(super) fn before_first_start(access: DashboardAccess, address: SocketAddr) -> Self {
+    pub(super) fn before_first_start(access: DashboardAccess, logins: Arc<DeviceLogins>, address: SocketAddr) -> Self {
         Self {
+            logins: Some(logins),
             has_other_users: false,
             ..Self::new(access, ReplacedAccess::new(None), address, DashboardNames::default())
         }
@@ -167,42 +166,46 @@ impl DashboardGuard {
         is(&password).then_some(credential)
     }
 
-    /// Looks for one of the machine's own secrets in `Authorization` and in the cookie.
+    /// Looks for one of the machine's own secrets in `Authorization`.
     pub fn authenticate(&self, headers: &HeaderMap, front: Option<PasswordFrontend>) -> Option<Credential> {
-        let authorised = sent_secret(headers, front).and_then(|secret| self.recognise(&secret, front));
-        authorised.or_else(|| self.recognise(self.cookie(headers)?.as_bytes(), None))
+        self.recognise(&sent_secret(headers, front)?, front)
     }
 
-    /// Returns the value of the login cookie. Falls back to the name without the secure prefix, which is all that a
-    /// browser has if it logged in before HTTPS was enabled.
-    fn cookie<'a>(&self, headers: &'a HeaderMap) -> Option<&'a str> {
-        cookie_named(headers, &format!("{SECURE_PREFIX}{}", self.cookie))
-            .or_else(|| cookie_named(headers, &self.cookie))
-    }
-
-    /// Returns the headers that keep a browser logged in with `secret`.
+    /// Returns the headers that keep a client logged in with `secret` below `path`.
     pub(super) fn set_cookie(
         &self,
         secret: &str,
+        path: &str,
         headers: &HeaderMap,
         connection: &Extensions,
-    ) -> AppendHeaders<Vec<(HeaderName, String)>> {
-        let is_tls = connection.get::<OverTls>().is_some();
+    ) -> SetCookies {
         // A proxy that rewrites `Host` reports the browser's scheme in `X-Forwarded-Proto`. Trusting that header is
         // safe, because a false value only restricts the sender's own cookie.
-        let secure =
-            if is_tls || is_forwarded_https(headers) || self.is_secure(host(headers)) { "; Secure" } else { "" };
-        let prefix = if is_tls { SECURE_PREFIX } else { "" };
-        let name = &self.cookie;
-        let mut cookies = vec![format!(
-            "{prefix}{name}={secret}; HttpOnly; SameSite=Strict; Path=/; Max-Age={LOGIN_SECONDS}{secure}"
-        )];
-        // Delete the cookie from plain HTTP, which the browser would otherwise send unencrypted when an old bookmark is
-        // opened.
-        if is_tls && connection.get() == Some(&Caller::Other) && cookie_named(headers, name).is_some() {
-            cookies.push(format!("{name}=; Path=/; Max-Age=0"));
-        }
-        AppendHeaders(cookies.into_iter().map(|cookie| (header::SET_COOKIE, cookie)).collect())
+        let transport = if connection.get::<OverTls>().is_some() {
+            Transport::Tls
+        } else if is_forwarded_https(headers) || self.is_secure(host(headers)) {
+            Transport::Proxied
+        } else {
+            Transport::Plain
+        };
+        self.cookie.set(secret, path, transport, headers)
+    }
+
+    /// Creates a login with the owner's rights for the browser that sent `headers`, and returns its secret.
+    pub(super) async fn new_owner_login(&self, headers: &HeaderMap) -> Option<String> {
+        let (logins, access, label) = (self.logins.clone()?, self.access(), device_label(headers));
+        tokio::task::spawn_blocking(move || logins.new_owner_login(&access.token, label)).await.ok()
+    }
+
+    /// Moves a browser's cookie for the path `/` to its own path. Before release 0.6, every cookie had that path, and
+    /// the owner's held the token.
+    async fn move_cookie(&self, headers: &HeaderMap, connection: &Extensions) -> Option<Response> {
+        let sent = self.cookie.secret(headers)?;
+        let secret = match self.is_token(sent) {
+            true => self.new_owner_login(headers).await?,
+            false => self.device(headers, None).map(|_| sent.to_owned())?,
+        };
+        Some(login::logged_in(self, &secret, LoginKind::Browser, headers, connection))
     }
 
     /// Returns whether `secret` is a password that grants access only to the WebDAV drive.
@@ -228,10 +231,9 @@ impl DashboardGuard {
         self.recognise(secret.as_bytes(), None).is_some()
     }
 
-    /// Exchanges a single-use code from the `open` command for the token.
-    pub(super) fn redeem_browser_code(&self, code: &str) -> Option<String> {
-        let token = self.access().token;
-        self.browser_codes.redeem(&token, code).then(|| token.to_string())
+    /// Returns whether a single-use code from the `open` command is valid, and marks it as used.
+    pub(super) fn redeem_browser_code(&self, code: &str) -> bool {
+        self.browser_codes.redeem(&self.access().token, code)
     }
 
     /// Returns what the credentials in `headers` may read on the drive, or `None` if they are not valid.
@@ -254,33 +256,44 @@ impl DashboardGuard {
 
     /// Identifies the sender of a request. Returns `None` if the request has no valid secret.
     fn visitor(&self, request: &Request, front: Option<PasswordFrontend>) -> Option<Visitor> {
-        let credential = match self.authenticate(request.headers(), front) {
-            None => return self.device(request.headers(), front),
-            Some(Credential::Token) if self.is_local(request) && self.has_other_users => Credential::GroupToken,
-            Some(Credential::Token) if self.is_local(request) => Credential::LocalToken,
-            Some(credential) => credential,
+        let mut visitor = match self.authenticate(request.headers(), front) {
+            Some(credential) => Visitor { credential, login: None, owner_login: None },
+            None => self.device(request.headers(), front)?,
         };
-        Some(Visitor { credential, login: None })
+        if visitor.credential == Credential::Token && self.is_local(request) {
+            visitor.credential = if self.has_other_users { Credential::GroupToken } else { Credential::LocalToken };
+        }
+        Some(visitor)
     }
 
-    /// Identifies a device by its login cookie or, for the WebDAV drive, by its own password.
+    /// Identifies a browser by its cookie or, for the WebDAV drive, a device by its own password.
     fn device(&self, headers: &HeaderMap, front: Option<PasswordFrontend>) -> Option<Visitor> {
-        let (kind, secret) = match front {
-            None => (LoginKind::Browser, self.cookie(headers)?.to_owned()),
-            Some(PasswordFrontend::Drive) => (LoginKind::Drive, String::from_utf8(sent_secret(headers, front)?).ok()?),
+        let logins = self.logins.clone()?;
+        let access = self.access();
+        let (login, is_due) = match front {
+            None => {
+                let secret = self.cookie.secret(headers)?;
+                let owners = logins.recognise(&access.token, secret, LoginKind::Owner);
+                owners.or_else(|| logins.recognise(access.login_salt(), secret, LoginKind::Browser))?
+            }
+            Some(PasswordFrontend::Drive) => {
+                let password = String::from_utf8(sent_secret(headers, front)?).ok()?;
+                logins.recognise(access.login_salt(), &password, LoginKind::Drive)?
+            }
             Some(PasswordFrontend::Restic) => return None,
         };
-        let logins = self.logins.clone()?;
-        let (login, is_due) = logins.recognise(self.access().login_salt(), &secret, kind)?;
         if is_due {
             drop(tokio::task::spawn_blocking(move || logins.save_or_warn()));
         }
-        let credential = match kind {
+        let credential = match login.kind {
+            LoginKind::Owner => {
+                return Some(Visitor { credential: Credential::Token, login: None, owner_login: Some(login.id) });
+            }
             LoginKind::Drive => Credential::DrivePassword,
             LoginKind::Browser if login.scope.read_only => Credential::ReadingLogin,
             LoginKind::Browser => Credential::PhoneLogin,
         };
-        Some(Visitor { credential, login: Some(login) })
+        Some(Visitor { credential, login: Some(login), owner_login: None })
     }
 
     /// Whether a request comes from a browser on this machine. Always `false` if any origin is configured, because a
@@ -419,8 +432,15 @@ async fn serve_authorised(guard: Arc<DashboardGuard>, mut request: Request, next
     // Subscribe before authenticating, so that a token replacement just after the check is not missed.
     let mut replaced = guard.replaced.subscribe();
     let front = PasswordFrontend::serving(request.uri().path());
+    let is_person = front.is_none() && login::wants_page(request.headers());
+    let is_below_login_path = request.extensions().get::<BelowLoginPath>().is_some();
+    if is_person && !is_below_login_path && request.uri().path() == "/" {
+        let (headers, connection) = (request.headers().clone(), request.extensions().clone());
+        if let Some(moved) = guard.move_cookie(&headers, &connection).await {
+            return moved;
+        }
+    }
     let Some(visitor) = guard.visitor(&request, front) else {
-        let is_person = front.is_none() && login::wants_page(request.headers());
         return if is_person { login::logged_out() } else { unauthorised(front) };
     };
     let accepted = accepted_credentials(&request);
@@ -436,16 +456,21 @@ async fn serve_authorised(guard: Arc<DashboardGuard>, mut request: Request, next
         request.extensions_mut().insert(OwnerRights);
     }
     // Each visit renews the cookie, so that a login in use does not expire.
-    let cookie = if request.uri().path() == "/" { guard.cookie(request.headers()) } else { None };
-    let renewal = cookie.map(|secret| guard.set_cookie(secret, request.headers(), request.extensions()));
+    let secret = guard.cookie.secret(request.headers()).filter(|_| is_below_login_path && request.uri().path() == "/");
+    let renewal =
+        secret.map(|secret| guard.set_cookie(secret, &path_of(secret), request.headers(), request.extensions()));
     // A lock-out replaces the token that requested it, so these requests must be allowed to finish. This is safe,
     // because a lock-out needs the recovery code and its response contains no secret.
     let outlasts_token = matches!(request.uri().path(), "/api/v1/network/rotate" | "/api/v1/remedy");
     let token_changes = (visitor.login.is_none() && !outlasts_token).then(|| replaced.clone());
     let revoked = async move {
-        match (visitor.login, &guard.logins) {
-            (Some(login), Some(logins)) => logins.ended(&login.id).await,
+        match (visitor.login.map(|login| login.id), visitor.owner_login, &guard.logins) {
+            (Some(id), _, Some(logins)) => logins.ended(&id).await,
             _ if outlasts_token => std::future::pending().await,
+            (_, Some(id), Some(logins)) => tokio::select! {
+                () = logins.ended(&id) => {}
+                _ = replaced.changed() => {}
+            },
             _ => drop(replaced.changed().await),
         }
     };
@@ -497,9 +522,12 @@ fn unauthorised(front: Option<PasswordFrontend>) -> Response {
     ([(header::WWW_AUTHENTICATE, challenge)], failure(StatusCode::UNAUTHORIZED, why)).into_response()
 }
 
-/// Strips the prefix from `/PREFIX/dav/…` and `/PREFIX/restic/…`, which match no route. This supports proxies that
-/// leave their prefix in the path.
-pub(super) async fn strip_proxy_prefix(mut request: Request) -> Request {
+/// Strips a login's path, or the prefix from `/PREFIX/dav/…` and `/PREFIX/restic/…`. Neither matches a route. The latter
+/// supports proxies that leave their prefix in the path.
+pub(super) async fn strip_prefix(mut request: Request) -> Request {
+    if strip_login_path(&mut request) {
+        return request;
+    }
     let (path, whole) = (request.uri().path(), request.uri().path_and_query().map_or("", |whole| whole.as_str()));
     let is_frontend = |rest: &str| matches!(rest.split('/').nth(1), Some("dav" | "remote.php" | "restic"));
     let front = path.match_indices('/').find(|(at, _)| is_frontend(&path[*at..]));
@@ -508,12 +536,6 @@ pub(super) async fn strip_proxy_prefix(mut request: Request) -> Request {
         request.extensions_mut().insert(ReceivedUri(received));
     }
     request
-}
-
-fn cookie_named<'a>(headers: &'a HeaderMap, wanted: &str) -> Option<&'a str> {
-    let lines = headers.get_all(header::COOKIE).iter().filter_map(|line| line.to_str().ok());
-    let mut cookies = lines.flat_map(|line| line.split(';')).filter_map(|pair| pair.trim().split_once('='));
-    Some(cookies.find(|(name, _)| *name == wanted)?.1)
 }
 
 fn is_forwarded_https(headers: &HeaderMap) -> bool {

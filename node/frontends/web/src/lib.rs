@@ -9,6 +9,7 @@
 mod answer;
 mod archive;
 mod browse;
+mod cookie;
 mod copy;
 mod diagnostics;
 mod entry;
@@ -153,10 +154,9 @@ pub fn router(
         .fallback(|| async { (StatusCode::NOT_FOUND, "not found\n") })
         .layer(middleware::from_fn_with_state(api.clone(), limited::confine))
         .layer(middleware::from_fn_with_state(guard, guard::check));
-    // Unmatched requests are routed again with the proxy prefix stripped. This happens before the guard runs, so the
+    // Unmatched requests are routed again with their prefix stripped. This happens before the guard runs, so the
     // guard checks the path that is actually served.
-    let prefixed =
-        Router::new().fallback_service(routes.clone()).layer(middleware::map_request(guard::strip_proxy_prefix));
+    let prefixed = Router::new().fallback_service(routes.clone()).layer(middleware::map_request(guard::strip_prefix));
     https::require(routes.merge(share::routes(api)).fallback_service(prefixed), certificate.as_ref(), proxied)
 }
 

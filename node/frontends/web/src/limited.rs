@@ -35,7 +35,7 @@ use p2p_node_daemon::{
     error::{Error, Result},
     identity::scope::LoginScope,
     node::LocalNode,
-    report::ShareLine,
+    report::{RemovalScope, ShareLine},
 };
 use p2p_node_vfs::Fs;
 use serde::Deserialize;
@@ -43,6 +43,7 @@ use serde::Deserialize;
 use crate::{
     answer::{JsonAnswer, lines, query},
     page,
+    session::Visitor,
 };
 
 /// Routes that need no check here. They either expose no files, or enforce the request's [`LoginScope`] themselves and
@@ -84,20 +85,28 @@ struct LimitedLogin {
 
 /// Middleware that confines a limited login to its scope. It must run after the guard, which attaches a scope to every
 /// authenticated request.
-pub(crate) async fn confine(State(api): State<ApiState<LocalNode>>, request: Request, next: Next) -> JsonAnswer {
-    match request.extensions().get::<LoginScope>().cloned() {
-        Some(scope) if !scope.sees_all() => {
-            let api = ApiState { node: api.node.for_login(request.extensions().get()), ..api };
-            Ok(Box::pin(LimitedLogin { api, scope }.serve(request, next)).await?)
-        }
-        _ => Ok(next.run(request).await),
+pub(crate) async fn confine(State(api): State<ApiState<LocalNode>>, mut request: Request, next: Next) -> JsonAnswer {
+    let Some(Visitor { credential, login: Some(mut login), owner_login }) = request.extensions().get().cloned() else {
+        return Ok(next.run(request).await);
+    };
+    let is_sharing = request.uri().path() == "/api/v1/share";
+    if login.scope.sees_all() && !is_sharing {
+        return Ok(next.run(request).await);
     }
+    login.scope = login.scope.reviewed(api.node.fs()).await?;
+    let scope = login.scope.clone();
+    // A link records the login that made it, so even an unlimited login shares through its own handle.
+    let api = ApiState { node: api.node.for_login(Some(&login)), ..api };
+    request.extensions_mut().insert(scope.clone());
+    request.extensions_mut().insert(login.clone());
+    request.extensions_mut().insert(Visitor { credential, login: Some(login), owner_login });
+    Ok(Box::pin(LimitedLogin { api, scope }.serve(request, next)).await?)
 }
 
 /// Returns whether a login may see a catalogue entry. The CID is checked too, because unnamed content is listed under a
 /// label, which may equal one of the login's names.
 pub(crate) fn sees_line(scope: &LoginScope, fs: &Fs, name: &str, cid: &str) -> bool {
-    scope.sees_all() || scope.sees(name) && fs.named(name).versions().any(|version| version.root.to_string() == cid)
+    scope.sees_all() || fs.named(name).versions().any(|version| scope.shows(version) && version.root.to_string() == cid)
 }
 
 impl LimitedLogin {
@@ -251,7 +260,12 @@ impl LimitedLogin {
         let seen = self.list(command).try_filter(move |line| {
             let login = self.clone();
             let reference = line.reference.clone();
-            async move { login.check(vec![&reference]).await.is_ok() }
+            let is_shown = match line.scope {
+                RemovalScope::Name => sees_line(&login.scope, login.fs(), &line.name, &line.cid),
+                RemovalScope::Version => login.fs().can_restore_dropped(&reference),
+                RemovalScope::Path => true,
+            };
+            async move { is_shown && login.check(vec![&reference]).await.is_ok() }
         });
         Ok(stream_response(&api, seen.boxed(), false).await)
     }

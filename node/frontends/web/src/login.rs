@@ -8,17 +8,17 @@ use axum::{
     response::{IntoResponse as _, Response},
 };
 use base64::{Engine as _, prelude::BASE64_STANDARD};
+use futures::future::OptionFuture;
 use p2p_node_api::http::files::{failure, header_text};
+use p2p_node_daemon::report::LoginKind;
 use serde::Deserialize;
 use sha2::{Digest as _, Sha256};
 
-use crate::{guard::DashboardGuard, html::notice, session::device_label};
+use crate::{cookie::path_of, guard::DashboardGuard, html::notice, session::device_label};
 
-/// The script that continues to the dashboard. `location.replace` keeps the link's secret out of the browser history. A
-/// chat app's link preview runs no scripts, so it does not use the login.
-const GO_ON: &str = "location.replace('/')";
-/// A link to the dashboard. A browser that arrives from another site or app withholds its `SameSite` cookie, but sends
-/// it when this link is followed.
+/// The script that continues to the dashboard. A chat app's link preview runs no scripts, so it does not use the login.
+const FORWARD: &str = include_str!("page/forward.js");
+/// A link to the dashboard.
 const OPEN_BUTTON: &str = "<p><a class=\"button primary\" href=\"/\">Open the files</a></p>";
 
 #[derive(Deserialize)]
@@ -34,7 +34,7 @@ pub(super) fn wants_page(headers: &HeaderMap) -> bool {
     header_text(headers, "accept").is_some_and(|types| types.contains("text/html"))
 }
 
-/// Stores the secret from a login link in a cookie and forwards to the dashboard, which keeps the secret out of the
+/// Exchanges the secret of a login link for a cookie and forwards to the dashboard, which keeps the secret out of the
 /// address bar and history.
 pub(super) async fn follow_link(
     State(guard): State<Arc<DashboardGuard>>,
@@ -42,36 +42,53 @@ pub(super) async fn follow_link(
     headers: HeaderMap,
     connection: Extensions,
 ) -> Response {
-    let secret = match query {
-        LoginQuery::Owner { token } if guard.is_token(&token) => token,
-        LoginQuery::Owner { .. } => {
-            return refusal(
-                &headers,
-                "this link belongs to another node, or its token was replaced: run `p2p-node web` again",
-            );
+    let (secret, kind, why) = match query {
+        LoginQuery::Owner { token } => {
+            let secret = OptionFuture::from(guard.is_token(&token).then(|| guard.new_owner_login(&headers))).await;
+            let why = "this link belongs to another node, or its token was replaced: run `p2p-node web` again";
+            (secret.flatten(), LoginKind::Owner, why)
         }
-        LoginQuery::OwnerOnce { once } => match guard.redeem_browser_code(&once) {
-            Some(token) => token,
-            None => return refusal(&headers, "this link has been used or has expired: run `p2p-node open` again"),
-        },
+        LoginQuery::OwnerOnce { once } => {
+            let login = guard.redeem_browser_code(&once).then(|| guard.new_owner_login(&headers));
+            let why = "this link has been used or has expired: run `p2p-node open` again";
+            (OptionFuture::from(login).await.flatten(), LoginKind::Owner, why)
+        }
         LoginQuery::Device { code } => {
-            let label = device_label(header_text(&headers, "user-agent").unwrap_or_default());
-            let guard = guard.clone();
-            match tokio::task::spawn_blocking(move || guard.redeem(&code, label)).await {
-                Ok(Some(secret)) => secret,
-                _ => return refusal(&headers, "this code has already been used or has expired: scan a new one"),
-            }
+            let (guard, label) = (guard.clone(), device_label(&headers));
+            let secret = tokio::task::spawn_blocking(move || guard.redeem(&code, label)).await;
+            (
+                secret.ok().flatten(),
+                LoginKind::Browser,
+                "this code has already been used or has expired: scan a new one",
+            )
         }
     };
-    let cookie = guard.set_cookie(&secret, &headers, &connection);
-    // If the browser may have come from another site, serve a page instead of a redirect, which would still count as
-    // cross-site and omit the cookie. Over plain HTTP, browsers do not send `Sec-Fetch-Site`.
-    let may_be_foreign = !matches!(header_text(&headers, "sec-fetch-site"), Some("none" | "same-origin"));
-    if may_be_foreign && wants_page(&headers) {
-        let advice = format!("{OPEN_BUTTON}<script>{GO_ON}</script>");
-        return (cookie, page(StatusCode::OK, "You are logged in", &advice)).into_response();
+    match secret {
+        Some(secret) => logged_in(&guard, &secret, kind, &headers, &connection),
+        None => refusal(&headers, why),
     }
-    (StatusCode::SEE_OTHER, cookie, [(header::LOCATION, "/")]).into_response()
+}
+
+/// Returns the response that gives a client the cookie with `secret`, and sends it on to the dashboard.
+pub(super) fn logged_in(
+    guard: &DashboardGuard,
+    secret: &str,
+    kind: LoginKind,
+    headers: &HeaderMap,
+    connection: &Extensions,
+) -> Response {
+    let path = path_of(secret);
+    // A redirect would not do for a browser: if it came from another site, it would omit the `SameSite` cookie.
+    if wants_page(headers) {
+        let role = if kind == LoginKind::Owner { "owner" } else { "device" };
+        let link = format!("<p><a class=\"button primary\" data-login={role} href=\"{path}/\">Open the files</a></p>");
+        let page = page(StatusCode::OK, "You are logged in", &format!("{link}<script>{FORWARD}</script>"));
+        return (guard.set_cookie(secret, &path, headers, connection), page).into_response();
+    }
+    // A program has no local storage, and a device's login is its only credential. It chooses where its cookies go.
+    let (path, location) = if kind == LoginKind::Owner { (&*path, format!("{path}/")) } else { ("/", "/".to_owned()) };
+    (StatusCode::SEE_OTHER, guard.set_cookie(secret, path, headers, connection), [(header::LOCATION, location)])
+        .into_response()
 }
 
 fn refusal(headers: &HeaderMap, why: &str) -> Response {
@@ -85,20 +102,22 @@ fn refusal(headers: &HeaderMap, why: &str) -> Response {
     page(StatusCode::FORBIDDEN, "This link does not work", &advice)
 }
 
+/// Returns the page for a browser that has sent no valid cookie. It continues below the browser's login path, if that
+/// has one.
 pub(super) fn logged_out() -> Response {
     let advice = "<p>Ask the owner of these files to open their dashboard and choose <b>Machines</b>, \
          <b>Log in a phone</b>. Then point this device's camera at the code.</p>\
          <p><a class=\"button primary\" href=\"/\">Try again</a></p>\
          <p class=muted>On the machine itself, open p2p-node from the menu, or run <code>p2p-node open</code>.</p>";
-    ([(header::WWW_AUTHENTICATE, "Bearer")], page(StatusCode::UNAUTHORIZED, "You are not logged in", advice))
-        .into_response()
+    let page = page(StatusCode::UNAUTHORIZED, "You are not logged in", &format!("{advice}<script>{FORWARD}</script>"));
+    ([(header::WWW_AUTHENTICATE, "Bearer")], page).into_response()
 }
 
 fn page(status: StatusCode, title: &str, advice: &str) -> Response {
     let policy = format!(
-        "default-src 'none'; script-src 'sha256-{}'; style-src 'unsafe-inline'; img-src data:; base-uri 'none'; \
-         form-action 'none'; frame-ancestors 'none'",
-        BASE64_STANDARD.encode(Sha256::digest(GO_ON))
+        "default-src 'none'; script-src 'sha256-{}'; style-src 'unsafe-inline'; img-src data:; connect-src 'self'; \
+         base-uri 'none'; form-action 'none'; frame-ancestors 'none'",
+        BASE64_STANDARD.encode(Sha256::digest(FORWARD))
     );
     ([(header::CONTENT_SECURITY_POLICY, policy)], notice(status, title, advice)).into_response()
 }

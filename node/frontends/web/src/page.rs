@@ -36,7 +36,7 @@ pub fn html(source: &str, scripts: &str) -> (String, String) {
             let style = format!("<style>{}</style>", String::from_utf8_lossy(content));
             page = page.replace(&format!("<link rel=\"stylesheet\" href=\"/{name}\">"), &style);
             styles += &format!(" 'sha256-{}'", BASE64_STANDARD.encode(Sha256::digest(content)));
-        } else if name.ends_with(".js") {
+        } else if name.ends_with(".js") && *name != "forward.js" {
             page = page.replace(&format!("\"/{name}\""), &format!("\"{scripts}/{name}\""));
             // Preload every module. Otherwise the browser would need one round trip for each level of imports to
             // discover them.
@@ -52,7 +52,8 @@ pub(super) fn routes(source: &str) -> Router {
     let mut hasher = blake3::Hasher::new();
     FILES.iter().for_each(|(_, content)| _ = hasher.update(content));
     let scripts = format!("/scripts/{}", &hasher.finalize().to_hex()[..16]);
-    let (page, policy) = html(source, &scripts);
+    // The page's addresses are relative, because it is served below the path of each login.
+    let (page, policy) = html(source, &scripts[1..]);
     let mut router = Router::new().route("/", static_route("text/html; charset=utf-8", page.into(), Some(policy)));
     for &(name, content) in FILES {
         let kind = match name.rsplit('.').next() {

@@ -272,6 +272,6 @@ async fn photos(
     check_limit(asked.limit)?;
     // This filter is the only access check: the response contains photos from these versions only.
     let mut versions = stored_folders(&library.node).await?;
-    versions.retain(|version| scope.sees_content(version.name.as_deref()));
+    versions.retain(|version| scope.shows(version));
     library.page(versions, asked).await
 }

@@ -9,13 +9,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use p2p_node_daemon::node::LocalNode;
+use p2p_node_daemon::{erasure::THUMBNAILS, node::LocalNode};
 use p2p_protocol::{Chunk, Codec, seal::ContentKey};
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::task::spawn_blocking;
 
-/// The cache's subdirectory in the data directory. It may be deleted at any time.
-const DIRECTORY: &str = "thumbnails";
 const BUCKETS: u8 = 64;
 /// Size limit of the cache, enough for about 15,000 small thumbnails.
 const MAX_BYTES: u64 = 512 << 20;
@@ -46,7 +44,7 @@ impl PreviewSlot {
     pub(crate) fn new(node: &LocalNode, secret: Option<ContentKey>, id: &str) -> Self {
         let secret = secret.map_or([0; 32], |key| *key.bytes());
         let key = blake3::keyed_hash(&blake3::derive_key(KEY_CONTEXT, &secret), id.as_bytes());
-        Self { directory: node.data_dir().join(DIRECTORY), key: key.into() }
+        Self { directory: node.data_dir().join(THUMBNAILS), key: key.into() }
     }
 
     fn part(&self, index: usize) -> (PathBuf, ContentKey) {

@@ -4,18 +4,22 @@ use axum::{
     Extension, Json, Router,
     body::Bytes,
     extract::State,
+    http::HeaderMap,
     response::Response,
     routing::{get, post},
 };
 use p2p_node_api::{
     commands::logins::{LoginCodeRequest, LoginEndRequest, NewPasswordRequest},
-    http::commands::{owner_only, run_command},
+    http::{
+        commands::{owner_only, run_command},
+        files::header_text,
+    },
     routes::ApiState,
 };
 use p2p_node_daemon::{
     identity::scope::LoginScope,
     node::LocalNode,
-    report::{DevicePassword, LoginLine},
+    report::{DevicePassword, LoginKind, LoginLine},
 };
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Serialize;
@@ -32,6 +36,8 @@ pub(crate) struct Visitor {
     pub(crate) credential: Credential,
     /// The device's login, if it authenticated with its own secret instead of one of the machine's.
     pub(crate) login: Option<LoginLine>,
+    /// The id of the login that stands for the token in the owner's browser.
+    pub(crate) owner_login: Option<String>,
 }
 
 impl Visitor {
@@ -101,6 +107,7 @@ fn qr_address(text: &str) -> String {
 
 async fn list(State(api): State<ApiState<LocalNode>>, Extension(visitor): Extension<Visitor>) -> Response {
     let mut logins = api.node.logins().list();
+    logins.retain(|login| login.kind != LoginKind::Owner);
     // A limited login sees only its own entry, because the other entries would reveal folder names.
     if !visitor.scope().sees_all() {
         logins.retain(|login| visitor.has_login(&login.id));
@@ -121,7 +128,8 @@ async fn end(
 }
 
 /// Returns a label such as "Safari on iPhone". The label never includes text from the `User-Agent` itself.
-pub(crate) fn device_label(user_agent: &str) -> String {
+pub(crate) fn device_label(headers: &HeaderMap) -> String {
+    let user_agent = header_text(headers, "user-agent").unwrap_or_default();
     // The order matters, because a browser's `User-Agent` also contains the names of browsers later in this list.
     const BROWSERS: [(&str, &str); 7] = [
         ("Edg", "Edge"),

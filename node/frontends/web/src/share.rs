@@ -21,7 +21,6 @@ use p2p_node_api::{
     },
     routes::ApiState,
 };
-use p2p_node_content::scanner::is_unlisted;
 use p2p_node_daemon::node::LocalNode;
 use p2p_node_vfs::ViewedEntry;
 use p2p_protocol::catalogue::ContentKind;
@@ -101,15 +100,9 @@ impl ShareServer {
         // Strip trailing punctuation, which mail programs include in a link at the end of a sentence.
         let secret = parts.next().unwrap_or_default().trim_end_matches(['.', ',', ')', '!']).to_owned();
         let inside = decode_path(parts).map_err(|_| ended())?;
-        // Refuse entries that listings hide. The owner does not see them either, and one such as a NAS's `#recycle`
-        // contains deleted files.
-        if inside.iter().any(|name| is_unlisted(name)) {
-            return Err(ended());
-        }
         let node = self.api.node.clone();
-        let shared = node.shared(&secret).await.map_err(|_| failure(StatusCode::SERVICE_UNAVAILABLE, ""))?;
-        let (anchor, until) = shared.ok_or_else(ended)?;
-        let top = node.fs().view_anchor(&anchor).await?;
+        let (anchor, until) = node.shared(&secret).await.ok_or_else(ended)?;
+        let top = node.fs().view_anchor(&anchor).await?.without_hidden().await?;
         let found = top.below(&inside).await?;
         let page =
             SharePage { node: &self.api.node, folders: &self.folders, secret: secret.clone(), until, top, inside };
@@ -134,7 +127,7 @@ impl ShareServer {
                 if !zip::is_within_limits(&entries).await? {
                     return Ok(pages::too_large(&zip::beyond_limits().message));
                 }
-                Ok(zip::respond(&self.api, &found.entry.name, entries, zip::ZipContent::Listed).await)
+                Ok(zip::respond(&self.api, &found.entry.name, entries).await)
             }
             ContentKind::Directory => page.folder(&found, asked.from).await,
             ContentKind::File if downloads || is_set(asked.raw.as_deref()) => {

@@ -23,7 +23,7 @@ use p2p_node_api::{
     http::{commands::stream_response, content::attachment},
     routes::ApiState,
 };
-use p2p_node_content::{inspect::MAX_PATH_BYTES, scanner::is_unlisted};
+use p2p_node_content::inspect::MAX_PATH_BYTES;
 use p2p_node_daemon::{
     error::{Error, Result},
     identity::scope::LoginScope,
@@ -64,15 +64,6 @@ const TIME_FIELD: ExtraFieldId = ExtraFieldId::EXTENDED_TIMESTAMP;
 const MAX_SELECTION_BYTES: usize = 4 << 20;
 const MAX_SELECTIONS: usize = 8;
 const SELECTION_LIFETIME: Duration = Duration::from_secs(600);
-
-/// Which entries of a folder an archive includes.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ZipContent {
-    All,
-    /// Only the entries that listings show. The recipient of a share link must not get a hidden folder, such as a NAS's
-    /// `#recycle`, that the owner never saw.
-    Listed,
-}
 
 #[derive(Deserialize)]
 struct ZipSelection {
@@ -121,7 +112,7 @@ async fn download(
     let (.., selection) =
         found.ok_or_else(|| Error::not_found("This download has expired").hint("select the files again"))?;
     let (title, entries) = selection.find(api.node.fs(), &scope).await?;
-    Ok(respond(&api, &title, entries, ZipContent::All).await)
+    Ok(respond(&api, &title, entries).await)
 }
 
 impl ZipSelection {
@@ -192,21 +183,11 @@ pub(crate) async fn is_within_limits(tops: &[ViewedEntry]) -> Result<bool> {
 }
 
 /// Responds with the archive `TITLE.zip`. If a file cannot be read, the download is aborted.
-pub(crate) async fn respond(
-    api: &ApiState<LocalNode>,
-    title: &str,
-    entries: Vec<ViewedEntry>,
-    content: ZipContent,
-) -> Response {
+pub(crate) async fn respond(api: &ApiState<LocalNode>, title: &str, entries: Vec<ViewedEntry>) -> Response {
     let (pieces, mut receiver) = mpsc::channel(QUEUE_CAPACITY);
     let output = ZipOutput { written: Arc::default(), pieces: pieces.clone() };
-    let streamer = ZipStreamer {
-        fs: api.node.fs().clone(),
-        archive: ZipArchiveWriter::new(output.clone()),
-        output,
-        content,
-        entries: 0,
-    };
+    let streamer =
+        ZipStreamer { fs: api.node.fs().clone(), archive: ZipArchiveWriter::new(output.clone()), output, entries: 0 };
     drop(api.tasks().task(async move {
         if let Err(error) = streamer.run(entries).await {
             let _gone = pieces.send(Err(error)).await;
@@ -254,7 +235,6 @@ struct ZipStreamer {
     fs: Fs,
     archive: ZipArchiveWriter<ZipOutput>,
     output: ZipOutput,
-    content: ZipContent,
     entries: usize,
 }
 
@@ -268,12 +248,13 @@ impl ZipStreamer {
         self.output.send().await
     }
 
-    fn append(&mut self, path: String, found: ViewedEntry) -> BoxFuture<'_, Result<()>> {
+    fn append(&mut self, path: String, mut found: ViewedEntry) -> BoxFuture<'_, Result<()>> {
         async move {
             self.entries += 1;
             if !fits(self.entries, &path) {
                 return Err(beyond_limits());
             }
+            found.view.note_mode(&found.path, &mut found.entry).await;
             if found.entry.kind != ContentKind::Directory {
                 return self.append_file(&path, &found).await;
             }
@@ -281,13 +262,11 @@ impl ZipStreamer {
             let directory = self.archive.new_dir(&*path).last_modified(time_of(&found));
             let directory =
                 directory.extra_field(TIME_FIELD, &time_field(&found), Header::LOCAL).map_err(unwritable)?;
-            directory.unix_permissions(0o040_755).create().map_err(unwritable)?;
+            let permissions = found.entry.annotation.metadata.mode.unwrap_or(0o755) & 0o777;
+            directory.unix_permissions(0o040_700 | permissions).create().map_err(unwritable)?;
             self.output.send().await?;
             let mut taken = HashSet::new();
             let mut links = found.links().await?;
-            if self.content == ZipContent::Listed {
-                links.retain(|(name, _)| !is_unlisted(name));
-            }
             links.sort_unstable_by(|a, b| a.0.cmp(&b.0));
             for (name, link) in links {
                 let path = format!("{path}{}", free_name(&name, &mut taken));

@@ -18,6 +18,26 @@ pub fn run_main(main: fn() -> ExitCode) -> ExitCode {
     main()
 }
 
+/// Restarts this process with the value of `option` in the environment `variable` instead of on the command line, which
+/// every user can read. The `unset` variables are removed. Returns only if that is impossible.
+pub fn move_to_environment(option: &str, value: &str, variable: &str, unset: &[&str]) {
+    use std::os::unix::process::CommandExt as _;
+
+    let mut arguments = Vec::from_iter(std::env::args_os());
+    let joined = format!("{option}={value}");
+    if let Some(at) = arguments.windows(2).position(|pair| pair[0] == option && pair[1] == value) {
+        arguments.drain(at..at + 2);
+    } else if let Some(at) = arguments.iter().position(|argument| *argument == *joined) {
+        arguments.remove(at);
+    } else {
+        return;
+    }
+    let (Ok(program), [name, rest @ ..]) = (std::env::current_exe(), &arguments[..]) else { return };
+    let mut command = std::process::Command::new(program);
+    unset.iter().for_each(|other| _ = command.env_remove(other));
+    let _cannot_restart = command.arg0(name).args(rest).env(variable, value).exec();
+}
+
 /// Returns a higher limit on open files, if one is needed and allowed. The default on macOS is only 256, for the store,
 /// the connections and the folders together.
 fn raised_file_limit(limit: Rlimit) -> Option<Rlimit> {

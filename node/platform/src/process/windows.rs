@@ -25,6 +25,9 @@ use crate::win32::{check, hidden_window};
 /// Notified when a request to stop arrives as a window message.
 static WINDOW_STOP: Notify = Notify::const_new();
 
+/// Does nothing, because other users cannot read the command line of a process.
+pub fn move_to_environment(_option: &str, _value: &str, _variable: &str, _unset: &[&str]) {}
+
 /// Runs `main` with the 8 MiB of stack that it has on Unix. The main thread has 1 or 2 MiB, depending on the linker.
 pub fn run_main(main: fn() -> ExitCode) -> ExitCode {
     match thread::Builder::new().stack_size(8 << 20).spawn(main) {

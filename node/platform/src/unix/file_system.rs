@@ -13,7 +13,7 @@ pub(crate) fn unsuitable(data_dir: &Path, lacks: &str) -> PlatformError {
 }
 
 #[cfg(target_os = "linux")]
-fn name_of(path: &Path) -> Option<String> {
+pub(super) fn name_of(path: &Path) -> Option<String> {
     use super::PositionedIo as _;
 
     let device = rustix::fs::stat(path).ok()?.st_dev;

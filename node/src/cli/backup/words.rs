@@ -7,7 +7,7 @@ use p2p_node_daemon::{
     },
     settings::units::{human_size, write_duration},
 };
-use p2p_node_platform::shell::quote;
+use p2p_node_platform::shell::command;
 
 use crate::cli::{local_time, text::counted};
 
@@ -59,7 +59,7 @@ pub(super) fn added(BackupAccess { name, target, password, created, every, only,
     let scope = if only.is_empty() { "everything".to_owned() } else { format!("only {}", only.join(", ")) };
     vec![
         format!("{verb} the backup {name}, which covers {scope}. It runs now, and then every {every}."),
-        format!("To wait for it, run `p2p-node backup run {}`.", quote(name.as_ref())),
+        format!("To wait for it, run `{}`.", command("backup run {}", &[name])),
         String::new(),
         "Keep a paper copy of this off-site, with the target's login if it has one:".to_owned(),
         String::new(),
@@ -126,9 +126,9 @@ pub(super) fn pruned(
         let label = machine.label.as_ref().unwrap_or(&machine.peer_id);
         lines.push(format!(
             "The snapshots of {} are kept, because {label} is offline and may have restored that data. If the machine \
-             is permanently gone, run `p2p-node network forget {}`.",
+             is permanently gone, run `{}`.",
             kept.join(", "),
-            p2p_node_platform::shell::quote(label.as_ref())
+            command("network forget {}", &[label])
         ));
     }
     if !lost.is_empty() {
@@ -147,10 +147,9 @@ pub(super) fn restored(line: &BackupRestoreLine) -> Vec<String> {
     let mut lines = vec![restoral(line)];
     lines.extend(line.lacking.iter().take(MAX_PATHS).map(|path| format!("  {path}")));
     if line.has_all_files {
-        let name = p2p_node_platform::shell::quote(line.name.as_ref());
+        let [get, remove] = ["get {} DIR", "rm {}"].map(|pattern| command(pattern, &[&line.name]));
         lines.push(format!(
-            "  If no machine syncs it any more, run `p2p-node get {name} DIR` and `p2p-node rm {name}`, then sync or \
-             add DIR again."
+            "  If no machine syncs it any more, run `{get}` and `{remove}`, then sync or add DIR again."
         ));
     } else if line.still_lost {
         lines.push(match &line.restored_as {

@@ -7,6 +7,7 @@
 use std::{
     fs::{self, File},
     path::Path,
+    sync::Arc,
     time::Duration,
 };
 
@@ -14,10 +15,12 @@ use p2p_node_api::server::ServerShutdown;
 use p2p_node_daemon::{
     error::{Error, Result},
     first_run,
+    identity::logins::DeviceLogins,
     identity::{network::SavedNetwork, web},
     settings::{ListenSetting, Settings},
 };
 use p2p_node_platform::service::StartedService;
+use p2p_node_store::UnreadableRecords;
 use p2p_node_web::{
     BoundHttpListener, HttpBinding,
     first_network::{self, NetworkChoice, NetworkQuestion},
@@ -103,8 +106,8 @@ pub(super) async fn serve(settings: &Settings) -> Result<()> {
         stop.stopping.cancel();
         (mark, turn)
     };
-    let ((), (mark, turn)) =
-        tokio::join!(biased; first_network::serve(listener, access.clone(), question.clone(), stop.clone()), asking);
+    let logins = Arc::new(DeviceLogins::open(&settings.data_dir, &UnreadableRecords::default()));
+    let ((), (mark, turn)) = tokio::join!(biased; first_network::serve(listener, (access.clone(), logins.clone()), question.clone(), stop.clone()), asking);
     drop(mark);
     let Some(_turn) = turn else { return Ok(()) };
     // If the setting allows any free port, make the daemon use this one, where the browser is waiting.
@@ -112,7 +115,7 @@ pub(super) async fn serve(settings: &Settings) -> Result<()> {
     let Err(failure) = launcher.start_daemon(is_any_port.then_some(address)).await else { return Ok(()) };
     if let Ok(HttpBinding::Bound(listener)) = p2p_node_web::listen_at(address, "http", true).await {
         let question = NetworkQuestion { failure: Some(failure.clone()), ..question };
-        let telling = first_network::serve(listener, access, question, ServerShutdown::default());
+        let telling = first_network::serve(listener, (access, logins), question, ServerShutdown::default());
         let _tab_is_closed = timeout(FAILURE_TIME, telling).await;
     }
     Err(failure)

@@ -96,8 +96,10 @@ record_kinds! {
     OneWayFolder: "sync/", Choice, "a synced folder", FOLDER_LOSS;
     TwoWayFolder: "two-way/", Choice, "a two-way folder", FOLDER_LOSS;
     KnownFolder: "folder/", Choice, "the options of a stopped folder", FOLDER_LOSS;
+    LongPatterns: "patterns/", Choice, "a long list of exclude patterns", FOLDER_LOSS;
     StoppedFolder: "stopped/", Choice, "a folder's exclusions", FOLDER_LOSS;
     FolderCheck: "checked/", Nothing, "the last comparison of a folder", NO_LOSS;
+    Erasure: "erasure", Nothing, "whether deleted data is still to be overwritten", "overwrites it at the next disk check";
     Told: "told/", Nothing, "a hint that was shown", NO_LOSS;
     OldPublication: "format-1/publication/", Chunks, "a version from before the upgrade", VERSION_LOSS;
     Converted: "format-1/converted", Chunks, "the time of its upgrade",

@@ -29,12 +29,20 @@ const MAX_ATTEMPTS: usize = 16;
 /// many open.
 const MAX_WAITING: usize = 1024;
 
-/// Where edits come from. The string is the label of the device that made them, if any.
+/// Who gave a command, and whether it restores.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct CommandOrigin<'a> {
+    /// The label of the device, or `None` for this machine.
+    pub(crate) device: Option<&'a str>,
+    pub(crate) is_restore: bool,
+}
+
+/// Where edits come from.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum EditSource<'a> {
     /// A command that waits for its answer.
-    Command(Option<&'a str>),
-    /// The journal, whose writer was checked when the writes were acknowledged.
+    Command(CommandOrigin<'a>),
+    /// The journal, whose writer was checked when the writes were acknowledged, and the label of the writing device.
     Journal(SoleWriter, Option<&'a str>),
     /// A version published by this machine whose changes the head lacks.
     Rebase(&'a Publication),
@@ -42,7 +50,18 @@ pub(crate) enum EditSource<'a> {
 
 impl<'a> EditSource<'a> {
     pub(crate) fn device(self) -> Option<&'a str> {
-        if let Self::Command(device) | Self::Journal(_, device) = self { device } else { None }
+        match self {
+            Self::Command(CommandOrigin { device, .. }) | Self::Journal(_, device) => device,
+            Self::Rebase(_) => None,
+        }
+    }
+
+    fn is_restore(self) -> bool {
+        match self {
+            Self::Command(origin) => origin.is_restore,
+            Self::Journal(..) => false,
+            Self::Rebase(own) => own.terms().is_restore,
+        }
     }
 
     /// Returns the writer to which the edits were acknowledged. A version made of late writes does not record its
@@ -77,7 +96,8 @@ impl<'a> EditSource<'a> {
         let writer = self.writer(None);
         // Reset the sequence number, which is a timestamp: it would mark the new name's own journal as published.
         let writer = writer.map(|writer| SoleWriter { sequence: writer.sequence.min(1), ..writer });
-        writer.map_or(Self::Command(self.device()), |writer| Self::Journal(writer, self.device()))
+        let origin = CommandOrigin { device: self.device(), is_restore: self.is_restore() };
+        writer.map_or(Self::Command(origin), |writer| Self::Journal(writer, self.device()))
     }
 }
 
@@ -88,6 +108,7 @@ pub(crate) struct QueuedEdits {
     groups: Vec<Vec<TreeEdit>>,
     wait: CopyWait,
     device: Option<String>,
+    is_restore: bool,
     reply: oneshot::Sender<Result<Receipt>>,
 }
 
@@ -105,7 +126,7 @@ impl Volume {
         tree: EditableTree,
         groups: Vec<Vec<TreeEdit>>,
         wait: CopyWait,
-        device: Option<String>,
+        origin: CommandOrigin<'_>,
     ) -> Result<Receipt> {
         let (reply, receipt) = oneshot::channel();
         {
@@ -116,7 +137,8 @@ impl Volume {
             if queue.is_empty() {
                 drop(self.fs.deps.tasks.task(self.clone().run_queue()));
             }
-            queue.push(QueuedEdits { tree, groups, wait, device, reply });
+            let device = origin.device.map(str::to_owned);
+            queue.push(QueuedEdits { tree, groups, wait, device, is_restore: origin.is_restore, reply });
         }
         receipt.await.map_err(|_| ReadError::Stopped(self.name.clone()))?
     }
@@ -131,7 +153,7 @@ impl Volume {
         }
         while let Some(first) = waiting.first() {
             let kind = |of: &QueuedEdits| {
-                (of.wait, of.device.clone(), of.tree.content_key(), self.fs.follow(&of.tree.head).ok())
+                (of.wait, of.device.clone(), of.is_restore, of.tree.content_key(), self.fs.follow(&of.tree.head).ok())
             };
             let shared = kind(first);
             let mut batch = vec![waiting.remove(0)];
@@ -144,7 +166,7 @@ impl Volume {
         let groups: Vec<_> = batch.iter().flat_map(|request| request.groups.clone()).collect();
         let is_alone = batch.len() == 1;
         let device = batch[0].device.clone();
-        let source = EditSource::Command(device.as_deref());
+        let source = EditSource::Command(CommandOrigin { device: device.as_deref(), is_restore: batch[0].is_restore });
         let mut all = self.commit_edits(publisher, &batch[0].tree, &groups, batch[0].wait, source).await;
         let mut placed = all.as_mut().map(|all| std::mem::take(&mut all.placed)).unwrap_or_default().into_iter();
         for QueuedEdits { tree, groups, wait, reply, .. } in batch {
@@ -281,7 +303,8 @@ impl Volume {
         // Ask for newer versions as late as possible, which minimises the window for a concurrent edit of the same
         // version.
         let is_fresh = self.ask_peers(wait).await;
-        let new = commit.finish(draft, writer, is_fresh)?;
+        let mut new = commit.finish(draft, writer, is_fresh)?;
+        new.terms.is_restore = source.is_restore();
         let is_command = matches!(source, EditSource::Command(_));
         let changes = if is_command || !is_fresh { Some(diff(&nodes, tree.root(), root).await?) } else { None };
         if is_command {
@@ -318,7 +341,7 @@ impl Volume {
         }
         let parent = VersionParent::Edit(Box::new(head.clone()));
         let draft = PublicationDraft { parent, ..PublicationDraft::repeating(&head, 0) };
-        let terms = VersionTerms { is_edit: true, is_provisional, ..head.terms() };
+        let terms = VersionTerms { is_edit: true, is_provisional, is_restore: false, ..head.terms() };
         let new = NewVersion { draft, writer, terms };
         Ok(Receipt::of(self.publish_edit(&mut publisher, &head, new, Some(Vec::new())).await?))
     }

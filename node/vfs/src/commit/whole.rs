@@ -22,7 +22,7 @@ use crate::{
     Author, Fs, FsError, Result, TreeParent, TreeRequest,
     claim::LOCK_CLAIM,
     folder_base,
-    tree::{EditableTree, StoredTree, TreeEdit, TreeRoots, confirm_root},
+    tree::{EditableTree, StoredTree, TreeEdit, TreeRoots, confirm_root, recorded_modes},
     two_way::is_two_way,
 };
 
@@ -46,6 +46,16 @@ pub(crate) enum NewRoot {
     Upload { root: TreeRoots, kind: ContentKind, label: String },
     /// The content of a version of another name.
     Copy(Box<Publication>),
+}
+
+impl NewRoot {
+    fn attributes(&self) -> Option<Cid> {
+        match self {
+            Self::Listed { content, .. } => content.attributes,
+            Self::Folder { root, .. } | Self::Upload { root, .. } => root.attributes,
+            Self::Empty | Self::Copy(_) => None,
+        }
+    }
 }
 
 /// A transaction's whole tree, and what was decided for it when the transaction began.
@@ -234,6 +244,9 @@ impl<'a> WholeCommit<'a> {
             drop(publisher);
             let key = draft.wrapped_key.and_then(|wrapped| fs.unwrap_key(&wrapped));
             let root = key.map_or(draft.root, |key| Cid { codec: key.codec, ..draft.root });
+            let nodes = fs.new_nodes(name, whole.replicas, whole.key.clone());
+            let modes = recorded_modes(&nodes, whole.root.attributes(), &[]).await?;
+            let root = fs.put_modes_in_nodes(&nodes, root, modes, whole.replicas).await?;
             return volume.add_to_two_way(root, whole.key.clone(), &whole.request).await;
         }
         if author == Author::Command

@@ -140,6 +140,7 @@ impl Drive {
         if let Some((_, above)) = path.split_last() {
             view.date(above, std::slice::from_mut(&mut entry), false).await;
         }
+        view.note_mode(&path, &mut entry).await;
         let link = DagLink { cid: entry.link.cid, size: entry.content.size, tsize: entry.link.tsize };
         let content = (entry.kind == ContentKind::File).then(|| FileToken::new(&view.tree().head, at.shown(), link));
         Ok(Some(DriveEntry { status: status_of(&entry), content, target: entry.target.map(Vec::from) }))
@@ -172,6 +173,7 @@ impl Drive {
         for page in links.chunks(PAGE_ENTRIES) {
             let mut page = view.describe_all(&path, page.to_vec()).await?;
             view.date(&path, &mut page, links.len() <= PAGE_ENTRIES).await;
+            view.note_modes(&path, &mut page).await;
             entries.extend(page.iter().map(|entry| (entry.name.clone(), status_of(entry))));
         }
         Ok(DriveListing { revision, entries })

@@ -117,7 +117,7 @@ impl Drive {
                 return Err(FsError::OtherKey(from.shown()));
             }
             make_space(&mut arrival, target, old);
-            arrival.put(target, entry.link, WhenTaken::Replace);
+            arrival.put(target, self.fs.link_with_modes(&tree, &entry.path, entry.link).await?, WhenTaken::Replace);
             arrival.touch_parent(target);
             arrival.commit(Durability::Copies).await?;
         } else if old.is_some() {

@@ -353,7 +353,7 @@ impl Past<'_> {
     /// Returns the newest dropped version of the timeline of `head` that can be read and has `path`.
     pub(super) async fn last_dropped_with(&self, head: &Publication, path: &[String]) -> Result<Option<Publication>> {
         for DroppedVersion { version, .. } in self.dropped_versions(Some(head.name.as_deref().unwrap_or_default()))? {
-            if version.origins().is_disjoint(&head.origins()) {
+            if version.origins().is_disjoint(&head.origins()) || !self.fs.may_see(&version) {
                 continue;
             }
             match self.fs.link_in(&version, path).await {
@@ -371,6 +371,7 @@ impl Past<'_> {
         let Some(asked) = self.fs.deps.inspect.numbered_path(reference) else { return Ok(None) };
         let mut found: Vec<_> = self.all_dropped(Some(&asked.name))?.into_iter().map(|of| of.version).collect();
         found.retain(|old| old.version == asked.version && asked.machine.is_none_or(|peer| old.publisher == peer));
+        found.retain(|old| self.fs.may_see(old));
         found.dedup_by_key(|old| old.root);
         if found.len() > 1 {
             let choices = found.iter().map(|old| self.fs.exact_reference(old)).collect();

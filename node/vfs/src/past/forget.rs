@@ -116,6 +116,7 @@ impl Past<'_> {
                 Ok(())
             };
             self.with_way_back(&name, forget).await?;
+            self.fs.ask_for_erasure().await;
         }
         drop(publisher);
 

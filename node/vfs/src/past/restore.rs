@@ -108,6 +108,7 @@ impl Past<'_> {
             });
         }
         let Restoration { transaction, paths, .. } = &mut planned[at];
+        transaction.is_restore = true;
         if !paths.insert(path.clone()) {
             return Ok(restored);
         }

@@ -284,6 +284,7 @@ impl Past<'_> {
                 let below = asked.min(self.fs.deps.catalogue.forgotten_below(line));
                 // Pass 0 to keep pre-deletion snapshots, which expire after their own trash period.
                 self.with_way_back(name, async { Ok(self.fs.deps.catalogue.forget(line, below, 0).await?) }).await?;
+                self.fs.ask_for_erasure().await;
             }
         }
         let shared = self.fs.deps.catalogue.writable(name);

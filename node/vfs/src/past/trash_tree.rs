@@ -9,11 +9,12 @@
 //! therefore only their parent, and must never be mistaken for that version's complete folder. The name of a
 //! batch of [handovers](super::handovers) ends in `-replaced`.
 
-use std::cmp::Reverse;
+use std::{cmp::Reverse, collections::HashSet};
 
 use p2p_node_cluster::names::catalogue::{PublicationDraft, trash_tree_name};
 use p2p_node_util::boxed;
 use p2p_protocol::{
+    Cid,
     catalogue::{ContentKind, Publication},
     dag::{ChildLink, attribute_path},
     seal::WrappedKey,
@@ -28,7 +29,7 @@ use crate::{
 /// Entries that were deleted or replaced together.
 #[derive(Clone)]
 pub(crate) struct TrashBatch {
-    pub(super) name: BatchName,
+    pub(crate) name: BatchName,
     /// The whole trash tree.
     pub(super) view: View,
     /// When the tree's grace period ends, in Unix milliseconds. Set only if a user has dropped the tree.
@@ -112,8 +113,22 @@ impl Past<'_> {
                 batches.push(TrashBatch { dropped_until: Some(dropped.until_milliseconds), ..batch });
             }
         }
+        let grant = version.name.as_deref().and_then(|name| self.fs.grant_for(name));
+        batches.retain(|batch| grant.is_none_or(|grant| grant.shows_number(batch.name.version)));
         batches.sort_by_key(|batch| Reverse(batch.name.version));
         Ok(batches)
+    }
+
+    /// Returns the roots of the entries at `path` that the readable part of the trash keeps of the versions before the
+    /// number `below`.
+    pub(crate) async fn deleted_roots(&self, version: &Publication, path: &[String], below: u64) -> HashSet<Cid> {
+        let mut roots = HashSet::new();
+        for batch in self.trash_batches(version).await.unwrap_or_default() {
+            if batch.name.version < below && batch.has(path).await.unwrap_or(false) {
+                roots.extend(batch.view.link(&batch.name.locate(path)).await.ok().flatten().map(|link| link.cid));
+            }
+        }
+        roots
     }
 
     /// Finds `NAME@VERSION/path` in the trash, if no version has it. Returns the current version, the batch and the

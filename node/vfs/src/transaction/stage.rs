@@ -10,16 +10,22 @@ use p2p_node_cluster::copies::replicate::{ReplicationOptions, ReplicationReport}
 use p2p_node_content::{
     distinct_chunks::DistinctChunks,
     import::VerifiedCar,
-    ingest::{AddPlan, AnnotationMaker, CompleteDag, IngestOutcome, PreviousEntry, PreviousVersion, ReadOptions},
+    ingest::{
+        AddPlan, AnnotationMaker, CompleteDag, IngestOutcome, InheritedRules, PreviousEntry, PreviousVersion,
+        ReadOptions,
+    },
     inspect::Inspect,
 };
 use p2p_node_platform::FileTime;
 use p2p_node_util::{boxed, lock, progress::JobProgress};
 use p2p_protocol::{
-    Chunk, Cid,
-    catalogue::WriterKind,
+    Chunk, Cid, Codec,
+    catalogue::{ContentKind, Publication, WriterKind},
     chunker::ChunkerKind,
-    dag::{ChildLink, DagLink, DagProfile, DirectoryBuilder, FileAnnotation, FileMetadata, symlink_with_profile},
+    dag::{
+        ChildLink, DagLink, DagProfile, DirectoryBuilder, DirectoryEditor, EntryAttributes, FileAnnotation,
+        FileMetadata, OWN_ATTRIBUTES, notable_mode, symlink_with_profile,
+    },
     seal::ContentKey,
 };
 use tokio::{io::AsyncRead, sync::watch};
@@ -27,9 +33,9 @@ use tokio::{io::AsyncRead, sync::watch};
 use super::{KeyChoice, Transaction, TransactionBase};
 use crate::{
     Fs, FsEntry, FsError, Result,
-    commit::NewRoot,
+    commit::{NewRoot, WholeTree},
     login::{SpaceClaim, SpaceMeter},
-    tree::{TreePath, check_new_path, composed_path, join_path},
+    tree::{TreePath, attribute_root, check_new_path, composed_path, join_path},
     volume::Volume,
 };
 
@@ -111,6 +117,7 @@ impl Transaction {
             self.whole().map(|whole| deps.baselines.query(whole.request.name.as_deref(), label, replication));
         let plan = AddPlan { replication, baseline };
         let previous = self.previous_version();
+        let is_stream = matches!(source, AddSource::Stream(_));
         let content = match source {
             AddSource::Path(path) => deps.ingest.add_path(path, shown, plan, read, previous, progress).await?,
             AddSource::Stream(bytes) => deps.ingest.add_stream(bytes, plan, read, progress).await?,
@@ -121,7 +128,76 @@ impl Transaction {
         };
         let (label, shown) = (label.to_owned(), shown.to_owned());
         self.change_whole(|whole| whole.root = NewRoot::Listed { content: Box::new(content.clone()), label, shown });
+        // Empty input keeps its form, for which the commit has a check.
+        if is_stream
+            && content.size > 0
+            && let Some(attributes) = self.stage_previous_mode().await?
+        {
+            self.set_staged(content.root, Some(attributes), content.kind, String::new());
+        }
         Ok(content)
+    }
+
+    /// Returns the patterns and modes that a whole tree inherits from its previous version. The modes are needed only
+    /// if its files are on a disk that has none.
+    ///
+    /// # Errors
+    /// Fails if they are unavailable.
+    #[boxed]
+    pub async fn inherited_rules(&self, has_modes: bool) -> Result<InheritedRules> {
+        let mut rules = InheritedRules { modes: (!has_modes).then(Vec::new), ..InheritedRules::default() };
+        let Some(whole) = self.whole().filter(|whole| whole.request.name.is_some()) else { return Ok(rules) };
+        rules.patterns = Some(Vec::new());
+        if let Some(previous) = self.readable_previous(whole) {
+            rules.patterns = Some(self.fs.stored_patterns(previous).await?);
+            if !has_modes {
+                rules.modes = Some(self.fs.stored_modes(previous).await?);
+            }
+        }
+        Ok(rules)
+    }
+
+    /// Returns the attribute tree of a whole tree's previous version, if the new version can link to it.
+    pub(crate) fn previous_attributes(&self) -> Option<Cid> {
+        let previous = self.fs.open_version(self.whole()?.previous.clone()?).ok()?;
+        attribute_root(&previous.head).filter(|_| previous.content_key() == self.key())
+    }
+
+    fn readable_previous<'a>(&self, whole: &'a WholeTree) -> Option<&'a Publication> {
+        whole.previous.as_ref().filter(|old| old.is_content() && self.fs.open_version((*old).clone()).is_ok())
+    }
+
+    /// If a whole tree replaces a private or executable file, stages an attribute tree with that mode for a writer
+    /// that supplies none, and returns its root.
+    pub(crate) async fn stage_previous_mode(&self) -> Result<Option<Cid>> {
+        let Some(previous) = self.whole().and_then(|whole| self.readable_previous(whole)) else { return Ok(None) };
+        let read = async {
+            let mut root = self.fs.view_in(previous.clone(), Vec::new()).await?;
+            root.view.note_mode(&[], &mut root.entry).await;
+            Ok(root.entry.annotation.metadata.mode.filter(|_| !root.entry.is_directory()))
+        };
+        // A file whose root is a raw leaf has no mode in its node, and need not be fetched.
+        let is_plain = previous.kind == ContentKind::File && previous.root.codec == Codec::Raw;
+        let mode = match previous.lineage.attributes {
+            None if is_plain => None,
+            _ => read.await.or_else(|why| if self.fs.is_lost(&why) { Ok(None) } else { Err(why) })?,
+        };
+        let Some(mode) = mode.and_then(|mode| notable_mode(mode, false)) else { return Ok(None) };
+        let mut nodes = self.fs.new_nodes(self.name(), self.replicas(), self.key());
+        let own = EntryAttributes { mode: Some(mode), ..EntryAttributes::default() };
+        let leaf = nodes.write_leaf(own.encode().unwrap_or_default())?;
+        let mut directory = DirectoryEditor::default();
+        nodes.valid(directory.set(OWN_ATTRIBUTES, Some(leaf)))?;
+        let root = nodes.write(directory).await?;
+        let job = self.fs.deps.replicate.begin_staging(self.staging()).await;
+        job.submit_nodes(nodes.made.into_values().collect()).await?;
+        job.finish().await?;
+        Ok(Some(root.cid))
+    }
+
+    /// Returns whether the content is encrypted, or will be once its key is derived.
+    pub fn is_encrypted(&self) -> bool {
+        self.key().is_some() || self.whole().is_some_and(|whole| whole.request.key != KeyChoice::Inherited)
     }
 
     /// Declares that the content is encrypted with `key`, or is unencrypted for `None`.

@@ -1,6 +1,6 @@
 //! Applies edits to a version's attribute tree, so that attributes are moved and deleted with their entry.
 //!
-//! A replaced file keeps its owner and access control list, like a file that is overwritten on a disk. A file that
+//! A replaced file keeps its mode, owner and access control list, like a file that is overwritten on a disk. A file that
 //! inherits its owner from its directory takes the owner of the new directory when an edit moves it.
 
 use p2p_node_cluster::copies::fetch::FetchJob;
@@ -72,12 +72,15 @@ impl Fs {
 async fn follow(draft: &mut TreeDraft<FetchJob>, edit: &TreeEdit, placed: Option<&[String]>) -> Result<()> {
     let (path, last) = match edit {
         TreeEdit::Remove { path } | TreeEdit::Swap(PathChange { path, new: None, .. }) => (attribute_path(path), None),
-        TreeEdit::Move { from, to, .. } => {
+        TreeEdit::Move { from, to, replace } => {
             let (from, to) = (attribute_path(from), attribute_path(to));
             if super::composed_path(&from) == super::composed_path(&to) && draft.link(&from).await?.is_some() {
                 return draft.apply_all(&[TreeEdit::Move { from, to, replace: false }]).await.map(drop);
             }
             let has_any = draft.link(&from).await?.is_some();
+            if *replace && !has_any {
+                return Ok(());
+            }
             (to.clone(), has_any.then_some(TreeEdit::Move { from, to, replace: false }))
         }
         TreeEdit::Attributes { path, link } => {

@@ -1,5 +1,7 @@
 //! Applies edits to a tree in memory. Only the directories above an edit are read and written again.
 
+mod modes;
+
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
     sync::{Arc, Mutex},
@@ -181,6 +183,8 @@ pub(crate) struct TreeDraft<S> {
     is_touched: bool,
     /// The number of files that the current group has replaced.
     replaced: u64,
+    /// Whether the writer of the current group supplies modes of its own.
+    has_modes: bool,
     /// The numbered names that files were given because their paths were taken, by original path.
     numbered: HashMap<TreePath, String>,
 }
@@ -219,6 +223,7 @@ impl<S: ChunkSource> TreeDraft<S> {
             open_entries: 0,
             is_touched: false,
             replaced: 0,
+            has_modes: false,
             numbered: HashMap::new(),
         }
     }
@@ -329,6 +334,7 @@ impl<S: ChunkSource> TreeDraft<S> {
     pub(crate) async fn apply_all(&mut self, edits: &[TreeEdit]) -> Result<Placed> {
         let mut path = TreePath::new();
         self.replaced = 0;
+        self.has_modes = edits.iter().any(|edit| matches!(edit, TreeEdit::Attributes { .. }));
         for edit in edits.iter().filter(|edit| !matches!(edit, TreeEdit::Attributes { .. })) {
             path = self.apply(edit).await?;
         }
@@ -479,7 +485,7 @@ impl<S: ChunkSource> TreeDraft<S> {
         &mut self,
         mut path: TreePath,
         mut old: Option<ChildLink>,
-        link: ChildLink,
+        mut link: ChildLink,
         taken: WhenTaken,
         merges: &mut Vec<(TreePath, Cid)>,
     ) -> Result<TreePath> {
@@ -498,6 +504,9 @@ impl<S: ChunkSource> TreeDraft<S> {
                 }
                 (WhenTaken::KeepBoth, ..) => number += 1,
                 (_, false, false) => {
+                    if taken == WhenTaken::Merge {
+                        link = self.with_mode_of(cid, link).await?;
+                    }
                     self.replaced += u64::from(cid != link.cid);
                     break;
                 }

@@ -8,6 +8,7 @@ use p2p_node_util::boxed;
 use p2p_protocol::{
     Cid,
     catalogue::Publication,
+    dag::ChildLink,
     seal::ContentKey,
     two_way::{StateWrite, TwoWayState},
 };
@@ -128,7 +129,8 @@ impl Volume {
     pub(crate) async fn restore_two_way(&self, version: Publication) -> Result<Receipt> {
         let tree = self.fs.open_version(version)?;
         let request = TreeRequest { parent: TreeParent::Everything, ..TreeRequest::default() };
-        self.add_to_two_way(tree.root(), tree.content_key(), &request).await
+        let root = self.fs.link_with_modes(&tree, &[], ChildLink { cid: tree.root(), tsize: 0 }).await?;
+        self.add_to_two_way(root.cid, tree.content_key(), &request).await
     }
 }
 

@@ -28,7 +28,12 @@ use super::{
     reseal::Resealer,
     stored::{StateBlocks, read_vector},
 };
-use crate::{CopyWait, Fs, FsError, Result, commit::BaseTrust, tree::EditableTree, volume::Volume};
+use crate::{
+    CopyWait, Fs, FsError, Result,
+    commit::BaseTrust,
+    tree::{EditableTree, attribute_root, recorded_modes},
+    volume::Volume,
+};
 
 /// A state whose write counter is further ahead of ours than this is rejected as malformed, so that no machine can
 /// exhaust the counters.
@@ -166,7 +171,11 @@ impl Fs {
         let mut write = StateWrite::new(Arc::default(), StateWriter { id, label: FOUNDING_LABEL.to_owned(), time });
         let nothing = DrawnTree::default();
         let absorber = TreeAbsorber { nodes: &nodes, seen: &nothing, now: &nothing.layout, author: &TreeAuthor::Whole };
-        absorber.run(tree.root(), &mut write).await?;
+        let modes = match recorded_modes(&nodes, attribute_root(head), &[]).await {
+            Err(why) if self.is_lost(&why) => Vec::new(),
+            modes => modes?,
+        };
+        absorber.run(self.put_modes_in_nodes(&nodes, tree.root(), modes, head.replicas).await?, &mut write).await?;
         Ok(write.finish().unwrap_or_default())
     }
 

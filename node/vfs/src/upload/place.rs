@@ -149,7 +149,11 @@ impl Fs {
         let request = TreeRequest { name, parent, ..TreeRequest::default() };
         let mut transaction = self.begin_tree(request, Author::Command).await?;
         transaction.take_key(upload.key.clone())?;
-        transaction.set_staged(upload.link.cid, None, upload.kind, upload.path.concat());
+        let attributes = match upload.kind {
+            ContentKind::File => transaction.stage_previous_mode().await?,
+            _ => transaction.previous_attributes(),
+        };
+        transaction.set_staged(upload.link.cid, attributes, upload.kind, upload.path.concat());
         Ok(UploadOutcome::Added(Arc::new(transaction.commit(Durability::Copies).await?)))
     }
 

@@ -134,6 +134,10 @@ impl View {
 }
 
 impl FsEntry {
+    pub(crate) fn is_directory(&self) -> bool {
+        self.kind == ContentKind::Directory
+    }
+
     /// Reads the root of its content.
     pub(crate) async fn resolve(&self) -> Result<ResolvedNode, ReadError> {
         let root = ChunkSource::chunk(&self.source, self.content.cid, ROOT_BYTES).await;

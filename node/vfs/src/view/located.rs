@@ -9,7 +9,7 @@ use p2p_protocol::{
     dag::ChildLink,
 };
 
-use super::{FsEntry, View};
+use super::{FsEntry, View, hidden::HidingRules};
 use crate::{
     Fs, FsError, Result,
     tree::{EditableTree, TreePath, join_path},
@@ -24,6 +24,8 @@ pub struct ViewedEntry {
     pub path: TreePath,
     /// What is there.
     pub entry: FsEntry,
+    /// Set if hidden and excluded entries below this one are treated as absent.
+    pub(super) hiding: Option<HidingRules>,
 }
 
 impl Fs {
@@ -78,9 +80,9 @@ impl Fs {
 }
 
 impl View {
-    async fn entry_at(self, path: TreePath) -> Result<ViewedEntry> {
+    pub(super) async fn entry_at(self, path: TreePath) -> Result<ViewedEntry> {
         let entry = self.lookup(&path).await?.ok_or_else(|| FsError::NotFound(join_path(&self.tree.name, &path)))?;
-        Ok(ViewedEntry { view: self, path, entry })
+        Ok(ViewedEntry { view: self, path, entry, hiding: None })
     }
 }
 
@@ -91,12 +93,19 @@ impl ViewedEntry {
         if inside.is_empty() {
             return Ok(self.clone());
         }
+        if self.hiding.is_some() {
+            return self.visible_below(inside).await;
+        }
         self.view.clone().entry_at([&self.path, inside].concat()).await
     }
 
     /// Returns the names and links in this directory, in no particular order. Fails if it cannot be read.
     #[boxed]
     pub async fn links(&self) -> Result<Vec<(String, ChildLink)>> {
+        Ok(self.split_hidden(self.all_links().await?).await?.0)
+    }
+
+    pub(super) async fn all_links(&self) -> Result<Vec<(String, ChildLink)>> {
         let directory = self.entry.resolve().await?;
         let entries = entries_in_parallel(&directory, &self.view.fs.deps.tasks).await?;
         Ok(entries.into_iter().map(|entry| (entry.name, ChildLink { cid: entry.cid, tsize: entry.tsize })).collect())
@@ -106,7 +115,8 @@ impl ViewedEntry {
     #[boxed]
     pub async fn child(&self, name: String, link: ChildLink) -> Result<Self> {
         let path = [&self.path, std::slice::from_ref(&name)].concat();
-        Ok(Self { view: self.view.clone(), path, entry: self.view.describe(name, link).await? })
+        let entry = self.view.describe(name, link).await?;
+        Self { view: self.view.clone(), path, entry, hiding: self.hiding.clone() }.with_own_patterns().await
     }
 
     /// Returns the error with which a command would refuse to change this entry, or `None` if it can be changed.

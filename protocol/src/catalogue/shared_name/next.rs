@@ -285,14 +285,19 @@ impl SharedName {
             // must not replace versions that were added after its name was removed.
             return BaseVersion { spares: base.spares, ..BaseVersion::empty(base.root, line.current().origins()) };
         }
-        // Adding a name again starts a new timeline and leaves the old timeline in the trash. Unnamed content is
-        // identical to the removed content, so it is restored instead.
+        // Adding a name again starts a new timeline, also after a final removal, so that no grant for the old content
+        // opens the new. Unnamed content is identical to the removed content, so it is restored instead.
         let related = || self.timelines.iter().filter(|line| line.shares_founder(&base.origins));
-        if content.name.is_none() || !related().any(Timeline::is_in_trash) {
+        if content.name.is_none() || related().next().is_none() {
             return base;
         }
+        // Machines that are apart may each create the name again. Unless both continue a folder of the removed
+        // timeline, their folders are unrelated, so the step between generations depends on the machine.
+        let [low, high, ..] = ShortPublisher::from(&local).0;
+        let step =
+            if matches!(parent, VersionParent::Folder(_)) { 1 } else { 2 + u64::from(u16::from_le_bytes([low, high])) };
         let origins = || related().flat_map(|line| &line.origins);
-        let generation = origins().map(|origin| origin.generation).max().unwrap_or(0).saturating_add(1);
+        let generation = origins().map(|origin| origin.generation).max().unwrap_or(0).saturating_add(step);
         BaseVersion::empty(base.root, origins().map(|origin| TimelineOrigin { generation, ..*origin }))
     }
 

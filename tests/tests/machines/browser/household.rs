@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use axum::{Router, http::HeaderMap};
 use p2p_tests::{
     browser::Browser,
     process::{ScratchDir, text, utf8},
@@ -23,6 +24,7 @@ pub(super) fn trials() -> Vec<(&'static str, fn())> {
         ("unconfirmed_change_is_not_shown_as_up_to_date", unconfirmed_change),
         ("dead_machine_is_forgotten_with_the_recovery_code", dead_machine),
         ("phone_logs_in_by_a_code_and_friend_opens_a_link", guests),
+        ("another_server_on_the_same_host_gets_no_cookie", neighbour),
     ]
 }
 
@@ -200,4 +202,34 @@ fn guests() {
     browser.devtools("Network.setCookies", &phone_cookies);
     browser.reload();
     assert_eq!(browser.run("return performance.getEntriesByType('navigation')[0].responseStatus"), 401);
+}
+
+fn neighbour() {
+    let home = NasDashboard::start();
+    let browser = &home.browser;
+    home.cluster[NAS].json(["add", "--name", "pie.txt", utf8(&home.write("pie.txt", "Six apples"))]);
+    browser.wait_for_text(".row", "pie.txt");
+    let [origin, bookmark] = ["origin", "href"].map(|part| text(&browser.run(&format!("return location.{part}"))));
+
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    let listener = runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).expect("a free port");
+    let port = listener.local_addr().expect("an address").port();
+    let echo = async |headers: HeaderMap| format!("got {:?}, {:?}", headers.get("cookie"), headers.get("referer"));
+    runtime.spawn(axum::serve(listener, Router::new().fallback(echo)).into_future());
+    for path in ["/", "/b/", "/api/v1/ls"] {
+        browser.open(&origin);
+        browser.wait_for_text(".row", "pie.txt");
+        browser.run(&format!("location.assign(`http://${{location.hostname}}:{port}{path}`)"));
+        browser.wait_for_text("body", "got None, None");
+    }
+
+    browser.open(&bookmark);
+    browser.wait_for_text(".row", "pie.txt");
+    browser.open(&format!("{origin}/content/pie.txt"));
+    browser.wait_for_text("body", "Six apples");
+
+    let logins = home.cluster[NAS].json_lines(["web", "--logins"]);
+    home.cluster[NAS].run(["web", "--end-login", &text(&logins[0]["id"])]).ok();
+    browser.open(&bookmark);
+    browser.wait_for_text("body", "not logged in");
 }

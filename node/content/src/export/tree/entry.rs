@@ -116,10 +116,12 @@ impl<S: ChunkSource> EntryWriter<'_, S> {
 
     async fn run(&mut self) -> Result<EntryOutcome> {
         let (job, cid) = (self.job, self.cid);
+        let place = self.dir.attributes.as_ref().map(|above| above.child(&self.name));
         if !self.fresh {
             let (source, finished) = (job.source.clone(), &mut None);
             (self.begun, *finished) = self.on_disk(move |dir, name| earlier_attempt(&source, &dir, name, cid)).await?;
-            if let Some(entry) = finished.take() {
+            // The attempt may have ended before it set the mode.
+            if let Some(entry) = finished.take().filter(|_| place.is_none_or(|place| place.link.is_none())) {
                 return Ok(EntryOutcome::Kept { entry, in_partial: true });
             }
         }
@@ -127,7 +129,6 @@ impl<S: ChunkSource> EntryWriter<'_, S> {
         if let Some(entry) = recorded.take_if(|entry| !self.begun && entry.stands_for(cid, self.attributes)) {
             return Ok(EntryOutcome::Kept { entry, in_partial: false });
         }
-        let place = self.dir.attributes.as_ref().map(|above| above.child(&self.name));
         let attributes = job.attributes(place, || self.dir.path(&self.name)).await?;
         let is_linked = attributes.as_ref().is_some_and(|node| node.own.hard_link.is_some());
         match place.and_then(|place| place.link).filter(|_| is_linked) {
@@ -141,9 +142,10 @@ impl<S: ChunkSource> EntryWriter<'_, S> {
         let mut existing = None;
         if self.dir.destination.is_some() {
             let source = job.source.clone();
+            let has_mode = attributes.as_ref().is_some_and(|node| node.own.mode.is_some());
             let open = move |dir: Arc<OutputDir>, name: &str| {
                 let file = dir.open_destination().and_then(|directory| ExistingFile::open(&directory, name, recorded));
-                let is_leaf = cid.codec == Codec::Raw && !begun;
+                let is_leaf = cid.codec == Codec::Raw && !begun && !has_mode;
                 Ok((file.as_ref().filter(|_| is_leaf).and_then(|file| file.as_leaf(&source, cid)), file))
             };
             match self.on_disk(open).await? {
@@ -159,7 +161,7 @@ impl<S: ChunkSource> EntryWriter<'_, S> {
         // The parts of a file or directory acquire their own permits.
         permit.take_if(|_| !matches!(node, DagNode::Leaf(_)));
 
-        let mut wanted = WantedState::new(node.metadata(), attributes.as_ref().map(|node| node.own.clone()));
+        let mut wanted = WantedState::of_node(&node, attributes.as_ref().map(|node| &node.own), job.modes);
         let mut replaced = None;
         if existing.is_some() && node.file_size().is_some() {
             match Box::pin(reuse::compare(job, &chunk, &mut wanted, existing)).await? {

@@ -15,20 +15,11 @@ use p2p_protocol::{
 
 use super::*;
 
-const SMALL: ReadOptions = ReadOptions {
-    attributes: false,
-    chunker: ChunkerKind::Fixed { bytes: 1024 },
-    preserve: false,
-    key: None,
-
-    exclude: Vec::new(),
-    one_file_system: false,
-    no_dereference: false,
-    keep_going: false,
-    dry_run: false,
-    reread: false,
-};
 const START: Key = Key([0; 32]);
+
+fn small() -> ReadOptions {
+    ReadOptions { attributes: false, chunker: ChunkerKind::Fixed { bytes: 1024 }, ..ReadOptions::default() }
+}
 
 fn key(first: u8) -> Key {
     Key(std::array::from_fn(|at| if at == 0 { first } else { 0 }))
@@ -91,8 +82,8 @@ fn populate(tree: &IngestFixture) {
 async fn a_manifest_lists_exactly_the_distinct_chunks_of_the_dag() {
     let tree = IngestFixture::new();
     populate(&tree);
-    let added = tree.add_at(&tree.path(), SMALL).await.expect("it can be read");
-    let expected = distinct(&tree.path(), SMALL);
+    let added = tree.add_at(&tree.path(), small()).await.expect("it can be read");
+    let expected = distinct(&tree.path(), small());
     assert!(expected.len() > 10 * 128, "{}", expected.len());
     assert_eq!((added.chunks, added.chunks_new), (expected.len() as u64, expected.len() as u64));
     let listed = manifest(&added.listing, added.chunks);
@@ -108,7 +99,7 @@ async fn a_manifest_lists_exactly_the_distinct_chunks_of_the_dag() {
     let kept: BTreeSet<Cid> = tree.sink.0.lock().expect("not poisoned").keys().copied().collect();
     let all: BTreeSet<Cid> = expected.iter().map(|entry| entry.cid).chain(own).collect();
     assert_eq!(kept, all);
-    let again = tree.add_at(&tree.path(), SMALL).await.expect("it can be read again");
+    let again = tree.add_at(&tree.path(), small()).await.expect("it can be read again");
     assert_eq!((again.listing, again.chunks, again.chunks_new), (added.listing, added.chunks, 0));
     assert_eq!(tree.sink.0.lock().expect("not poisoned").len(), all.len(), "the same manifest");
 }
@@ -122,8 +113,8 @@ async fn up_to_eight_chunks_are_listed_inline() {
         let bytes: Vec<u8> = (0..leaves).flat_map(|leaf| [leaf; 1024]).collect();
         tree.write(&format!("{leaves}"), &bytes);
         let before = tree.sink.0.lock().expect("not poisoned").len();
-        let added = tree.add_at(&path, SMALL).await.expect("it can be read");
-        let expected = distinct(&path, SMALL);
+        let added = tree.add_at(&path, small()).await.expect("it can be read");
+        let expected = distinct(&path, small());
         assert_eq!((added.chunks, expected.len()), (u64::from(leaves) + u64::from(leaves > 1), expected.len()));
         assert_eq!(expected.len() as u64, added.chunks);
         let kept = tree.sink.0.lock().expect("not poisoned").len() - before;
@@ -144,7 +135,7 @@ async fn stream_and_file_have_the_same_manifest() {
     populate(&tree);
     let path = tree.path().join("long");
     let bytes = fs::read(&path).expect("it was written");
-    let reader = StreamReader::new(Box::new(io::Cursor::new(bytes)), SMALL).expect("a good chunker");
+    let reader = StreamReader::new(Box::new(io::Cursor::new(bytes)), small()).expect("a good chunker");
     let (progress, _) = watch::channel(JobProgress::default());
     let gathered = DistinctChunks::new(&tree.directory.path().join("tmp"));
     let blocking = BlockingPool::new(TaskGroup::detached());
@@ -152,8 +143,8 @@ async fn stream_and_file_have_the_same_manifest() {
         .await
         .expect("it can be read");
     let listed = manifest(&added.listing, added.chunks);
-    assert_eq!(read(&listed, START, None, |cid| tree.chunk(cid)), distinct(&path, SMALL));
-    let file = tree.add_at(&path, SMALL).await.expect("it can be read");
+    assert_eq!(read(&listed, START, None, |cid| tree.chunk(cid)), distinct(&path, small()));
+    let file = tree.add_at(&path, small()).await.expect("it can be read");
     assert_eq!((file.listing, file.chunks), (added.listing, added.chunks));
 }
 
@@ -192,7 +183,7 @@ impl ChunkSink for BoundedSink {
 async fn add_fails_without_space_for_the_manifest() {
     let tree = IngestFixture::new();
     populate(&tree);
-    let expected: BTreeSet<Cid> = distinct(&tree.path(), SMALL).iter().map(|entry| entry.cid).collect();
+    let expected: BTreeSet<Cid> = distinct(&tree.path(), small()).iter().map(|entry| entry.cid).collect();
     let chunks = expected.len();
     let (progress, _) = watch::channel(JobProgress::default());
     let blocking = BlockingPool::new(TaskGroup::detached());
@@ -200,7 +191,7 @@ async fn add_fails_without_space_for_the_manifest() {
     // root.
     for capacity in [chunks, chunks + chunks.div_ceil(128)] {
         let sink = BoundedSink { kept: Mutex::default(), capacity };
-        let reader = tree.reader(SMALL);
+        let reader = tree.reader(small());
         let gathered = DistinctChunks::new(&tree.directory.path().join("tmp"));
         let error = submit_all(reader, &sink, gathered, ("tree", &NoPreviousVersion), &progress, &blocking)
             .await
@@ -220,7 +211,7 @@ async fn unusable_scratch_directory_fails_the_add() {
     let scratch = tree.path().join("in the way/tmp");
     let (progress, _) = watch::channel(JobProgress::default());
     for run in [100, 1_000] {
-        let reader = tree.reader(SMALL);
+        let reader = tree.reader(small());
         let gathered = DistinctChunks::with_run(&scratch, run);
         let blocking = BlockingPool::new(TaskGroup::detached());
         let error = submit_all(reader, &tree.sink, gathered, ("tree", &NoPreviousVersion), &progress, &blocking)
@@ -260,11 +251,11 @@ async fn a_manifest_is_placed_like_any_chunks() {
     let replication = ReplicationOptions { wanted: 3, wait: None, local: false, leaves_slow: false };
     let (progress, _) = watch::channel(JobProgress::default());
     let added = ingest
-        .add_path(&tree.path(), "tree", replication, SMALL, Arc::new(NoPreviousVersion), &progress)
+        .add_path(&tree.path(), "tree", replication, small(), Arc::new(NoPreviousVersion), &progress)
         .await
         .expect("enough space");
     assert_eq!((added.report.min, added.report.failures.len()), (3, 0));
-    let expected = distinct(&tree.path(), SMALL);
+    let expected = distinct(&tree.path(), small());
     let mut manifest = Vec::new();
     let listing = ChunkListing::build(ManifestForm::PrefixTree, expected.clone(), &mut manifest);
     assert_eq!(added.listing, listing.expect("the entries are sorted"));

@@ -1,12 +1,15 @@
-//! Builds the attribute tree (owners, hard links and extended attributes) alongside the content tree. It contains only
-//! the entries whose attributes differ from what they would inherit from their directory.
+//! Builds the attribute tree alongside the content tree. It contains only the entries whose attributes differ from what
+//! a reader would assume.
 
 use std::io;
 
 use p2p_node_platform::{FileHandle, FileKind, FileStatus, HAS_MODES};
-use p2p_protocol::dag::{ChildLink, DagLink, DirectoryBuilder, EntryAttributes, FileMetadata, OWN_ATTRIBUTES};
+use p2p_protocol::dag::{
+    ChildLink, DagLink, DirectoryBuilder, EntryAttributes, FileMetadata, OWN_ATTRIBUTES, notable_mode,
+};
 
 use super::{IngestBatch, TreeReader};
+use crate::scanner::PatternList;
 
 const SET_ID_BITS: u32 = 0o6000;
 
@@ -17,18 +20,49 @@ pub(super) fn recorded_name(name: &str) -> String {
 }
 
 impl TreeReader {
+    /// Returns whether owners, hard links and extended attributes are stored.
     pub(super) fn has_attributes(&self) -> bool {
         self.options.preserve && self.options.attributes
     }
 
-    /// Returns the attributes of an entry of the current directory. Its extended attributes are read from `handle`.
+    /// Returns the mode to record for the entry `name`, unless its node has one.
+    fn recorded_mode(&self, name: &str, status: &FileStatus) -> Option<u32> {
+        let has_own_mode = self.options.preserve && HAS_MODES;
+        if !self.options.attributes || has_own_mode || status.kind == FileKind::Symlink {
+            return None;
+        }
+        let mode = match &self.options.inherited.modes {
+            Some(_) => self.options.inherited.mode_of(&self.path(name))?,
+            None => Some(status.mode).filter(|_| HAS_MODES)?,
+        };
+        notable_mode(mode, status.kind == FileKind::Directory)
+    }
+
+    /// Returns the exclude patterns to store with the root, in a form that stays valid at another path.
+    fn recorded_patterns(&self, status: &FileStatus) -> Vec<String> {
+        let is_root = self.frames.is_empty() && status.kind == FileKind::Directory;
+        if !is_root || !self.options.attributes || self.options.inherited.patterns.is_none() {
+            return Vec::new();
+        }
+        let patterns = self.options.exclude.iter().filter(|pattern| !pattern.is_empty());
+        patterns.map(|pattern| PatternList::without_top(pattern, &self.place)).collect()
+    }
+
+    /// Returns the attributes of the entry `name` of the current directory. Its extended attributes are read from
+    /// `handle`.
     pub(super) fn attributes_of(
         &self,
+        name: &str,
         status: &FileStatus,
         handle: Option<&impl FileHandle>,
     ) -> io::Result<EntryAttributes> {
+        let plain = EntryAttributes {
+            mode: self.recorded_mode(name, status),
+            patterns: self.recorded_patterns(status),
+            ..EntryAttributes::default()
+        };
         if !self.has_attributes() {
-            return Ok(EntryAttributes::default());
+            return Ok(plain);
         }
         let is_linked = status.links > 1 && status.kind != FileKind::Directory && !self.frames.is_empty();
         let has_own_owner = self.frames.last().is_none_or(|above| above.owner != status.owner);
@@ -41,6 +75,7 @@ impl TreeReader {
             // version.
             hard_link: is_linked.then_some(status.id.inode),
             extended: handle.map(FileHandle::extended_attributes).transpose()?.unwrap_or_default(),
+            ..plain
         })
     }
 

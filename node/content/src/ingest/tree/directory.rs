@@ -124,7 +124,7 @@ impl TreeReader {
         }
         let path: Vec<_> = self.path(name).into_iter().map(str::to_owned).collect();
         EntryScanner { path: &path, ..self.scanner(&directory) }.read_patterns(&listing, &self.place, Vec::new())?;
-        let own_attributes = self.attributes_of(&status, Some(&directory))?;
+        let own_attributes = self.attributes_of(name, &status, Some(&directory))?;
         if packing.is_some() {
             self.enter_repository(entry, name, batch);
         }

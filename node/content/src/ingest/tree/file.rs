@@ -56,7 +56,7 @@ impl TreeReader {
         } else if !self.frames.is_empty() && database::is_database(&file, &status) {
             self.begin_database(entry, name, true);
         } else if self.is_admitted(entry, UnreadableEntry::new(name), &[(name, status)], Some(&file)) {
-            let attributes = self.attributes_of(&status, Some(&file))?;
+            let attributes = self.attributes_of(name, &status, Some(&file))?;
             self.start_reading(name, &status, attributes, (file, status));
         }
         Ok(())
@@ -67,7 +67,7 @@ impl TreeReader {
         // The file's stamp does not cover its log.
         self.scan = None;
         let (copy, status) = database::copy_with_log(&self.top, &self.scratch)?;
-        let attributes = self.attributes_of(&status, Some(&self.open_file(&entry.listed.raw)?))?;
+        let attributes = self.attributes_of(name, &status, Some(&self.open_file(&entry.listed.raw)?))?;
         let copy_status = copy.status()?;
         self.start_reading(name, &status, attributes, (copy, copy_status));
         Ok(())
@@ -152,7 +152,7 @@ impl TreeReader {
         // opened.
         let may_have_extended = self.has_attributes() && recorded.attributes != Some(0);
         let file = may_have_extended.then(|| self.open_file(raw)).transpose()?;
-        let attributes = self.attributes_of(&status, file.as_ref())?;
+        let attributes = self.attributes_of(name, &status, file.as_ref())?;
         if may_have_extended {
             recorded.attributes = Some(u64::from(!attributes.extended.is_empty()));
         }
@@ -282,7 +282,7 @@ impl TreeReader {
         let begun = match content {
             Some(content) => content.status().and_then(|copy| {
                 // The original journal may have been deleted since it was copied, so a failure to open it is ignored.
-                let attributes = self.attributes_of(&status, self.open_file(name.as_ref()).ok().as_ref())?;
+                let attributes = self.attributes_of(&name, &status, self.open_file(name.as_ref()).ok().as_ref())?;
                 self.start_reading(&name, &status, attributes, (content, if is_original { status } else { copy }));
                 self.file.iter_mut().for_each(|(file, _)| file.rereads = !is_original);
                 Ok(())
@@ -305,7 +305,7 @@ impl TreeReader {
         self.stats.external_links += u64::from(self.points_outside(&target));
         let status = self.options.preserve.then(|| self.status_of(raw)).transpose()?;
         let metadata = status.map(|status| self.metadata(&status)).unwrap_or_default();
-        let attributes = status.map(|status| self.attributes_of(&status, None::<&File>)).transpose()?;
+        let attributes = status.map(|status| self.attributes_of(name, &status, None::<&File>)).transpose()?;
         let made = dag::symlink_with_profile(&target, metadata, &self.profile);
         let link = self.emit((name, FileKind::Symlink), batch, |batch| {
             let (chunk, link) = made.map_err(io::Error::other)?;

@@ -300,6 +300,7 @@ impl FolderFilter {
         if all.next().is_some() {
             warnings.push(format!("more lines in {PATTERN_FILE} files may have mistakes"));
         }
+        warnings.extend(rules.inner.iter().map(|(folder, _)| folder.warning()));
         warnings.extend(rules.read.open_to_git.values().take(MAX_WARNINGS).map(|entry| {
             format!(
                 "{entry} is excluded, but git would stash or commit it into its repository, which is synced; add it \

@@ -13,20 +13,21 @@ use super::{
 const MAX_SHOWN: usize = 120;
 /// Maximum number of warnings per file. More would only bury the first ones.
 const MAX_SLIPS: usize = 20;
+/// Maximum number of lines above a `!` pattern that are searched for one that defeats it.
+const MAX_SEARCHED: usize = 100;
 
 /// Returns a warning for each suspicious line of the pattern file in the directory `place`. Each warning starts with
 /// the line number. Blocks.
 pub(in crate::scanner) fn find_slips(text: &str, place: &Path) -> Vec<String> {
     let mut slips = Vec::new();
-    let text = text.replace("\r\n", "\n");
-    let lines: Vec<_> = text.split(['\r', '\n']).collect();
+    let lines: Vec<_> = text.lines().collect();
     for (index, line) in lines.iter().enumerate() {
         let Some(advice) = advice_on(line, place).or_else(|| futile_negation(line, &lines[..index])) else { continue };
         // Do not warn if a file with exactly this unusual name exists.
         if platform::link_status(&place.join(line.trim_start_matches(['!', '/']))).is_ok() && !line.contains("..") {
             continue;
         }
-        let shown: String = line.chars().take(MAX_SHOWN).collect();
+        let shown: String = line.replace('\r', "\\r").chars().take(MAX_SHOWN).collect();
         slips.push(format!("line {}, `{shown}`: {advice}", index + 1));
         if slips.len() == MAX_SLIPS {
             break;
@@ -40,6 +41,11 @@ fn is_invisible(character: char) -> bool {
 }
 
 fn advice_on(line: &str, place: &Path) -> Option<String> {
+    // `Icon[\r]` and `Icon\r` name the file in which macOS keeps a folder's icon.
+    if line.contains('\r') {
+        let is_icon = line.replace(['[', ']', '\r'], "").ends_with("Icon");
+        return (!is_icon).then(|| "a carriage return alone does not end a line; save the file with line feeds".into());
+    }
     let bare = line.trim_matches(is_invisible);
     if let Some(file) = bare.strip_prefix("#include ").map(str::trim).filter(|file| !file.contains(' ')) {
         return Some(format!("it is a comment here; copy the lines of {file} into this file"));
@@ -167,7 +173,7 @@ fn has_separating_backslash(pattern: &str) -> bool {
 fn futile_negation(line: &str, earlier: &[&str]) -> Option<String> {
     let path = line.strip_prefix('!')?.trim_matches(['/', ' ']);
     let (directory, _) = path.split_once('/').filter(|(first, _)| !first.contains(['*', '?', '[', '{', '\\']))?;
-    let patterns = earlier.iter().rev().flat_map(|line| PatternList::lines(line));
+    let patterns = earlier.iter().rev().take(MAX_SEARCHED).flat_map(|line| PatternList::lines(line));
     let last = patterns.map(|text| PatternLine::new(text, text)).find(|line| line.matches(directory, true))?;
     (!last.is_negated).then(|| {
         format!(

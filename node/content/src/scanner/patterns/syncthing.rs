@@ -98,7 +98,7 @@ impl PatternList {
         // directories, so those directories must be re-included too.
         if list.lines.iter().skip_while(|line| line.is_negated).any(|line| line.is_negated) {
             let holders = list.holders_of_included(top);
-            list.lines.extend(holders.iter().map(|path| PatternLine::new("", &format!("!/{}/", escaped(path)))));
+            holders.iter().for_each(|path| list.push(PatternLine::new("", &format!("!/{}/", escaped(path)))));
         }
         list
     }

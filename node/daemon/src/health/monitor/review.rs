@@ -393,6 +393,18 @@ impl Reviewer {
         let nearby_origin = node.nearby_origin();
         let is_pressing = node.services().archive.is_some() || !backups.is_empty();
         let mut record = monitor.record();
+        let erasure = node.fs().erasures().borrow().asked;
+        // A request from the far future would outrank all later ones. In an open network, anyone could send one.
+        let requests = record.others.peer_reports().filter_map(|(_, other)| other.erasure);
+        if let Some(asked) = requests.filter(|asked| (erasure + 1..now + 52 * WEEK).contains(asked)).max()
+            && node.fs().shares_names()
+        {
+            let fs = node.fs().clone();
+            drop(
+                node.tasks()
+                    .task(async move { fs.advance_erasures(p2p_node_vfs::ErasureProgress { asked, done: 0 }).await }),
+            );
+        }
         let mut peer_report = PeerReport {
             sequence: record.own.sequence.saturating_add(1).max(now),
             label: status.label.clone().unwrap_or_default(),
@@ -413,6 +425,7 @@ impl Reviewer {
             share_origin: node.shares().origin(),
             nearby_origin,
             seen: record.own.seen.clone(),
+            erasure: Some(erasure).filter(|asked| *asked > 0),
         };
         peer_report.shorten();
         if !differs(&record.own, &peer_report) {

@@ -6,6 +6,7 @@ use p2p_node_folder::sync::{
     Difference, DifferenceKind, FolderCondition, FolderSyncError, HoldCause, SyncedFolder, VanishedFiles, WaitCause,
     WaitingFile, WithheldEntries,
 };
+use p2p_node_platform::shell::command;
 use p2p_node_vfs::{Fs, GapKind};
 
 use crate::{
@@ -47,6 +48,7 @@ pub fn sync_line(fs: &Fs, folder: SyncedFolder, max_skipped: usize) -> SyncLine 
                     "a restore, git or an editor replaced a .p2pignore, which no longer excludes",
                     "add the pattern again",
                 ),
+                HoldCause::Omitted => ("the last --exclude omitted a pattern that excludes", "repeat that pattern"),
                 HoldCause::Moved => ("a folder was renamed, so its pattern no longer excludes", "exclude the new path"),
                 HoldCause::Stashed => (
                     "a repository is not synced, because git stash may have copied the excluded",
@@ -106,9 +108,10 @@ pub fn sync_line(fs: &Fs, folder: SyncedFolder, max_skipped: usize) -> SyncLine 
     let mut notes = Vec::new();
     if folder.obeys_syncthing {
         let quoted = p2p_node_platform::shell::quote(&folder.path);
+        let confirm = command("sync --confirm {}", &[&folder.path.to_string_lossy()]);
         notes.push(format!(
             "{quoted} uses its .stignore on this machine; copy the lines that you need into .p2pignore, then run \
-             `p2p-node sync --confirm {quoted}` to stop using .stignore"
+             `{confirm}` to stop using .stignore"
         ));
     }
     let gaps = fs.known_gaps(Some(&folder.name));

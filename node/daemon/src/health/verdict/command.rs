@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use p2p_node_platform::shell;
+
 use crate::report::MachineReport;
 
 /// A machine that a remedy refers to.
@@ -53,28 +55,10 @@ pub struct AdvisedCommand {
 }
 
 impl AdvisedCommand {
-    /// Builds a command by replacing each `{}` in `pattern` with the next of `values`. The pattern, such as `forget {}
-    /// --before now`, must have its options last. Upper-case words in it are placeholders for the user to fill in.
+    /// Builds a command as [`shell::arguments_of`] does. Upper-case words in `pattern` are placeholders for the user to
+    /// fill in.
     pub(super) fn new(on: RunOn, pattern: &'static str, values: &[&str]) -> Self {
-        debug_assert_eq!(pattern.matches("{}").count(), values.len(), "{pattern}");
-        let mut unused = values.iter().copied();
-        let mut arguments = Vec::new();
-        let mut options: Vec<String> = Vec::new();
-        for word in pattern.split(' ') {
-            let value = if word.contains("{}") { unused.next().unwrap_or_default() } else { "" };
-            let filled = word.replace("{}", value);
-            match options.last_mut() {
-                Some(option) if value.starts_with('-') => *option = format!("{option}={filled}"),
-                None if !word.starts_with("--") => arguments.push(filled),
-                _ => options.push(filled),
-            }
-        }
-        // Without `--` before it, a name that begins with a dash would be read as an option.
-        if let Some(dashed) = arguments.iter().position(|argument| argument.starts_with('-')) {
-            options.push("--".to_owned());
-            options.extend(arguments.split_off(dashed));
-        }
-        arguments.extend(options);
+        let arguments = shell::arguments_of(pattern, values);
         let blanks = pattern.split(|c: char| !c.is_ascii_uppercase()).filter(|blank| !blank.is_empty()).collect();
         Self { on, arguments, blanks, pattern, values: values.iter().map(ToString::to_string).collect() }
     }
@@ -82,11 +66,8 @@ impl AdvisedCommand {
 
 impl fmt::Display for AdvisedCommand {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("`p2p-node")?;
-        for argument in &self.arguments {
-            // Quoting fails only for a NUL byte, which no name contains.
-            write!(f, " {}", shlex::try_quote(argument).unwrap_or(argument.into()))?;
-        }
+        let values = Vec::from_iter(self.values.iter().map(String::as_str));
+        write!(f, "`{}", shell::command(self.pattern, &values))?;
         match &self.on {
             RunOn::Any => f.write_str("`"),
             RunOn::Machine(machine) => write!(f, "` on {}", machine.label),

@@ -83,10 +83,17 @@ fn refusals(facts: &Facts, DeviceFacts { login, shortage, .. }: &DeviceFacts) ->
 
 fn removal(facts: &Facts, DeviceFacts { login, removed, .. }: &DeviceFacts) -> Option<Finding> {
     let name = removed.as_ref()?;
-    let summary = format!("{} cannot sync {name}, which was removed or renamed", login.label);
-    let finding = Finding::new(FindingKind::DeviceRefused, Warning, summary)
-        .remedy(Remedy::when("If that was a mistake", [Act::run(facts.this(), "restore {}", &[name])]))
-        .remedy(end_login(facts, login, "Once the device has a new password for the folders that it needs"));
+    let has_ended = login.scope.grants.iter().any(|grant| grant.has_name(name) && grant.has_ended());
+    let cause =
+        if has_ended { "is no longer the folder that its login was made for" } else { "was removed or renamed" };
+    let summary = format!("{} cannot sync {name}, which {cause}", login.label);
+    let mut finding = Finding::new(FindingKind::DeviceRefused, Warning, summary);
+    if !has_ended {
+        finding =
+            finding.remedy(Remedy::when("If that was a mistake", [Act::run(facts.this(), "restore {}", &[name])]));
+    }
+    let finding =
+        finding.remedy(end_login(facts, login, "Once the device has a new password for the folders that it needs"));
     Some(finding.alarm(Some(facts.this()), &format!("{}/name", login.id), Patience::RepairDelay))
 }
 

@@ -111,7 +111,6 @@ impl FolderWorker<OneWayRounds> {
         for PathChange { path, new, .. } in self.deps.fs.changed_files(before, now).await? {
             transaction.reset(&path, new.map(|link| link.cid));
             if new.is_some()
-                && transaction.preserves()
                 && let Some(link) = links.attributes(&path).await?
             {
                 transaction.put_attributes(&path, link);

@@ -10,7 +10,7 @@ use std::{
 use futures::FutureExt as _;
 use p2p_node_cluster::names::catalogue::now_milliseconds;
 use p2p_node_content::{
-    ingest::{AddError, NoPreviousVersion, PreviousVersion, ReadOptions, StagedFolder},
+    ingest::{AddError, InheritedRules, NoPreviousVersion, PreviousVersion, ReadOptions, StagedFolder},
     inspect::ReadError,
 };
 use p2p_node_util::{
@@ -21,7 +21,7 @@ use p2p_node_vfs::{
     Author, CopyWait, Durability, FsError, KeyChoice, Receipt, Transaction, TreeParent, TreeRequest, View, folder_base,
     tree::{EditableTree, LossKind, TreePath, WhenTaken},
 };
-use p2p_protocol::catalogue::{BaseVersion, ContentKind, Publication, VersionParent, WriterKind};
+use p2p_protocol::catalogue::{BaseVersion, ContentKind, Lineage, Publication, VersionParent, WriterKind};
 use p2p_protocol::chunker::ChunkerKind;
 use tokio::sync::watch;
 
@@ -38,6 +38,7 @@ use crate::sync::{
     check_folder, lock,
     loss_watch::LossSigns,
     plan::is_unusual,
+    unblock,
     verify::{ReportedDifferences, check_resolved},
     worker::FolderWorker,
 };
@@ -88,8 +89,11 @@ struct FinishedWalk {
 impl BegunVersion {
     /// Returns whether the previous version is the folder's last state, which a walk can build on.
     fn is_continuation(&self) -> bool {
-        let has_attributes = |old: &EditableTree| old.head.lineage.attributes.is_some() == self.transaction.preserves();
-        self.standing.is_exact && self.previous.as_ref().is_some_and(has_attributes)
+        let is_alike = |old: &EditableTree| {
+            let Lineage { terms, attributes, .. } = &old.head.lineage;
+            terms.map_or(attributes.is_some(), |terms| terms.policy.preserve) == self.transaction.preserves()
+        };
+        self.standing.is_exact && self.previous.as_ref().is_some_and(is_alike)
     }
 
     /// Returns whether the version may contain only some of the changes. It may not if the user has made a decision,
@@ -424,10 +428,18 @@ impl FolderWorker<OneWayRounds> {
         let (key, preserve, wanted) = (transaction.key(), transaction.preserves(), transaction.replicas());
         let exclude = self.record.options.exclude.clone();
         let filter = self.inbox.filter.clone();
-        let given = exclude.clone();
-        let top = self.record.path();
-        if !order.overtakes {
-            tokio::task::spawn_blocking(move || filter.set_given(&given, &top)).await.map_err(std::io::Error::from)?;
+        let (deps, options, top) = (self.deps.clone(), self.record.options.clone(), self.record.path());
+        let overtakes = order.overtakes;
+        let has_modes = unblock(move || {
+            if !overtakes {
+                deps.configure(&filter, &options, &top)?;
+            }
+            Ok(p2p_node_platform::stores_modes(&top))
+        });
+        // The folder's record has the patterns of the earlier versions already.
+        let mut inherited = InheritedRules { patterns: Some(Vec::new()), ..InheritedRules::default() };
+        if !has_modes.await? {
+            inherited.modes = transaction.inherited_rules(false).await?.modes;
         }
         let read = ReadOptions {
             chunker: ChunkerKind::for_versions(key.is_some()),
@@ -435,6 +447,7 @@ impl FolderWorker<OneWayRounds> {
             exclude,
             preserve,
             attributes: true,
+            inherited: inherited.into(),
             keep_going: true,
             reread: order.reread,
             ..ReadOptions::default()
@@ -496,7 +509,7 @@ impl FolderWorker<OneWayRounds> {
         }
         self.record.files = files;
         self.record.has_put_back = !waiting.is_empty() || !unmounted.is_empty();
-        let links = previous.filter(|_| transaction.preserves()).map(|tree| PreviousLinks::new(&self.deps.fs, tree));
+        let links = previous.map(|tree| PreviousLinks::new(&self.deps.fs, tree));
         for entry in waiting.into_iter().chain(unmounted) {
             if entry.kind != LossKind::Vanished {
                 transaction.remove(&entry.path);

@@ -51,11 +51,12 @@ impl TwoWayWorker {
                 self.run_round(&mut TwoWayOrder { changed, only_sends: true, ..Default::default() }).await;
         }
         let new = options.clone();
+        let deps = self.deps.clone();
         let folder = self.open(false).await?;
         let unsent = folder.with(move |folder| {
             let filter = FolderFilter::default();
             filter.set_two_way(&new.only);
-            filter.set_given(&new.exclude, &path);
+            deps.configure(&filter, &new, &path)?;
             // This scan also marks entries that the old options excluded as hidden. They may have been deleted from
             // disk, which must not count as a deletion.
             let unsent = folder.unsent_outside(&filter)?;

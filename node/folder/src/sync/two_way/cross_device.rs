@@ -15,7 +15,8 @@ use p2p_node_platform::{self as platform, Dir, FileHandle as _, FileKind};
 use super::{
     FolderDisk,
     disk::{remove_all, status_in},
-    metadata::{Inheritance, inherited_group},
+    former_access::FormerAccess,
+    metadata::Inheritance,
     swap::{DISPLACED_ENDING, displaced_name},
 };
 
@@ -55,16 +56,23 @@ impl FolderDisk {
         directory.move_new(&[name, ending].concat(), &self.root, &name_outside(&[&inside, ending].concat()))
     }
 
-    /// Returns whether the `staged` entry already has the group that new files in `directory` inherit. Only a member of
-    /// a group can assign a file to it, but the system assigns it to any file that is created in the directory.
-    pub(super) fn has_group_of(&self, directory: &Dir, staged: &str) -> io::Result<bool> {
-        let Some(group) = inherited_group(&directory.status()?) else { return Ok(true) };
-        Ok(self.private.status_of(staged)?.owner.1 == group)
+    /// Returns whether the `staged` entry can be moved into `directory`, rather than having to be created there.
+    pub(super) fn can_move_into(&self, directory: &Dir, staged: &str) -> io::Result<bool> {
+        Ok(Inheritance::of(directory)?.is_met_by(&self.private.status_of(staged)?))
     }
 
-    /// Moves the `staged` entry of the private directory to `name` in `directory`, and fails if that is taken.
-    pub(super) fn place(&self, staged: &str, directory: &Dir, name: &str) -> io::Result<()> {
-        if self.has_group_of(directory, staged)? {
+    /// Moves the `staged` entry of the private directory to `name` in `directory`, and fails if that is taken. `former`
+    /// describes the file that had this name.
+    pub(super) fn place(
+        &self,
+        staged: &str,
+        directory: &Dir,
+        name: &str,
+        former: Option<&FormerAccess>,
+    ) -> io::Result<()> {
+        let keep_access = |directory: &Dir, name: &str| former.map_or(Ok(()), |former| former.apply(directory, name));
+        if self.can_move_into(directory, staged)? {
+            keep_access(&self.private, staged)?;
             match self.private.move_new(staged, directory, name) {
                 Err(why) if why.kind() == ErrorKind::CrossesDevices => {}
                 moved => return moved,
@@ -72,7 +80,9 @@ impl FolderDisk {
         }
         let beside = name_outside(staged);
         let copied = self.copy((&self.private, staged), (directory, &beside), &Inheritance::of(directory)?);
-        if let Err(why) = copied.and_then(|()| directory.rename_new(&beside, name)) {
+        if let Err(why) =
+            copied.and_then(|()| keep_access(directory, &beside)).and_then(|()| directory.rename_new(&beside, name))
+        {
             let _left_to_the_next_scan = remove_all(directory, beside.as_ref());
             return Err(why);
         }

@@ -24,7 +24,7 @@ use super::{
     backlog::{BacklogBatch, SendBacklog},
     disk::DiskAbilities,
     displaced::MIN_STAY,
-    metadata::refused_modes_warning,
+    metadata::mode_warnings,
     round::{TwoWayOrder, TwoWayOutcome, TwoWayRound, UserAnswer},
     send::MIN_READ_TIME,
 };
@@ -429,7 +429,7 @@ impl TwoWayWorker {
             view.has_unsent = self.direction.unsent > 0 || !self.direction.unread.is_empty();
             if let Some(record) = &record {
                 view.conflicts = record.directories.values().map(|noted| noted.conflicts).sum();
-                view.mode_warning = refused_modes_warning(record, &self.record.path());
+                view.mode_warnings = mode_warnings(record, &self.record.path());
             }
         });
         self.revisit.merge(findings.revisit);

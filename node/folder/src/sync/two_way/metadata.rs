@@ -12,17 +12,34 @@ use p2p_node_util::wording::and_more;
 
 use super::{
     FolderDisk, OpenFolder,
-    record::{DirectoryKey, TwoWayRecord},
+    former_access::withheld_bits,
+    record::{DirectoryKey, NotedDirectory, TwoWayRecord},
 };
 
-const ACCESS_ACL: &[u8] = b"system.posix_acl_access";
+pub(super) const ACCESS_ACL: &[u8] = b"system.posix_acl_access";
 const DEFAULT_ACL: &[u8] = b"system.posix_acl_default";
 const SET_GROUP_ID: u32 = 0o2000;
 /// The tags of the ACL entries that correspond to permission bits (`linux/posix_acl.h`).
 const ACL_OWNER: u8 = 0x01;
+const ACL_NAMED_USER: u8 = 0x02;
 const ACL_GROUP: u8 = 0x04;
+const ACL_NAMED_GROUP: u8 = 0x08;
 const ACL_MASK: u8 = 0x10;
 const ACL_OTHER: u8 = 0x20;
+
+/// The group that a file appears to have in a user namespace that does not map its own (user_namespaces(7)).
+const UNMAPPED_GROUP: u32 = 65534;
+
+/// Returns the entries of an ACL. A version of 4 bytes precedes them. Each has a tag (2 bytes), permissions (2) and an
+/// id (4), all little-endian.
+fn acl_entries(acl: &[u8]) -> &[[u8; 8]] {
+    acl.get(4..).unwrap_or_default().as_chunks().0
+}
+
+/// Returns the entries of an ACL that are independent of the file's mode.
+pub(super) fn entries_beyond_mode(acl: &[u8]) -> impl Iterator<Item = &[u8; 8]> {
+    acl_entries(acl).iter().filter(|entry| matches!(entry[0], ACL_NAMED_USER | ACL_GROUP | ACL_NAMED_GROUP))
+}
 
 /// The group and the default ACL that new entries inherit from a directory.
 #[derive(Clone, Default, Debug)]
@@ -38,12 +55,24 @@ impl Inheritance {
         Ok(Self { group: inherited_group(&directory.status()?), default_acl })
     }
 
+    /// Returns whether the default ACL names a user or group that this process's user namespace does not map. Only the
+    /// system can then apply it.
+    fn has_unmapped_ids(&self) -> bool {
+        let is_unmapped = |entry: &[u8; 8]| entry[0] != ACL_GROUP && entry[4..] == [0xff; 4];
+        self.default_acl.as_deref().is_some_and(|acl| entries_beyond_mode(acl).any(is_unmapped))
+    }
+
+    /// Returns whether an entry with this `status` that was made elsewhere has all that it would inherit here. Only a
+    /// member of a group can assign a file to it, but the system assigns it to any file created in the directory.
+    pub(super) fn is_met_by(&self, status: &FileStatus) -> bool {
+        let has_group = self.group.is_none_or(|group| group == status.owner.1 && group != UNMAPPED_GROUP);
+        has_group && !self.has_unmapped_ids()
+    }
+
     /// Returns the widest mode that the default ACL allows a new entry to have.
     fn widest_mode(&self) -> u32 {
         let Some(acl) = &self.default_acl else { return 0o777 };
-        // A version of 4 bytes precedes the entries. Each has a tag (2 bytes), permissions (2) and an id (4), all
-        // little-endian.
-        let (entries, _) = acl.get(4..).unwrap_or_default().as_chunks::<8>();
+        let entries = acl_entries(acl);
         let bits = |tag: u8| entries.iter().find(|entry| entry[0] == tag).map(|entry| u32::from(entry[2]));
         let owner = bits(ACL_OWNER).unwrap_or(0);
         let group = bits(ACL_MASK).or(bits(ACL_GROUP)).unwrap_or(0);
@@ -108,7 +137,8 @@ impl FolderDisk {
         if acl.is_some() || self.staging.default_acl.is_some() {
             let is_directory = entry.status()?.kind == FileKind::Directory;
             let names = if is_directory { &[ACCESS_ACL, DEFAULT_ACL][..] } else { &[ACCESS_ACL] };
-            for name in names {
+            // An ACL with unmapped ids cannot be set. Such an entry is created in its directory, and inherits it there.
+            for name in names.iter().filter(|_| !inheritance.has_unmapped_ids()) {
                 let changed = entry.set_extended_attribute(name, acl);
                 // Ignore errors when removing an ACL, because that fails if the entry has none.
                 if acl.is_some() {
@@ -131,6 +161,16 @@ fn is_wider(on_disk: Option<u32>, wanted: Option<u32>) -> bool {
 }
 
 impl OpenFolder {
+    /// Returns the names of the files in a directory whose group has no access here, because the group of the file that
+    /// they replaced could not be kept.
+    pub(super) fn lost_groups(&self, key: DirectoryKey) -> Vec<String> {
+        let files = self.record.visible_files(key).filter(|(_, note)| withheld_bits(note) != 0);
+        let names: Vec<_> = files.map(|(name, _)| name.clone()).collect();
+        let is_by_acl =
+            || self.open(key).and_then(|it| Inheritance::of(&it)).is_ok_and(|it| it.widest_mode() & 0o070 == 0);
+        if names.is_empty() || is_by_acl() { Vec::new() } else { names }
+    }
+
     /// Returns the names of the files in a directory whose mode is more permissive than the stored one, and that
     /// another user owns. An empty name stands for the directory itself, whose stored mode is `own_mode`.
     pub(super) fn refused_modes(&self, key: DirectoryKey, own_mode: Option<u32>) -> Vec<String> {
@@ -151,11 +191,20 @@ impl OpenFolder {
     }
 }
 
-/// Returns one warning for all [refused modes](OpenFolder::refused_modes) of the folder at `top`.
-pub(super) fn refused_modes_warning(record: &TwoWayRecord, top: &Path) -> Option<String> {
-    let mut all = record.directories.iter().flat_map(|(key, of)| of.refused_modes.iter().map(move |name| (*key, name)));
-    let (key, name) = all.next()?;
-    let first = top.join(record.path(key).join("/")).join(name);
-    let files = and_more(&first.components().as_path().to_string_lossy(), all.count());
-    Some(format!("cannot restrict the mode of {files} to match the other machines: only the owner can run chmod"))
+/// Returns one warning for all [refused modes](OpenFolder::refused_modes) of the folder at `top`, and one for all [lost
+/// groups](OpenFolder::lost_groups).
+pub(super) fn mode_warnings(record: &TwoWayRecord, top: &Path) -> Vec<String> {
+    let listed = |names: fn(&NotedDirectory) -> &[String]| {
+        let mut all = record.directories.iter().flat_map(|(key, of)| names(of).iter().map(move |name| (*key, name)));
+        let (key, name) = all.next()?;
+        let first = top.join(record.path(key).join("/")).join(name);
+        Some(and_more(&first.components().as_path().to_string_lossy(), all.count()))
+    };
+    let refused = listed(|of| &of.refused_modes).map(|files| {
+        format!("cannot restrict the mode of {files} to match the other machines: only the owner can run chmod")
+    });
+    let lost = listed(|of| &of.lost_groups).map(|files| {
+        format!("the group or ACL of {files} could not be kept, so the group has no access here; set both again")
+    });
+    refused.into_iter().chain(lost).collect()
 }

@@ -64,7 +64,7 @@ impl TwoWayWorker {
             }
             let filter = inbox.filter.clone();
             filter.set_two_way(&options.only);
-            filter.set_given(&options.exclude, &path);
+            deps.configure(&filter, &options, &path)?;
             let file = access.open(&disk.private)?;
             let was_loaded = loaded.is_some();
             let current = loaded.and_then(|(record, _)| record.reopen(file.clone()));

@@ -213,12 +213,14 @@ pub(super) struct NotedDirectory {
     counts: NotedCounts,
     /// The subdirectories, by their names on disk.
     pub(super) children: BTreeMap<String, DirectoryKey>,
-    /// The directory of the state whose files are known to be written to this directory. This field and the next two
+    /// The directory of the state whose files are known to be written to this directory. This field and the next three
     /// are not persisted.
     pub(super) applied: Option<ShownDirectory>,
     pub(super) conflicts: u64,
     /// The names of the files whose modes could not be restricted. An empty name stands for the directory itself.
     pub(super) refused_modes: Vec<String>,
+    /// See [`OpenFolder::lost_groups`](super::OpenFolder::lost_groups).
+    pub(super) lost_groups: Vec<String>,
 }
 
 impl NotedDirectory {

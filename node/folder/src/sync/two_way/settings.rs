@@ -79,9 +79,12 @@ impl FolderSettingsFile {
     }
 
     pub(super) fn set_options(&mut self, options: &SyncOptions, folder: &Path) {
-        let given = options.exclude.iter().filter(|pattern| !pattern.is_empty());
-        let exclude = given.map(|pattern| PatternList::without_top(pattern, folder)).collect();
-        self.now.options = SyncOptions { exclude, ..options.clone() };
+        let relative = |patterns: &[String]| {
+            let given = patterns.iter().filter(|pattern| !pattern.is_empty());
+            given.map(|pattern| PatternList::without_top(pattern, folder)).collect()
+        };
+        let (exclude, omitted) = (relative(&options.exclude), relative(&options.omitted));
+        self.now.options = SyncOptions { exclude, omitted, ..options.clone() };
     }
 
     /// Makes the changes durable, if there are any.

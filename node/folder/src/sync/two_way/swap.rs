@@ -20,6 +20,7 @@ use super::{
     OpenFolder,
     disk::{DirectoryCursor, remove_all, status_in},
     entry::DiskEntry,
+    former_access::FormerAccess,
     git_fetches::OwnFetches,
     record::{DirectoryKey, DisplacedFile, FileNote, RecordChange, RecordIntent},
 };
@@ -117,13 +118,19 @@ impl OpenFolder {
         let displaced = displaced_name(swap.slot);
         let before = status_in(private, &staged)?;
         let (directory, old) = self.check_replaceable(swap.directory, name, cursor)?;
-        if old.is_some() && swap.new.is_some() {
-            directory.pass_on_tags(name, private, &staged);
-        }
+        let former = match self.record.file(swap.directory, name) {
+            Some(note) if swap.new.is_some() && self.disk.abilities.keeps_modes => {
+                FormerAccess::of(&directory, name, note)?
+            }
+            _ => None,
+        };
 
         let is_single =
             swap.new.is_some() && swap.logs.is_empty() && old.as_ref().is_some_and(|old| old.companions().count() == 0);
-        let may_exchange = is_single && self.disk.has_group_of(&directory, &staged)?;
+        let may_exchange = is_single && self.disk.can_move_into(&directory, &staged)?;
+        if let Some(former) = former.as_ref().filter(|_| may_exchange) {
+            former.apply(private, &staged)?;
+        }
         let exchanged = may_exchange.then(|| private.exchange_with(&staged, &directory, name));
         let is_impossible = |why: &io::Error| platform::is_unsupported(why) || why.kind() == ErrorKind::CrossesDevices;
         if let Some(exchanged) = exchanged.filter(|done| !done.as_ref().is_err_and(is_impossible)) {
@@ -136,10 +143,16 @@ impl OpenFolder {
                 self.disk.displace(&directory, name, swap.slot, ending)?;
             }
             for ending in swap.logs.iter().map(|log| log.ending()).chain(swap.new.as_ref().map(|_| "")) {
-                self.disk.place(&[&staged, ending].concat(), &directory, &[name, ending].concat())?;
+                self.disk.place(&[&staged, ending].concat(), &directory, &[name, ending].concat(), former.as_ref())?;
             }
         }
-        let Some((new, before)) = swap.new.clone().zip(before) else { return Ok(None) };
+        let Some((new, mut before)) = swap.new.clone().zip(before) else { return Ok(None) };
+        // The record must have the narrowed mode, or the next scan would send it to the other machines.
+        if former.is_some()
+            && let Some(placed) = status_in(&directory, name)?
+        {
+            before.mode = placed.mode;
+        }
         // Take a stamp only if the file is unchanged. Otherwise it would hide a write made between the rename and this
         // check.
         let placed = DiskEntry::inspect(&directory, name, &|_| false).ok().flatten();

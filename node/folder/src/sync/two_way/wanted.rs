@@ -16,6 +16,7 @@ use super::{
     dates::ResentFile,
     directories::DirectoryTargets,
     disk::RESERVED,
+    former_access::withheld_bits,
     metadata::Inheritance,
     record::{DirectoryKey, FileNote, RecordChange, dots_of},
     scan::check_length,
@@ -89,8 +90,10 @@ impl OpenFolder {
             only_adds &= steps.iter().all(|step| self.record.file(*key, &step.disk_name).is_none());
             let is_done = steps.is_empty() && unwritten == self.findings.unwritten;
             let refused_modes = self.refused_modes(*key, shown.mode());
+            let lost_groups = self.lost_groups(*key);
             self.record.directories.entry(*key).and_modify(|noted| {
                 noted.refused_modes = refused_modes;
+                noted.lost_groups = lost_groups;
                 noted.applied = is_done.then(|| shown.clone());
                 noted.conflicts = conflicts;
             });
@@ -202,7 +205,7 @@ impl OpenFolder {
         self.check_unchanged(&above, disk_name, Some(old))?;
         if new.mode != old.mode && new.kind != StateKind::Link {
             let file = above.open_file(disk_name)?;
-            self.disk.set_mode(&file, new.mode, &Inheritance::of(&above)?)?;
+            self.disk.set_mode(&file, new.mode.map(|mode| mode & !withheld_bits(old)), &Inheritance::of(&above)?)?;
             note.disk_mode = self.disk.mode(&file.status()?);
         }
         if note.dots != old.dots && note.kind == StateKind::File && self.disk.abilities.keeps_times {

@@ -191,15 +191,15 @@ impl FolderWalk {
         let deps = deps.clone();
         let prepared = spawn_blocking(move || {
             walk.never_read.extend(deps.ingest.data_dir().and_then(|path| platform::status(path).ok()).map(|of| of.id));
-            walk.filter.set_given(&record.options.exclude, &walk.top);
+            deps.configure(&walk.filter, &record.options, &walk.top)?;
             walk.filter.set_synced();
             if record.is_two_way {
                 walk.never_read.extend(deps.folders_inside(&walk.top));
                 walk.filter.set_two_way(&record.options.only);
             }
-            walk
+            std::io::Result::Ok(walk)
         });
-        Ok(prepared.await.map_err(io::Error::from)?)
+        Ok(prepared.await.map_err(io::Error::from)??)
     }
 
     pub(super) async fn run(self) -> Result<WalkTotals> {

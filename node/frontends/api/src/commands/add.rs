@@ -1,6 +1,8 @@
 //! `add`: reads, stores, replicates and publishes content.
 
-use p2p_node_content::ingest::{IngestOutcome, ReadOptions};
+use std::{path::Path, sync::Arc};
+
+use p2p_node_content::ingest::{IngestOutcome, InheritedRules, ReadOptions};
 use p2p_node_daemon::{
     error::{Error, Result},
     node::LocalNode,
@@ -17,6 +19,8 @@ use tokio::{sync::watch, time::Instant};
 
 use super::{ApiCommand, CommandContext, CommandResult, add_into::TargetFolder, no_content, receipt, single_item};
 use crate::wire::WirePath;
+
+const ENCRYPTION_NOTE: &str = "encrypted on the disks and on the way; every machine of this network can read it";
 
 /// Request for `add PATH`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -75,6 +79,7 @@ pub fn read_options(options: &AddOptions, keep_going: bool) -> ReadOptions {
         chunker,
         preserve: options.preserve,
         attributes: false,
+        inherited: Arc::default(),
         key: None,
         exclude: options.exclude.clone(),
         one_file_system: options.one_file_system,
@@ -117,6 +122,34 @@ pub(super) async fn begin_tree(fs: &Fs, options: &AddOptions, folder: Option<Fol
     Ok(fs.begin_tree(request, Author::Command).await?)
 }
 
+/// The path that an add reads, as far as it determines what the add inherits.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct LocalSource {
+    path: WirePath,
+    has_modes: bool,
+    /// Whether an empty `--exclude` ends the patterns of stopped folders.
+    forgets_stopped: bool,
+}
+
+impl LocalSource {
+    /// Describes the absolute `path` of an add with these `options`.
+    pub async fn at(path: &Path, options: &AddOptions) -> Self {
+        let owned = path.to_owned();
+        let has_modes = tokio::task::spawn_blocking(move || p2p_node_platform::stores_modes(&owned)).await;
+        Self {
+            path: WirePath(path.to_owned()),
+            has_modes: has_modes.unwrap_or(true),
+            forgets_stopped: options.exclude.iter().any(String::is_empty),
+        }
+    }
+
+    pub(super) async fn inherited_rules(self, node: &LocalNode, transaction: &Transaction) -> Result<InheritedRules> {
+        let is_encrypted = transaction.is_encrypted();
+        let inner = node.folders().inner_folders(self.path.0, is_encrypted, self.forgets_stopped).await?;
+        Ok(InheritedRules { inner, ..transaction.inherited_rules(self.has_modes).await? })
+    }
+}
+
 /// The state of one `add` command, whatever the source of its content.
 pub(super) struct Adding<'a> {
     pub(super) node: &'a LocalNode,
@@ -133,10 +166,14 @@ impl Adding<'_> {
     pub(super) async fn run(self, source: AddSource<'_>, progress: &watch::Sender<JobProgress>) -> Result<Added> {
         let Self { node, options, label, shown, folder } = self;
         let (fs, began) = (node.fs(), Instant::now());
-        let read = read_options(options, node.keeps_going());
+        let mut read = read_options(options, node.keeps_going());
+        let path = if let AddSource::Path(path) = source { Some(LocalSource::at(path, options).await) } else { None };
         if let Some(mut into) = TargetFolder::find(fs, options).await? {
             if label.is_empty() {
                 return Err(Error::usage(format!("{shown} does not end in a UTF-8 file name, which --into needs")));
+            }
+            if let Some(path) = path {
+                read.inherited = path.inherited_rules(node, &into.transaction).await?.into();
             }
             let content = into.transaction.add(source, label, shown, read, progress).await?;
             let attributes = content.attributes.map(|root| root.to_string());
@@ -146,10 +183,16 @@ impl Adding<'_> {
             return if options.stage { Ok(staged) } else { into.put(fs, vec![staged]).await?.remove(0) };
         }
         let mut transaction = begin_tree(fs, options, folder).await?;
+        if let Some(path) = path {
+            read.inherited = path.inherited_rules(node, &transaction).await?.into();
+        }
         let content = transaction.add(source, label, shown, read, progress).await?;
         let mut added = describe(content, &transaction, shown, began);
         let receipt = transaction.commit(Durability::Copies).await?;
         let changed = receipt::changed(fs, &receipt, options);
+        if options.encrypt.is_some() && options.name.is_some() && fs.shares_names() {
+            added.notes.push(ENCRYPTION_NOTE.to_owned());
+        }
         added.notes.extend(receipt::removal_note(fs, &receipt).await);
         added.notes.extend(receipt::notes(fs, &receipt));
         Ok(Added { seconds: began.elapsed().as_secs_f64(), warnings: changed.warnings, short: changed.short, ..added })

@@ -192,7 +192,10 @@ impl MvRequest {
             let taken = if self.force { WhenTaken::Replace } else { WhenTaken::Refuse };
             View::of(fs, tree.clone()).check_path_lengths(&from, &target.name, &to).await?;
             arrival.put_logs(&to, &logs);
-            arrival.put(&to, entry.link, taken);
+            // A two-way name has no attribute tree.
+            let is_two_way = target.head.lineage.has_state;
+            let link = if is_two_way { fs.link_with_modes(&tree, &entry.path, entry.link).await? } else { entry.link };
+            arrival.put(&to, link, taken);
             arrival.carry_attributes(&to, &tree, &entry.path).await?;
             if from.is_empty() {
                 remarks.extend(fs.check_whole_move(&tree)?);

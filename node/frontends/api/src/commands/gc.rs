@@ -22,6 +22,8 @@ impl ApiCommand for GcRequest {
         if !self.give_up.is_empty() {
             node.status().give_up_unreadable(&self.give_up).await?;
         }
-        Ok(single_item(node.status().collect_garbage(&call.progress).await?))
+        let collected = node.status().collect_garbage(&call.progress).await?;
+        node.erase_freed().await?;
+        Ok(single_item(collected))
     }
 }

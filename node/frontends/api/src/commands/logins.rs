@@ -29,7 +29,7 @@ fn valid_label(typed: &str) -> Result<String> {
     Ok(label.to_owned())
 }
 
-/// Validates a login's scope and normalises its folder names. Also returns warnings, such as for a name that matches no
+/// Validates a login's scope, and binds it to its folders. Also returns warnings, such as for a name that matches no
 /// stored folder or several.
 async fn valid_scope(fs: &Fs, typed: LoginScope) -> Result<(LoginScope, Vec<String>)> {
     if typed.only.len() > MAX_NAMES {
@@ -43,6 +43,7 @@ async fn valid_scope(fs: &Fs, typed: LoginScope) -> Result<(LoginScope, Vec<Stri
         return Err(Error::usage("A login expires after 180 days without use, so the warning period must be shorter"));
     }
     let mut only = Vec::new();
+    let mut grants = Vec::new();
     let mut warnings = Vec::new();
     for name in &typed.only {
         let is_exact = fs.named(name).active().next().is_some();
@@ -66,8 +67,9 @@ async fn valid_scope(fs: &Fs, typed: LoginScope) -> Result<(LoginScope, Vec<Stri
             warnings.push(format!("The login will see {name} once it exists: {why}"));
         }
         if fs.named(&name).offered().len() > 1 {
-            warnings.push(format!("Several unrelated folders are called {name}, and the login sees all of them."));
+            warnings.push(format!("Several unrelated folders are called {name}. The login sees only this machine's."));
         }
+        grants.push(fs.anchor_name(&name).await?);
         if !typed.read_only
             && let Some((_, machine)) = fs.claim_against_drive(&name)
         {
@@ -75,7 +77,7 @@ async fn valid_scope(fs: &Fs, typed: LoginScope) -> Result<(LoginScope, Vec<Stri
         }
         only.push(name);
     }
-    Ok((LoginScope { only, ..typed }, warnings))
+    Ok((LoginScope { only, grants, ..typed }, warnings))
 }
 
 fn out_of_reach() -> Error {

@@ -60,7 +60,12 @@ async fn add_deleted_paths(fs: &Fs, lines: &mut Vec<(u64, RemovedLine)>) -> Resu
     let mut names = fs.names().await;
     while let Some(current) = names.try_next().await? {
         let is_folder = matches!(current.kind, ContentKind::Directory | ContentKind::Sealed);
-        if current.name.is_none() || current.version == 1 || !is_folder || !fs.may_change(&current) {
+        if current.name.is_none()
+            || current.version == 1
+            || !is_folder
+            || !fs.may_change(&current)
+            || !fs.may_see(&current)
+        {
             continue;
         }
         let (paths, failure) = match fs.past().removed_paths(&fs.exact_reference(&current), None, usize::MAX).await {

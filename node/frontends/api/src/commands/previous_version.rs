@@ -1,7 +1,7 @@
 //! Looks up entries in the previous version of a name. `add` keeps the previous content of any file that it cannot read
 //! now.
 
-use p2p_node_content::ingest::PreviousEntry;
+use p2p_node_content::ingest::{InheritedRules, PreviousEntry};
 use p2p_node_daemon::{
     error::Error,
     node::LocalNode,
@@ -14,7 +14,12 @@ use p2p_protocol::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{ApiCommand, CommandContext, CommandResult, add::begin_tree, add_into::TargetFolder, single_item};
+use super::{
+    ApiCommand, CommandContext, CommandResult,
+    add::{LocalSource, begin_tree},
+    add_into::TargetFolder,
+    single_item,
+};
 
 /// Queries the previous version, for a client that reads the files of an `add` itself (see [`super::remote`]).
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
@@ -37,6 +42,9 @@ pub struct PreviousVersionRequest {
     /// The stored folder given to `add --into`, which is used instead of `name`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub into: Option<String>,
+    /// The path that is added, if the response is to have its inherited rules.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub source: Option<LocalSource>,
 }
 
 /// The response to a `PreviousVersionRequest`.
@@ -47,9 +55,9 @@ pub struct PreviousVersionResponse {
     /// Whether the name is stored with modes and times.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub preserve: bool,
-    /// Whether the daemon accepts an attribute tree (owners, hard links and extended attributes).
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub attributes: bool,
+    /// The exclusions and modes that the add inherits.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub inherited: Option<InheritedRules>,
     /// The entry at the requested path, if any.
     pub entry: Option<PreviousVersionEntry>,
     /// The content key, if encryption was requested or the name is encrypted.
@@ -109,6 +117,10 @@ impl ApiCommand for PreviousVersionRequest {
         };
         let (key, preserve) = (transaction.key().map(|key| *key.bytes()), transaction.preserves());
         let reread_period = fs.reread_period().map(|period| period.as_secs_f64().ceil() as u64);
+        let inherited = match self.source {
+            Some(source) => Some(source.inherited_rules(&node, &transaction).await?),
+            None => None,
+        };
         let previous = transaction.previous_version();
         let found = if self.path.is_empty() { None } else { previous.entry(self.path).await.map_err(Error::failed)? };
         let entry = found.map(|PreviousEntry { link, kind, attributes }| PreviousVersionEntry {
@@ -118,6 +130,6 @@ impl ApiCommand for PreviousVersionRequest {
             kind: kind.code(),
             attributes: attributes.map(|link| (link.cid.to_string(), link.tsize)),
         });
-        Ok(single_item(PreviousVersionResponse { keep_going, preserve, attributes: true, entry, key, reread_period }))
+        Ok(single_item(PreviousVersionResponse { keep_going, preserve, inherited, entry, key, reread_period }))
     }
 }

@@ -6,6 +6,7 @@ use p2p_node_daemon::{
     messages::machines,
     report::{AddOptions, Changed},
 };
+use p2p_node_platform::shell::command;
 use p2p_node_vfs::{Confirmation, Fs, Receipt, ReplicationReport, VersionRemark};
 use p2p_protocol::catalogue::ContentKind;
 
@@ -63,14 +64,15 @@ pub(super) fn changed(fs: &Fs, receipt: &Receipt, options: &AddOptions) -> Chang
                  --name."
             ),
             VersionRemark::FolderStays(folder) => {
-                let quote = p2p_node_platform::shell::quote;
                 let above =
                     folder.as_deref().filter(|folder| folder.ends_with(&name)).and_then(std::path::Path::parent);
-                let step = above.map_or_else(|| "NEW_FOLDER".to_owned(), |above| format!("{} --force", quote(above)));
+                let reference = fs.numbered_reference(version);
+                let get = match above {
+                    Some(above) => command("get {} {} --force", &[&reference, &above.to_string_lossy()]),
+                    None => command("get {} NEW_FOLDER", &[&reference]),
+                };
                 format!(
-                    "The synced folder is unchanged, because sync goes one way. To get these files onto the disk: \
-                     p2p-node get {} {step}",
-                    quote(fs.numbered_reference(version).as_ref())
+                    "The synced folder is unchanged, because sync goes one way. To get these files onto the disk: {get}"
                 )
             }
             VersionRemark::Namesake(_) | VersionRemark::Replaces(_) | VersionRemark::MixedIn(_) => return None,
@@ -96,19 +98,16 @@ pub fn notes(fs: &Fs, receipt: &Receipt) -> Vec<String> {
             ))
         }
         VersionRemark::Replaces(replaced) => {
-            let replaced = fs.exact_reference(replaced);
-            let quoted = p2p_node_platform::shell::quote(replaced.as_ref());
+            let restore = command("restore {}", &[&fs.exact_reference(replaced)]);
             Some(format!(
-                "this undoes changes made to {name} elsewhere, such as uploads; to get them back, run `p2p-node \
-                 restore {quoted}`"
+                "this undoes changes made to {name} elsewhere, such as uploads; to get them back, run `{restore}`"
             ))
         }
         VersionRemark::MixedIn(before) => {
-            let quoted = p2p_node_platform::shell::quote(fs.exact_reference(before).as_ref());
+            let restore = command("restore {}", &[&fs.exact_reference(before)]);
             Some(format!(
                 "{name} is synced in both directions, and this folder did not come from it. The folder's files were \
-                 added to {name} on every machine, as conflict copies where they differ; to undo this, run `p2p-node \
-                 restore {quoted}`"
+                 added to {name} on every machine, as conflict copies where they differ; to undo this, run `{restore}`"
             ))
         }
         _ => None,
@@ -141,10 +140,9 @@ pub(super) async fn removal_note(fs: &Fs, receipt: &Receipt) -> Option<String> {
         paths += " and more";
     }
     let name = display_name(new);
-    let quoted = p2p_node_platform::shell::quote(name.as_ref());
+    let [list, add] = ["ls --removed {}", "add --into {} PATH"].map(|pattern| command(pattern, &[name.as_ref()]));
     Some(format!(
-        "this version removes {files} from {name}: {paths}; see `p2p-node ls --removed {quoted}`. \
-         `add --into {quoted}` adds files and removes none"
+        "this version removes {files} from {name}: {paths}; see `{list}`. `{add}` adds files and removes none"
     ))
 }
 

@@ -63,9 +63,6 @@ pub struct OpenRequest {
     pub reference: String,
     /// Whether to ask a quorum for the newest version of the name.
     pub fresh: bool,
-    /// Whether the client understands a [`MissingChunk`]. Otherwise such a chunk ends the response with an error.
-    #[serde(default)]
-    pub takes_missing: bool,
 }
 
 /// The first record of the response, as JSON. Each later record is a [`ServedChunk`], starting with the root.
@@ -83,9 +80,12 @@ pub struct OpenResponse {
     pub root: String,
     /// Content size in bytes, if known.
     pub stated_bytes: Option<u64>,
-    /// The root of the attribute tree that is to be restored, and the path of the content in it.
+    /// The root of the version's attribute tree, and the path of the content in it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub attributes: Option<(String, Vec<String>)>,
+    /// Whether the publisher is trusted to set more than the permission bits.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_trusted: bool,
     /// Whether the daemon decrypts the chunks, so that their bytes do not match their CIDs.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub decrypted: bool,
@@ -186,7 +186,7 @@ impl ApiCommand for OpenRequest {
     type Answer = ContentPiece;
 
     async fn execute(self, node: LocalNode, call: CommandContext) -> CommandResult<ContentPiece> {
-        let Self { reference, fresh, takes_missing } = self;
+        let Self { reference, fresh } = self;
         let content = call.content.ok_or_else(no_content)?;
         let found = node.fs().resolve(&reference, fresh).await?;
         let opened = OpenResponse {
@@ -195,10 +195,8 @@ impl ApiCommand for OpenRequest {
             base: found.base.as_ref().map(|(name, base)| (name.clone(), base.to_bytes())),
             root: found.source.stored_cid(*found.chunk.cid()).to_string(),
             stated_bytes: found.node().file_size().or(found.stated_bytes),
-            attributes: found
-                .attributes
-                .filter(|_| found.is_trusted)
-                .map(|root| (root.to_string(), found.path.clone())),
+            attributes: found.attributes.map(|root| (root.to_string(), found.path.clone())),
+            is_trusted: found.is_trusted,
             decrypted: found.source.decrypts(),
         };
         let opened = serde_json::to_vec(&opened).map_err(|why| Error::failed(why.to_string()))?;
@@ -224,7 +222,7 @@ impl ApiCommand for OpenRequest {
                 let number = at as u32 + 1;
                 match ChunkSource::chunk(&source, cid, bytes).await {
                     Ok((chunk, from)) => Ok(ServedChunk::encode(number, &chunk, from)),
-                    Err(FetchError::NotFound { asked, .. }) if takes_missing => {
+                    Err(FetchError::NotFound { asked, .. }) => {
                         Ok(MissingChunk { number, asked: asked as u32 }.encode())
                     }
                     Err(why) => Err(Error::from(fetch_error(&reference, &why))),

@@ -60,7 +60,7 @@ pub(super) async fn find(
     if !is_asked {
         let mut names = fs.names().await;
         while let Some(version) = names.try_next().await? {
-            let is_wanted = version.name.as_deref().is_some_and(|name| only.is_none_or(|only| only.allows(name)));
+            let is_wanted = version.name.is_some() && only.is_none_or(|only| only.shows(&version));
             if is_wanted && matches!(version.kind, ContentKind::Directory | ContentKind::Sealed) {
                 references.push(fs.short_reference(&version));
             }

@@ -14,6 +14,7 @@ use p2p_node_daemon::{
 use p2p_node_folder::sync::{
     EarlierPatterns, FolderSyncError, RoundReport, SyncCommand, SyncDecision, SyncOptions, SyncedFolder,
 };
+use p2p_node_platform::shell;
 use p2p_node_vfs::{FsError, GapKind, SaveState, VersionRemark};
 use p2p_protocol::catalogue::WriterKind;
 use serde::{Deserialize, Serialize};
@@ -112,10 +113,12 @@ async fn by_path_or_name(node: &LocalNode, path: PathBuf, typed: Option<String>)
 /// Returns a note that the folder is saved without file modes and times. The note is returned only once for each
 /// folder.
 async fn preserve_note(node: &LocalNode, path: &Path) -> Option<String> {
-    let quoted = p2p_node_platform::shell::quote(path);
-    node.folders().tell_of_preserve(path).await.then(|| {
-        format!("{quoted} is saved without times, modes and attributes; `p2p-node sync --preserve {quoted}` adds them")
-    })
+    let quoted = shell::quote(path);
+    let preserve = shell::command("sync --preserve {}", &[&path.to_string_lossy()]);
+    node.folders()
+        .tell_of_preserve(path)
+        .await
+        .then(|| format!("{quoted} is saved without times, modes and attributes; `{preserve}` adds them"))
 }
 
 /// Returns the last component of a path, which may end in `..`.

@@ -148,7 +148,7 @@ struct FolderRows {
 }
 
 struct ListedFolder {
-    /// The stored name, the path inside it, and the folder's root CID.
+    /// The stored name, the path inside it, and the folder's listing id.
     key: (String, Vec<String>, Cid),
     rows: Arc<tokio::sync::Mutex<FolderRows>>,
     _closing: AbortOnDropHandle<Option<()>>,
@@ -220,7 +220,7 @@ impl OpenFolders {
     }
 
     fn open(&self, node: &LocalNode, folder: &ViewedEntry) -> Arc<tokio::sync::Mutex<FolderRows>> {
-        let key = (folder.view.tree().name.clone(), folder.path.clone(), folder.entry.link.cid);
+        let key = (folder.view.tree().name.clone(), folder.path.clone(), folder.listing_id());
         let mut open = lock(&self.0);
         let known = open.iter().position(|open| open.key == key).and_then(|at| open.remove(at));
         let rows = known.map(|known| known.rows).unwrap_or_default();

@@ -120,6 +120,7 @@ async fn stream(
     let link = lock(&links.links).iter().find(|link| link.id == id && link.created.elapsed() < LIFETIME).cloned();
     let link = link.ok_or_else(no_such_file)?;
     let scope = links.guard.drive_scope(&link.authorization).ok_or_else(no_such_file)?;
+    let scope = scope.reviewed(links.api.node.fs()).await?;
     let (_, file) = find_file(&links.api.node, &scope, &link.path).await?;
     file_response(&links.api, &file, &method, header_text(&headers, "range")).await
 }

@@ -1,7 +1,7 @@
 // The action buttons for stored files and folders. Actions that the daemon would refuse are not offered.
 import { actionButton, notify } from './dialog.js';
 import { move, rename } from './edits.js';
-import { contentUrl, h, post } from './node.js';
+import { base, contentUrl, h, post } from './node.js';
 import { readOnly, seesAll, session } from './permissions.js';
 import { shareButton } from './share.js';
 import { contentReference, exactReference, lastingReference, nameOf } from './stored.js';
@@ -17,7 +17,7 @@ import { removeEntry, removeInside } from './trash.js';
 export async function downloadZip(reference, names) {
   const [{ url }] = await post('zip', { reference, names });
   // Navigating to the URL would interrupt uploads and live updates, so a download link is clicked instead.
-  h('a', { href: url, download: true }).click();
+  h('a', { href: base + url, download: true }).click();
 }
 
 /**

@@ -29,7 +29,7 @@ const content = [
     : 'This cannot be set up from here. Open p2p-node after each login: files are synced only while it runs.'),
 ];
 
-const isRunning = async () => (await fetch('/api/v1/session')).ok;
+const isRunning = async () => (await fetch('api/v1/session')).ok;
 
 async function choose() {
   const network = join.checked ? 'join' : 'new';

@@ -28,7 +28,7 @@ async function hide(folder) {
   const into = targetOf(folder);
   const id = crypto.getRandomValues(new Uint32Array(4)).join('-');
   const query = new URLSearchParams({ into, path: MARK, size: '0' });
-  const sent = await fetch(`/api/v1/uploads/${id}?${query}`, { method: 'PUT' });
+  const sent = await fetch(`api/v1/uploads/${id}?${query}`, { method: 'PUT' });
   if (!sent.ok) throw new Error((await sent.json()).error.message);
   /** @type {{ outcome: string, message?: string }[]} */
   const [line] = await post('uploads', { into, ids: [id] });

@@ -10,7 +10,7 @@ let timer;
 let shownRole;
 
 async function refreshLog() {
-  const text = await (await fetch('/api/v1/log')).text();
+  const text = await (await fetch('api/v1/log')).text();
   const element = byId('log');
   if (element.textContent === text) return;
   // The log scrolls along only if the reader is at its end.
@@ -26,7 +26,7 @@ export async function showMachine(visible) {
   if (!visible || !session.owner) return;
   timer = setInterval(() => refreshLog().catch(() => {}), REFRESH_MS);
   refreshLog().catch(() => {});
-  const settings = await (await fetch('/api/v1/settings')).json();
+  const settings = await (await fetch('api/v1/settings')).json();
   showSettings(Object.fromEntries(settings));
   const row = ([name, value]) => h('tr', {}, h('th', { scope: 'row' }, name), value === null ? h('td', { class: 'muted' }, 'automatic') : h('td', {}, value));
   byId('settings').tBodies[0].replaceChildren(...settings.map(row));

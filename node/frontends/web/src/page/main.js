@@ -56,7 +56,7 @@ function onLevel(level) {
 }
 
 function connect() {
-  events = new EventSource('/api/v1/live');
+  events = new EventSource('api/v1/live');
   events.addEventListener('glance', (event) => onSnapshot(JSON.parse(event.data)));
   events.addEventListener('level', (event) => onLevel(JSON.parse(event.data)));
   events.addEventListener('update', scheduleLoad);

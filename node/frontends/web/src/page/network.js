@@ -91,7 +91,7 @@ async function joinInstructions() {
   const paste = h('p', {}, 'On the other machine, open p2p-node, choose “Join with a code”, and paste this:');
   return [h('div', {}, paste, copyField(code, 'Code'), command(`--join ${code}`),
     h('p', { class: 'muted' }, 'The code gives access to all files. Treat it like a password.')),
-    h('img', { src: '/join.svg', alt: 'The join code as a QR code' })];
+    h('img', { src: 'join.svg', alt: 'The join code as a QR code' })];
 }
 
 for (const button of document.querySelectorAll('.add-machine')) {

@@ -1,5 +1,13 @@
 // Requests to the daemon, DOM helpers and formatting. Strings always become text nodes, never markup.
 
+/** The path below which this browser's cookie is valid. `forward.js` finds it in local storage. */
+export const base = location.pathname.replace(/\/$/, '');
+try {
+  if (base) localStorage.setItem('path', base);
+} catch {
+  // Without local storage, only a bookmark of this page stays logged in.
+}
+
 /** Creates an element with attributes, listeners (`onclick`) and children. */
 export function h(tag, attributes = {}, ...children) {
   const svg = ['svg', 'path', 'circle', 'text', 'g', 'title'].includes(tag);
@@ -50,20 +58,20 @@ async function parseLines(response) {
 
 /** Runs a read-only command. */
 export async function get(command, query = {}, signal) {
-  return parseLines(await fetch(`/api/v1/${command}?${new URLSearchParams(query)}`, { signal }));
+  return parseLines(await fetch(`api/v1/${command}?${new URLSearchParams(query)}`, { signal }));
 }
 
 /** Runs a command that changes something. */
 export async function post(command, body = {}) {
   const headers = { 'content-type': 'application/json' };
-  return parseLines(await fetch(`/api/v1/${command}`, { method: 'POST', headers, body: JSON.stringify(body) }));
+  return parseLines(await fetch(`api/v1/${command}`, { method: 'POST', headers, body: JSON.stringify(body) }));
 }
 
 /** Returns the URL that serves a file or folder. */
 export function contentUrl(reference, query = {}) {
   const path = reference.split('/').map(encodeURIComponent).join('/');
   const search = new URLSearchParams(query).toString();
-  return `/content/${path}${search && `?${search}`}`;
+  return `${base}/content/${path}${search && `?${search}`}`;
 }
 
 export function formatSize(bytes) {

@@ -17,7 +17,7 @@ export async function askPhoneAccess(isWanted) {
   const effect = isWanted
     ? 'Devices on any network that this machine joins will be able to log in to the dashboard and WebDAV.'
     : 'Other devices will lose access to the dashboard, WebDAV and restic on this machine. Their logins are kept.';
-  const { https } = Object.fromEntries(await (await fetch('/api/v1/settings')).json());
+  const { https } = Object.fromEntries(await (await fetch('api/v1/settings')).json());
   const encrypts = h('input', { type: 'checkbox', checked: isWanted && https !== 'true' });
   const offer = encrypts.checked ? choice(encrypts, 'Use HTTPS; each device accepts a certificate once') : null;
   openDialog(`${verb} phone access?`, [h('p', {}, effect), offer, note(RESTART)], verb, async () => {

@@ -2,7 +2,7 @@
 import { fold, wordsTest } from './deep-search.js';
 import { actionButton } from './dialog.js';
 import { sizeText, typeIcon } from './file-types.js';
-import { byId, contentUrl, formatSize, formatTime, get, h, plural, post } from './node.js';
+import { base, byId, contentUrl, formatSize, formatTime, get, h, plural, post } from './node.js';
 import { blankState, longList, note, peerNames, record, redraw, reloader } from './parts.js';
 import { readOnly } from './permissions.js';
 import { exactReference, exists, itemAt, timelineOf } from './references.js';
@@ -79,7 +79,7 @@ function versionRow(line) {
 function downloadButton({ kind, name, reference }) {
   const download = async () => {
     if (kind === 'file') location.assign(contentUrl(reference, { download: true }));
-    else location.assign((await post('zip', { reference, names: [] }))[0].url);
+    else location.assign(base + (await post('zip', { reference, names: [] }))[0].url);
   };
   const attributes = { class: 'quiet', 'aria-label': `Download ${name}` };
   return kind === 'symlink' ? null : actionButton('Download', download, attributes);

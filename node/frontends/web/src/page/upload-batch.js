@@ -135,7 +135,7 @@ export class UploadBatch {
     if (!ids.length || this.cancelled) return;
     const body = JSON.stringify({ into: this.destination.into, ids, taken: 'keep_both' });
     const headers = { 'content-type': 'application/json' };
-    fetch('/api/v1/uploads', { method: 'POST', headers, body, keepalive: true }).catch(() => {});
+    fetch('api/v1/uploads', { method: 'POST', headers, body, keepalive: true }).catch(() => {});
   }
 
   /** Creates the destination folder. If a file already has that name, the folder gets a numbered name. */

@@ -172,6 +172,6 @@ export class FileUpload {
     // The id stays reserved until this request ends, or the request could delete a new upload of the same file. If the
     // request fails, the daemon lets the upload expire.
     const release = () => idsInUse.delete(id);
-    fetch(`/api/v1/uploads/${id}`, { method: 'DELETE', priority: 'low' }).then(release, release);
+    fetch(`api/v1/uploads/${id}`, { method: 'DELETE', priority: 'low' }).then(release, release);
   }
 }

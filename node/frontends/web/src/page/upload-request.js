@@ -94,12 +94,12 @@ export async function send(route, body, signal, onProgress) {
     }, untilEnded);
     signal.addEventListener('abort', () => request.abort(), untilEnded);
     abortAfter(STALL_MS);
-    request.open('PUT', `/api/v1/${route}`);
+    request.open('PUT', `api/v1/${route}`);
     request.send(body);
   } else {
     // A command cannot be undone, so after a cancellation this still waits for the response, up to `STALL_MS`.
     signal.addEventListener('abort', () => abortAfter(STALL_MS), untilEnded);
-    request.open('POST', `/api/v1/${route}`);
+    request.open('POST', `api/v1/${route}`);
     request.setRequestHeader('content-type', 'application/json');
     request.send(JSON.stringify(body));
   }

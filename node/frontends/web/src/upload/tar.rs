@@ -19,7 +19,7 @@ use p2p_node_vfs::{
     Fs,
     upload::{StagedUpload, UploadClash, UploadOutcome, UploadPlace, UploadStage, UploadTarget},
 };
-use p2p_protocol::dag::FileMetadata;
+use p2p_protocol::dag::{FileMetadata, notable_mode};
 use serde::{Deserialize, Serialize};
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _},
@@ -225,7 +225,8 @@ async fn stage_file(
 ) -> Result<()> {
     let mode = entry.header().mode().ok().map(|mode| mode & 0o777);
     let mtime = entry.header().mtime().ok().map(|seconds| (seconds.cast_signed(), 0));
-    stage.begin_file(inside, if stage.preserves() { FileMetadata { mode, mtime } } else { FileMetadata::default() })?;
+    let plain = FileMetadata { mode: mode.and_then(|mode| notable_mode(mode, false)), mtime: None };
+    stage.begin_file(inside, if stage.preserves() { FileMetadata { mode, mtime } } else { plain })?;
     let mut missing = entry.effective_size();
     let mut buffer = vec![0; missing.min(BUFFER_BYTES as u64) as usize];
     while missing > 0 {

@@ -1,0 +1,66 @@
+//! Remembers that content was deleted early, until its freed chunks have been overwritten.
+//!
+//! A request is a number that only grows, so machines can pass it on in any order. It does not name the content.
+
+use p2p_node_store::{RecordKind, RecordTable, StoreError, StoredFormats};
+use p2p_node_util::boxed;
+use serde::{Deserialize, Serialize};
+use tokio::sync::{Mutex, watch};
+
+use crate::Fs;
+
+const PROGRESS: RecordTable<ErasureProgress> = RecordTable::json(RecordKind::Erasure);
+pub(crate) const FORMATS: StoredFormats = &[&PROGRESS];
+
+/// The latest request to overwrite deleted content, and the latest that this machine has carried out.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub struct ErasureProgress {
+    /// About the Unix time of the last early deletion on any machine, or 0.
+    pub asked: u64,
+    /// The value that `asked` had when the last erasure began.
+    pub done: u64,
+}
+
+#[derive(Default)]
+pub(crate) struct Erasures {
+    progress: watch::Sender<ErasureProgress>,
+    /// Held while the progress is saved, so that an older value never replaces a newer one.
+    saving: Mutex<()>,
+}
+
+impl Fs {
+    pub(crate) fn load_erasures(&self) -> Result<(), StoreError> {
+        let saved = PROGRESS.get_readable(&self.deps.store, PROGRESS.prefix())?;
+        self.shared.erasures.progress.send_replace(saved.unwrap_or_default());
+        Ok(())
+    }
+
+    /// Subscribes to the progress of erasures.
+    pub fn erasures(&self) -> watch::Receiver<ErasureProgress> {
+        self.shared.erasures.progress.subscribe()
+    }
+
+    /// Asks all machines to overwrite the chunks that a deletion has just released.
+    pub(crate) async fn ask_for_erasure(&self) {
+        let now = p2p_node_cluster::peers::clock_check::unix_seconds();
+        let asked = now.max(self.erasures().borrow().asked.saturating_add(1));
+        self.advance_erasures(ErasureProgress { asked, done: 0 }).await;
+    }
+
+    /// Raises the progress to at least `new`, and saves it. A deletion must succeed on a full disk, so a failure to
+    /// save is only logged.
+    #[boxed]
+    pub async fn advance_erasures(&self, new: ErasureProgress) {
+        let Erasures { progress, saving } = &self.shared.erasures;
+        let _in_order = saving.lock().await;
+        let old = *progress.borrow();
+        let new = ErasureProgress { asked: old.asked.max(new.asked), done: old.done.max(new.done) };
+        if new == old {
+            return;
+        }
+        if let Err(error) = PROGRESS.put(&self.deps.store, PROGRESS.prefix(), &new).await {
+            tracing::debug!(%error, "cannot save that deleted data is to be overwritten");
+        }
+        progress.send_replace(new);
+    }
+}

@@ -1,0 +1,110 @@
+//! Reads the modes and exclude patterns that a version's attribute tree records, and moves those modes into the nodes of
+//! content that leaves its attribute tree behind.
+
+use p2p_node_cluster::copies::{fetch::FetchJob, replicate::ReplicationOptions};
+use p2p_node_content::attributes::AttributePlace;
+use p2p_node_util::boxed;
+use p2p_protocol::{
+    Cid,
+    catalogue::Publication,
+    dag::{ChildLink, notable_mode},
+};
+
+use super::{DraftNodes, EditableTree, TreeDraft, TreePath};
+use crate::{CopyWait, Fs, Result, View};
+
+/// Returns the root of a version's attribute tree. A two-way name has its state in that place.
+pub(crate) fn attribute_root(version: &Publication) -> Option<Cid> {
+    version.lineage.attributes.filter(|_| !version.lineage.has_state)
+}
+
+impl Fs {
+    /// Returns the exclude patterns that a version was read with.
+    ///
+    /// # Errors
+    /// Fails if they are unavailable. Patterns that are lost for good count as none.
+    #[boxed]
+    pub async fn stored_patterns(&self, version: &Publication) -> Result<Vec<String>> {
+        let Some(root) = attribute_root(version) else { return Ok(Vec::new()) };
+        let tree = self.open_content(version.clone())?;
+        let source = self.nodes(&tree).source;
+        let read =
+            async { Ok(AttributePlace::find(&source, root, &[], &tree.name).await?.read(&source, &tree.name).await?) };
+        match read.await {
+            Ok(node) => Ok(node.own.patterns),
+            Err(why) if self.is_lost(&why) => Ok(Vec::new()),
+            Err(why) => Err(why),
+        }
+    }
+
+    /// Returns the private and executable modes of a version's root and of its attribute tree, sorted by path.
+    ///
+    /// # Errors
+    /// As [`stored_patterns`](Self::stored_patterns).
+    #[boxed]
+    pub async fn stored_modes(&self, version: &Publication) -> Result<Vec<(TreePath, u32)>> {
+        let tree = self.open_content(version.clone())?;
+        let read = async {
+            let mut modes = recorded_modes(&self.nodes(&tree), attribute_root(version), &[]).await?;
+            if let Some(root) = View::of(self, tree.clone()).lookup(&[]).await?
+                && let Some(mode) =
+                    root.annotation.metadata.mode.and_then(|mode| notable_mode(mode, root.is_directory()))
+            {
+                modes.retain(|(path, _)| !path.is_empty());
+                modes.insert(0, (Vec::new(), mode));
+            }
+            Ok(modes)
+        };
+        read.await.or_else(|why| if self.is_lost(&why) { Ok(Vec::new()) } else { Err(why) })
+    }
+
+    /// Returns a link to the entry `link` at `path` of `tree` that has its recorded modes in its nodes, so that it keeps
+    /// them in another tree.
+    ///
+    /// # Errors
+    /// Fails if a directory on the way to such an entry is unavailable, or if the store fails.
+    #[boxed]
+    pub async fn link_with_modes(&self, tree: &EditableTree, path: &[String], link: ChildLink) -> Result<ChildLink> {
+        let nodes = self.nodes(tree);
+        let modes = recorded_modes(&nodes, attribute_root(&tree.head), path).await?;
+        match self.put_modes_in_nodes(&nodes, link.cid, modes, tree.head.replicas).await? {
+            root if root == link.cid => Ok(link),
+            root => nodes.link_to(root, None).await,
+        }
+    }
+
+    /// Gives the `modes` to those entries of the tree at `root` that have none, stores the new nodes on this machine,
+    /// and returns the new root.
+    pub(crate) async fn put_modes_in_nodes(
+        &self,
+        nodes: &DraftNodes<FetchJob>,
+        root: Cid,
+        modes: Vec<(TreePath, u32)>,
+        replicas: u8,
+    ) -> Result<Cid> {
+        if modes.is_empty() {
+            return Ok(root);
+        }
+        let mut draft = TreeDraft::new(nodes.clone(), root);
+        for (path, mode) in modes {
+            draft.default_mode(&path, mode).await?;
+        }
+        let (nodes, root) = draft.finish().await?;
+        let options = ReplicationOptions { local: true, ..CopyWait::default().replication(replicas) };
+        let job = self.deps.replicate.begin_staging(options).await;
+        job.submit_nodes(nodes.made.into_values().collect()).await?;
+        job.finish().await?;
+        Ok(root)
+    }
+}
+
+/// Returns the modes that the attribute tree at `root` records at and below `path`, by relative path.
+pub(crate) async fn recorded_modes(
+    nodes: &DraftNodes<FetchJob>,
+    root: Option<Cid>,
+    path: &[String],
+) -> Result<Vec<(TreePath, u32)>> {
+    let Some(root) = root else { return Ok(Vec::new()) };
+    let place = AttributePlace::find(&nodes.source, root, path, &nodes.name).await?;
+    Ok(place.modes(&nodes.source, &nodes.name).await?)
+}

@@ -1,0 +1,193 @@
+//! Crosses every way to write or replace a private file with every way to read it back.
+
+use std::{
+    fs,
+    io::Cursor,
+    os::unix::fs::{MetadataExt as _, PermissionsExt as _},
+    path::Path,
+};
+
+use axum::{
+    body::{Body, to_bytes},
+    http::{Request, header},
+};
+use p2p_node::api::commands::{edit::MvRequest, release::ReleaseRequest, restore::RestoreRequest};
+use p2p_tests::nodes::mounted::Mounted;
+use serde_json::{Value, json};
+
+use crate::{
+    client::Login,
+    household::{DESK, Household, NAS, until},
+};
+
+#[derive(Clone, Copy, Debug)]
+enum Store {
+    Add,
+    AddPreserved,
+    AddEncrypted,
+    TwoWay,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Change {
+    None,
+    AddInto,
+    DrivePut,
+    DriveMoveOver,
+    DriveCopyOver,
+    Upload,
+    MountWrite,
+    MoveAwayAndBack,
+    MoveThroughOtherFolder,
+    RemoveAndRestore,
+}
+
+const CHANGES: [Change; 10] = [
+    Change::None,
+    Change::AddInto,
+    Change::DrivePut,
+    Change::DriveMoveOver,
+    Change::DriveCopyOver,
+    Change::Upload,
+    Change::MountWrite,
+    Change::MoveAwayAndBack,
+    Change::MoveThroughOtherFolder,
+    Change::RemoveAndRestore,
+];
+
+async fn change(home: &Household, how: Change) {
+    let (nas, name) = (home.on(NAS), format!("{how:?}"));
+    let file = format!("docs/{name}");
+    let dav = async |line: String, body: &'static str| drop(nas.http(Login::Drive, &line, body).await.unwrap());
+    let mv = async |from: &str, to: &str| {
+        nas.command::<MvRequest>(json!({ "sources": [from], "destination": to })).await.unwrap();
+    };
+    match how {
+        Change::None => {}
+        Change::AddInto => {
+            fs::set_permissions(home.write(NAS, &name, "new"), fs::Permissions::from_mode(0o600)).unwrap();
+            home.add(NAS, &name, json!({ "into": "docs" })).await;
+        }
+        Change::DrivePut => dav(format!("PUT /dav/{file}"), "new").await,
+        Change::DriveMoveOver | Change::DriveCopyOver => {
+            let method = if matches!(how, Change::DriveMoveOver) { "MOVE" } else { "COPY" };
+            dav("PUT /dav/docs/draft".to_owned(), "new").await;
+            dav(format!("{method} /dav/docs/draft /dav/{file}"), "").await;
+        }
+        Change::Upload => {
+            let line = format!("PUT /api/v1/uploads/1?into=docs&path={name}&size=3");
+            nas.http(Login::Dashboard, &line, "new").await.unwrap();
+            let body = json!({ "into": "docs", "ids": ["1"], "taken": "replace" }).to_string();
+            nas.http(Login::Dashboard, "POST /api/v1/uploads", body).await.unwrap();
+        }
+        Change::MountWrite => Mounted::on(&nas).await.write(&file, "new").await.unwrap(),
+        Change::MoveAwayAndBack | Change::MoveThroughOtherFolder => {
+            let away = if matches!(how, Change::MoveAwayAndBack) { "docs/away" } else { "other/away" };
+            mv(&file, away).await;
+            mv(away, &file).await;
+        }
+        Change::RemoveAndRestore => {
+            home.rm(NAS, &file).await;
+            nas.command::<RestoreRequest>(json!({ "reference": file })).await.unwrap();
+        }
+    }
+}
+
+async fn download(home: &Household, path: &str) -> Vec<u8> {
+    let desk = home.on(DESK);
+    let request = Request::get(path).header(header::HOST, "127.0.0.1:4280");
+    let request = request.header(header::AUTHORIZATION, format!("Bearer {}", *desk.access().token));
+    let response = desk.send(request.body(Body::empty()).unwrap()).await;
+    assert!(response.status().is_success(), "{path}: {response:?}");
+    to_bytes(response.into_body(), usize::MAX).await.unwrap().to_vec()
+}
+
+fn modes_in(folder: &Path) -> Vec<(String, u32)> {
+    let entries = fs::read_dir(folder).unwrap().map(Result::unwrap);
+    entries.map(|entry| (entry.file_name().into_string().unwrap(), entry.metadata().unwrap().mode())).collect()
+}
+
+/// Returns, for each reader, the names and modes that it gives the files of `docs`.
+async fn read_back(home: &Household) -> Vec<(&'static str, Vec<(String, u32)>)> {
+    let desk = home.on(DESK);
+    let [whole, single] = ["whole", "single"].map(|name| home.write(DESK, &format!("{name}/x"), "").with_file_name(""));
+    desk.library.get("docs", &whole.join("docs")).await.unwrap();
+    for name in CHANGES.map(|how| format!("{how:?}")) {
+        desk.library.get(&format!("docs/{name}"), &single.join(name)).await.unwrap();
+    }
+
+    let zip = desk.http(Login::Dashboard, "POST /api/v1/zip", json!({ "reference": "docs" }).to_string()).await;
+    let zip: Value = serde_json::from_str(&zip.unwrap()).unwrap();
+    let zip = rawzip::ZipArchive::from_slice(download(home, zip["url"].as_str().unwrap()).await).unwrap();
+    let in_zip = zip
+        .entries()
+        .map(Result::unwrap)
+        .map(|entry| (String::from_utf8_lossy(entry.file_path().as_ref()).into_owned(), entry.mode().value()));
+    let in_zip = in_zip.collect();
+
+    let mut tar = tar::Archive::new(Cursor::new(download(home, "/content/docs?format=tar").await));
+    let in_tar = tar.entries().unwrap().map(Result::unwrap);
+    let in_tar = in_tar.map(|entry| (entry.path().unwrap().display().to_string(), entry.header().mode().unwrap()));
+    let in_tar = in_tar.collect();
+
+    home.sync_with(DESK, json!({ "yes": true })).await.unwrap();
+    let synced = home.machines.home(DESK, "docs");
+    until("the files arrive", async || CHANGES.iter().all(|how| synced.join(format!("{how:?}")).exists())).await;
+    vec![
+        ("get of the folder", modes_in(&whole.join("docs"))),
+        ("get of the file", modes_in(&single)),
+        ("ZIP", in_zip),
+        ("tar", in_tar),
+        ("a two-way folder", modes_in(&synced)),
+    ]
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_writer_and_no_reader_widens_a_mode() {
+    let mut wrong = Vec::new();
+    for store in [Store::Add, Store::AddPreserved, Store::AddEncrypted, Store::TwoWay] {
+        let home = Household::found(2).await;
+        for how in CHANGES {
+            home.sh(NAS, &format!("put {how:?} {how:?}; chmod 600 {how:?}"));
+        }
+        home.write(NAS, "other/text", "other");
+        let encrypt = matches!(store, Store::AddEncrypted).then_some("random");
+        home.add(NAS, "other", json!({ "name": "other", "encrypt": encrypt })).await;
+        if matches!(store, Store::TwoWay) {
+            home.sync_with(NAS, json!({})).await.unwrap();
+        } else {
+            let preserve = matches!(store, Store::AddPreserved);
+            home.add(NAS, "docs", json!({ "name": "docs", "preserve": preserve, "encrypt": encrypt })).await;
+        }
+        for how in CHANGES {
+            change(&home, how).await;
+        }
+        if !matches!(store, Store::TwoWay) {
+            // The drive has claimed the name, which would keep the other machine from syncing it both ways.
+            home.on(NAS).command::<ReleaseRequest>(json!({ "reference": "docs" })).await.unwrap();
+        }
+        for (reader, modes) in read_back(&home).await {
+            for how in CHANGES {
+                let mode = modes.iter().find(|(path, _)| path.rsplit('/').next() == Some(&format!("{how:?}")));
+                let mode = mode.map_or(0, |(_, mode)| mode & 0o777);
+                if mode != 0o600 {
+                    wrong.push(format!("{store:?}, {how:?}, {reader}: {mode:o}"));
+                }
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn modes_change_no_cid_and_an_unchanged_add_makes_no_version() {
+    let home = Household::found(1).await;
+    home.sh(NAS, "put key a; put run b; put plain c; put inner/x d");
+    let add = async || home.add(NAS, "docs", json!({ "name": "docs" })).await;
+    let cid = add().await;
+    home.sh(NAS, "chmod 600 key; chmod 700 run inner");
+    assert_eq!([add().await, add().await], [cid.clone(), cid]);
+    assert_eq!(home.on(NAS).history("docs").await.unwrap().len(), 2);
+    home.check_out(NAS, "docs").await;
+    assert_eq!(home.sh(NAS, "stat -c %a key run inner"), "600\n700\n700");
+}
