@@ -187,7 +187,8 @@ impl<'a> BackupCheck<'a> {
         sample.files.iter().try_for_each(|file| self.compare(&repository, file))
     }
 
-    /// Restores a random part of a file, and compares it with the stored one if the snapshot's version is still current.
+    /// Restores a random part of a file, and compares it with the stored one if the snapshot's version is still
+    /// current.
     fn compare(&mut self, repository: &IndexedRepository, file: &SampledFile<'_>) -> Result<()> {
         let blobs = file.node.content.as_deref().unwrap_or_default();
         let first = rand::rng().random_range(0..=blobs.len().saturating_sub(RESTORE_TEST_BLOBS));

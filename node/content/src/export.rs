@@ -176,8 +176,9 @@ impl ExportService {
     /// Fetches, verifies and writes a file, directory or symbolic link. Dropping the future cancels the work and leaves
     /// the partial for the next `get` to resume.
     ///
-    /// Modes and times are restored if the version has them. Owners, set-id bits, hard links and extended attributes are
-    /// restored if the version has an attribute tree, and is this machine's or from a member of its private network.
+    /// Modes and times are restored if the version has them. Owners, set-id bits, hard links and extended attributes
+    /// are restored if the version has an attribute tree, and is this machine's or from a member of its private
+    /// network.
     ///
     /// # Errors
     ///

@@ -68,8 +68,8 @@ impl DeviceAccount {
         }
     }
 
-    /// Returns a folder that the login is limited to and that was removed or replaced. Browser logins are skipped, because
-    /// their users can see that the folder is missing.
+    /// Returns a folder that the login is limited to and that was removed or replaced. Browser logins are skipped,
+    /// because their users can see that the folder is missing.
     fn removed_name(&self) -> Option<String> {
         if self.login.kind != LoginKind::Drive {
             return None;

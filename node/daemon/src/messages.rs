@@ -483,7 +483,8 @@ impl From<NodeError> for Error {
             NodeError::Rotation(_) => Self::refused(message),
             NodeError::OtherNetwork { path, .. } => Self::refused(message).hint(format!(
                 "to move the content into a private network, whose machines can then read it, run `{}` (`network \
-                 create` has that option too); to leave it where it is, use a different --data-dir for the other network",
+                 create` has that option too); to leave it where it is, use a different --data-dir for the other \
+                 network",
                 command("--data-dir {} network join CODE --keep-content", &[&path.to_string_lossy()])
             )),
             NodeError::UnknownNetwork { path, .. } => Self::failed(message).hint(format!(

@@ -200,7 +200,7 @@ pub struct Added {
     /// Exclude patterns that matched nothing. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unmatched: Vec<String>,
-    /// CID of the stored owners, hard links and extended attributes. Present only with `--into` and `--preserve`.
+    /// CID of the stored modes, owners, hard links and extended attributes, if any. Present only with `--into`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub attributes: Option<String>,
 }

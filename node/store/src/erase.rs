@@ -2,7 +2,8 @@
 //!
 //! Compaction leaves segments with few dead bytes in place (`reclaim.rs`). In those, the scrub (`scrub.rs`)
 //! overwrites the payload of each chunk record that the index does not point to. Removed bytes are therefore gone after
-//! the next full pass, or after the pass that follows an early deletion. Dead payloads are read in every pass and written once.
+//! the next full pass, or after the pass that follows an early deletion. Dead payloads are read in every pass and
+//! written once.
 //!
 //! This is safe because the index drops a location only after the deletion or the compacted copy is synced, so a replay
 //! always finds that later record. Like compaction, erasure trusts the index. Headers stay, so that the log remains

@@ -194,7 +194,8 @@ impl Fs {
         given.and_then(|(given, _)| given.name).unwrap_or_else(|| self.exact_reference(version))
     }
 
-    /// Returns the plain name if it can only mean `current` and its successors, or else a reference to that one version.
+    /// Returns the plain name if it can only mean `current` and its successors, or else a reference to that one
+    /// version.
     pub fn edit_reference(&self, name: &str, current: &Publication) -> String {
         if self.named(name).active().count() == 1 && self.deps.locate.peers_with_label(name).is_empty() {
             return name.to_owned();

@@ -126,7 +126,8 @@ impl Oracle {
         Some(format!("{machine}: {done} {path}"))
     }
 
-    /// Tries some of the grants, and returns how many opened. Skipping the others tests reviews that span many versions.
+    /// Tries some of the grants, and returns how many opened. Skipping the others tests reviews that span many
+    /// versions.
     async fn check(&mut self, home: &Household, random: &mut StdRng) -> usize {
         let mut opened = 0;
         for grant in &mut self.grants {

@@ -72,7 +72,10 @@ pub(crate) async fn run(node: WeakNode) -> Option<()> {
             changed = table.changed().map(Result::ok) => changed.map(|()| None)?,
             changed = logins.next() => changed.map(|()| None)?,
             // A removal may complete the rename of another name back to a granted one.
-            change = changes.next() => change?.ok().and_then(|change| change.publication.is_content().then_some(change.publication.name).flatten()),
+            change = changes.next() => match change? {
+                Ok(change) if change.publication.is_content() => change.publication.name,
+                _ => None,
+            },
         };
     }
 }

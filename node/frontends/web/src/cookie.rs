@@ -1,8 +1,8 @@
 //! Reads and sets the cookie that keeps a browser logged in.
 //!
 //! Browsers send a cookie to every port of its host. The cookie is therefore limited to a path that is derived from its
-//! secret, and that no other server can guess. The dashboard is served below that path, and the browser keeps the path in
-//! local storage, which is separate for each port (`page/forward.js`).
+//! secret, and that no other server can guess. The dashboard is served below that path, and the browser keeps the path
+//! in local storage, which is separate for each port (`page/forward.js`).
 
 use axum::{
     extract::Request,

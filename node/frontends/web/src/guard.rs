@@ -1,9 +1,9 @@
 //! Access control and security headers for the dashboard.
 //!
 //! Any page open in the user's browser can send requests to the loopback address, and an attacker's domain can resolve
-//! to it (DNS rebinding). Every request therefore needs the token or a login, and a `Host` header that names this machine, and must
-//! not have a foreign `Origin`. WebDAV clients, Nextcloud's apps and restic may send their frontend's password instead
-//! of the token.
+//! to it (DNS rebinding). Every request therefore needs the token or a login, and a `Host` header that names this
+//! machine, and must not have a foreign `Origin`. WebDAV clients, Nextcloud's apps and restic may send their frontend's
+//! password instead of the token.
 //!
 //! A `Host` is accepted if no remote attacker can serve a page under it: an IP address, `localhost` and, when listening
 //! beyond the loopback, the machine's dotless name with or without `.local` (RFC 6762). Other names must be configured
@@ -522,8 +522,8 @@ fn unauthorised(front: Option<PasswordFrontend>) -> Response {
     ([(header::WWW_AUTHENTICATE, challenge)], failure(StatusCode::UNAUTHORIZED, why)).into_response()
 }
 
-/// Strips a login's path, or the prefix from `/PREFIX/dav/…` and `/PREFIX/restic/…`. Neither matches a route. The latter
-/// supports proxies that leave their prefix in the path.
+/// Strips a login's path, or the prefix from `/PREFIX/dav/…` and `/PREFIX/restic/…`. Neither matches a route. The
+/// latter supports proxies that leave their prefix in the path.
 pub(super) async fn strip_prefix(mut request: Request) -> Request {
     if strip_login_path(&mut request) {
         return request;

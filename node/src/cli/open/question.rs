@@ -107,7 +107,8 @@ pub(super) async fn serve(settings: &Settings) -> Result<()> {
         (mark, turn)
     };
     let logins = Arc::new(DeviceLogins::open(&settings.data_dir, &UnreadableRecords::default()));
-    let ((), (mark, turn)) = tokio::join!(biased; first_network::serve(listener, (access.clone(), logins.clone()), question.clone(), stop.clone()), asking);
+    let serving = first_network::serve(listener, (access.clone(), logins.clone()), question.clone(), stop.clone());
+    let ((), (mark, turn)) = tokio::join!(biased; serving, asking);
     drop(mark);
     let Some(_turn) = turn else { return Ok(()) };
     // If the setting allows any free port, make the daemon use this one, where the browser is waiting.

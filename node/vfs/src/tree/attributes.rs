@@ -1,7 +1,7 @@
 //! Applies edits to a version's attribute tree, so that attributes are moved and deleted with their entry.
 //!
-//! A replaced file keeps its mode, owner and access control list, like a file that is overwritten on a disk. A file that
-//! inherits its owner from its directory takes the owner of the new directory when an edit moves it.
+//! A replaced file keeps its mode, owner and access control list, like a file that is overwritten on a disk. A file
+//! that inherits its owner from its directory takes the owner of the new directory when an edit moves it.
 
 use p2p_node_cluster::copies::fetch::FetchJob;
 use p2p_protocol::{

@@ -1,5 +1,5 @@
-//! Reads the modes and exclude patterns that a version's attribute tree records, and moves those modes into the nodes of
-//! content that leaves its attribute tree behind.
+//! Reads the modes and exclude patterns that a version's attribute tree records, and moves those modes into the nodes
+//! of content that leaves its attribute tree behind.
 
 use p2p_node_cluster::copies::{fetch::FetchJob, replicate::ReplicationOptions};
 use p2p_node_content::attributes::AttributePlace;
@@ -58,8 +58,8 @@ impl Fs {
         read.await.or_else(|why| if self.is_lost(&why) { Ok(Vec::new()) } else { Err(why) })
     }
 
-    /// Returns a link to the entry `link` at `path` of `tree` that has its recorded modes in its nodes, so that it keeps
-    /// them in another tree.
+    /// Returns a link to the entry `link` at `path` of `tree` that has its recorded modes in its nodes, so that it
+    /// keeps them in another tree.
     ///
     /// # Errors
     /// Fails if a directory on the way to such an entry is unavailable, or if the store fails.

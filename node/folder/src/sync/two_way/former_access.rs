@@ -1,5 +1,5 @@
-//! Gives an incoming file the owner, group, ACL and extended attributes of the file that it replaces, as an edit in place
-//! would. Every function blocks.
+//! Gives an incoming file the owner, group, ACL and extended attributes of the file that it replaces, as an edit in
+//! place would. Every function blocks.
 //!
 //! These are set on one machine and never sent, and they may be all that keeps a user out. If the group or the ACL
 //! cannot be kept, the file is closed to those whom it might admit.

@@ -1,5 +1,6 @@
 // Sends a browser on to the path below which its cookie is valid. The daemon inlines this script in the pages that it
-// shows after a login, and to a browser that has sent no cookie. `location.replace` keeps a login link out of the history.
+// shows after a login, and to a browser that has sent no cookie. `location.replace` keeps a login link out of the
+// history.
 
 /** @returns {string | null} The path that the dashboard has stored for this origin. */
 function storedPath() {

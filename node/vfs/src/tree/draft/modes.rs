@@ -36,8 +36,9 @@ impl<S: ChunkSource> DraftNodes<S> {
 }
 
 impl<S: ChunkSource> TreeDraft<S> {
-    /// Returns the link to put in place of the file `old`: `new`, with the mode of `old` unless it has its own. A writer
-    /// that supplies modes in the attribute tree only inherits a private one, because a node's mode takes precedence.
+    /// Returns the link to put in place of the file `old`: `new`, with the mode of `old` unless it has its own. A
+    /// writer that supplies modes in the attribute tree only inherits a private one, because a node's mode takes
+    /// precedence.
     pub(super) async fn with_mode_of(&mut self, old: Cid, new: ChildLink) -> Result<ChildLink> {
         if old.codec == Codec::Raw {
             return Ok(new);
