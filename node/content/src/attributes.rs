@@ -25,6 +25,7 @@ pub struct AttributePlace {
     pub link: Option<ChildLink>,
     /// The user and group that own the entry's parent directory.
     inherited: Option<(u32, u32)>,
+    is_unknown: bool,
 }
 
 /// The attributes of one entry, and the links to those of its children.
@@ -55,11 +56,15 @@ impl AttributeNode {
 
     /// Returns the location of the attributes of this directory's child `name`.
     pub fn child(&self, name: &str) -> AttributePlace {
-        AttributePlace { link: self.entries.get(&*attribute_name(name)).copied(), inherited: self.own.owner }
+        let link = self.entries.get(&*attribute_name(name)).copied();
+        AttributePlace { link, inherited: self.own.owner, is_unknown: false }
     }
 }
 
 impl AttributePlace {
+    /// The place of an entry that could not be located. It reads as [`AttributeNode::unknown`].
+    pub const UNKNOWN: Self = Self { link: None, inherited: None, is_unknown: true };
+
     /// Locates the entry at `path` in the attribute tree at `root`. `path` is spelled as in the content DAG.
     ///
     /// # Errors
@@ -70,7 +75,8 @@ impl AttributePlace {
         path: &[String],
         reference: &str,
     ) -> Result<Self, ReadError> {
-        let mut place = Self { link: Some(ChildLink { cid: root, tsize: NODE_BYTES }), inherited: None };
+        let mut place =
+            Self { link: Some(ChildLink { cid: root, tsize: NODE_BYTES }), inherited: None, is_unknown: false };
         for name in path {
             place = place.read(source, reference).await?.child(name);
         }
@@ -120,6 +126,9 @@ impl AttributePlace {
     /// # Errors
     /// Fails if a required chunk is unavailable.
     pub async fn read(&self, source: &impl ChunkSource, reference: &str) -> Result<AttributeNode, ReadError> {
+        if self.is_unknown {
+            return Ok(AttributeNode::unknown());
+        }
         let (mut node, mut leaf) = (AttributeNode::default(), self.link);
         let fetch =
             |cid, bytes| async move { source.chunk(cid, bytes).await.map_err(|why| fetch_error(reference, &why)) };

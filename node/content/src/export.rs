@@ -563,7 +563,8 @@ impl<S: ChunkSource> ExportJob<S> {
     /// Finds the entry at `path` in the attribute tree at `root`.
     async fn find_attributes(&self, root: Option<Cid>, path: &[String]) -> Result<Option<AttributePlace>> {
         let Some(root) = root else { return Ok(None) };
-        self.unless_missing(AttributePlace::find(&self.source, root, path, &self.reference).await, String::new)
+        let found = AttributePlace::find(&self.source, root, path, &self.reference).await;
+        Ok(self.unless_missing(found, String::new)?.or(Some(AttributePlace::UNKNOWN)))
     }
 
     /// Reads the attributes of the entry at `path`.

@@ -77,7 +77,7 @@ pub use self::{
     error::AddError,
     feed::{FedFile, FileFeed},
     forwarded::{ForwardedTree, archive, forward_path},
-    inherited::InheritedRules,
+    inherited::{InheritedRules, NeededRules},
     previous_version::{NoPreviousVersion, PreviousEntry, PreviousVersion},
     scan::{ScanOptions, TreeScan},
     stage::{FileAdvice, FoundFile, FoundRepository, SentCopies, StagedFolder, WalkFinding, WalkGuide},

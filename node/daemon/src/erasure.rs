@@ -40,7 +40,7 @@ impl LocalNode {
     /// Fails if the store or the data directory does.
     #[boxed]
     pub async fn erase_freed(&self) -> Result<()> {
-        let ErasureProgress { asked, done } = *self.fs().erasures().borrow();
+        let ErasureProgress { asked, done, .. } = *self.fs().erasures().borrow();
         if asked == done {
             return Ok(());
         }
@@ -82,11 +82,10 @@ impl LocalNode {
 
 /// Carries out each request, until the node stops.
 pub(crate) async fn run(node: WeakNode) -> Option<()> {
-    let mut progress = node.upgrade()?.fs().erasures();
+    let fs = node.upgrade()?.fs().clone();
     let grace = node.upgrade()?.settings().duty.grace;
     loop {
-        let asked = progress.wait_for(|progress| progress.asked != progress.done).await.ok()?.asked;
-        sleep(grace + SLACK).await;
+        let asked = fs.wait_for_erasure(grace + SLACK).await?;
         let mut is_freed = node.upgrade()?.free_expired().await;
         let mut erased = node.upgrade()?.erase_freed().await;
         // Some chunks wait for a catalogue sync with an absent machine. They get a second pass.
@@ -100,7 +99,7 @@ pub(crate) async fn run(node: WeakNode) -> Option<()> {
                 erased = node.upgrade()?.erase_freed().await;
             }
         }
-        node.upgrade()?.fs().advance_erasures(ErasureProgress { asked, done: asked }).await;
+        fs.advance_erasures(ErasureProgress { done: asked, ..ErasureProgress::default() }).await;
     }
 }
 

@@ -459,10 +459,18 @@ impl Settings {
             return Err(Error::usage("An ephemeral machine stores no copies, so its role cannot be full")
                 .hint("omit --role or --ephemeral"));
         }
-        let is_exposed = matches!(partial.http, Some(ListenSetting::At(address)) if !address.ip().is_loopback());
+        let exposed_port = match partial.http {
+            Some(ListenSetting::At(address)) if !address.ip().is_loopback() => Some(address.port()),
+            _ => None,
+        };
+        let is_exposed = exposed_port.is_some();
+        // An HTTPS origin with the dashboard's own port is a further name for it, and not a proxy in front of it.
+        let is_own_name = |origin: &HttpOrigin| {
+            origin.is_secure() && exposed_port.is_some_and(|port| origin.host().ends_with(&format!(":{port}")))
+        };
         let https_follows_address = partial.https.is_none()
             && partial.https_cert.is_none()
-            && partial.http_origin.as_ref().is_none_or(Vec::is_empty)
+            && partial.http_origin.iter().flatten().all(is_own_name)
             && !p2p_node_store::convert::defaults_to_plain_http(&data_dir);
         if partial.https_cert.is_some() != partial.https_key.is_some() {
             return Err(Error::usage("A certificate and its key must be set together")

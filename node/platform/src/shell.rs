@@ -60,7 +60,12 @@ pub fn arguments_of(pattern: &str, values: &[&str]) -> Vec<String> {
 
 /// Returns a command of this program that can be pasted into the user's shell. See [`arguments_of`].
 pub fn command(pattern: &str, values: &[&str]) -> String {
-    let quoted = arguments_of(pattern, values).into_iter().map(|argument| quote(argument.as_ref()));
+    command_line(&arguments_of(pattern, values))
+}
+
+/// Returns the command of this program that has these `arguments`, quoted for the user's shell.
+pub fn command_line(arguments: &[String]) -> String {
+    let quoted = arguments.iter().map(|argument| quote(argument.as_ref()));
     quoted.fold("p2p-node".to_owned(), |line, argument| format!("{line} {argument}"))
 }
 

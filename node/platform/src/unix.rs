@@ -164,7 +164,8 @@ pub fn current_group() -> u32 {
 /// Returns whether the file system of `path` stores modes. The others report the same mode for every file.
 pub fn stores_modes(path: &Path) -> bool {
     const WITHOUT_MODES: [&str; 8] = ["FAT", "exFAT", "NTFS", "NTFS or exFAT", "msdos", "exfat", "ntfs", "vboxsf"];
-    !file_system::name_of(path).is_some_and(|name| WITHOUT_MODES.contains(&name.as_str()))
+    let is_listed = file_system::name_of(path).is_some_and(|name| WITHOUT_MODES.contains(&name.as_str()));
+    !is_listed && !file_system::has_fixed_modes(path)
 }
 
 /// Returns whether this process may change the owner of files.

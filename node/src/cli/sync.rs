@@ -134,6 +134,7 @@ pub(super) async fn run(args: SyncArgs, client: &ApiClient, output: &mut Printer
     let options = SyncOptions {
         exclude: exclude_patterns(&args.exclude, &args.exclude_from, std::slice::from_ref(&path.0))?,
         omitted: Vec::new(),
+        forgot_at: None,
         preserve: preserve == Some(true),
         no_preserve: preserve == Some(false),
         encrypt,

@@ -1,6 +1,6 @@
 //! Tests that exclude patterns follow the data: to later commands, to other machines, to parent folders and to links.
 
-use p2p_node::api::commands::sync::SyncStartRequest;
+use p2p_node::api::commands::sync::{SyncStartRequest, SyncStopRequest};
 use serde_json::{Value, json};
 
 use crate::{
@@ -60,6 +60,20 @@ async fn parent_respects_the_synced_folders_inside_it() {
     for (name, expected) in [("plain", ""), ("docs", ""), ("sealed", " diary/day")] {
         assert_eq!(files(&home, NAS, name).await, format!("b.key code/main{expected}"), "{name}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn empty_pattern_forgets_only_the_inner_folders_that_were_stopped_before() {
+    let home = Household::found(1).await;
+    home.sh(NAS, "put text 1");
+    sync(&home, "docs", json!({ "exclude": [""] }), false).await;
+    let diary = home.machines.home(NAS, "docs/diary");
+    std::fs::create_dir(&diary).unwrap();
+    sync(&home, "docs/diary", json!({ "encrypt": true }), false).await;
+    home.on(NAS).command::<SyncStopRequest>(json!({ "path": diary })).await.unwrap();
+    home.sh(NAS, "put diary/day 2");
+    sync(&home, "docs", json!({}), false).await;
+    assert_eq!(files(&home, NAS, "docs").await, "text");
 }
 
 #[tokio::test(start_paused = true)]

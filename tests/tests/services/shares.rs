@@ -1,6 +1,10 @@
 //! Tests share links on machines that are off, disconnected or restored from a backup, and links to names that change.
 
-use p2p_node::{api::commands::share::ShareStopRequest, daemon::health::FindingKind, settings::MachineRole};
+use p2p_node::{
+    api::commands::share::ShareStopRequest,
+    daemon::{health::FindingKind, report::GrantState},
+    settings::MachineRole,
+};
 use p2p_tests::nodes::follower::Follower;
 use serde_json::json;
 
@@ -13,6 +17,10 @@ use crate::{
 impl Household {
     async fn visit(&self, machine: Machine, link: &str) -> Result<String, u16> {
         self.on(machine).download(link).await.map_err(|failure| failure.status.expect("an answer"))
+    }
+
+    async fn link_states(&self, machine: Machine) -> Vec<GrantState> {
+        self.on(machine).library.list_shares().await.iter().map(|link| link.state).collect()
     }
 
     async fn link(&self, reference: &str) -> String {
@@ -90,7 +98,7 @@ async fn link_of_a_deleted_file_comes_back_with_it_and_opens_no_other() {
     home.rm(NAS, "scans/scan").await;
     home.on(NAS).http(Login::Drive, "PUT /dav/scans/scan", "a passport").await.expect("it is saved");
     assert_eq!([home.visit(NAS, &link).await, home.visit(DESK, &link).await], [Err(404), Err(404)]);
-    until("it has ended", async || home.on(DESK).library.list_shares().await.is_empty()).await;
+    until("it has ended", async || home.link_states(DESK).await == [GrantState::Ended]).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -106,8 +114,28 @@ async fn link_outlasts_a_save_by_renames_and_opens_no_successor_of_a_renamed_fol
     change("mv letter letter~; put sent/keep x; mv out sent/out; put out/b private").await;
     change("put letter final; rm letter~").await;
     assert_eq!(home.visit(NAS, &letter).await.as_deref(), Ok("final\n"));
-    until("the other has ended", async || home.on(NAS).library.list_shares().await.len() == 1).await;
+    until("the other has ended", async || home.link_states(NAS).await.contains(&GrantState::Ended)).await;
     Follower::new(&mut home.machines, NAS).cure(FindingKind::LinkEnded).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn link_of_a_folder_follows_edits_but_not_a_move_with_an_edit() {
+    let moved = "mv now acme; put acme/offer changed; mkdir now";
+    for (script, expected) in [
+        ("put now/offer changed; mkdir other; mv now/notes other", GrantState::Active),
+        ("rm now/*", GrantState::Active),
+        (moved, GrantState::Ended),
+        (&format!("{moved}; put now/README template"), GrantState::Ended),
+    ] {
+        let home = Household::found(1).await;
+        home.sh(NAS, "put now/README template; put now/offer first; put now/notes some");
+        home.add(NAS, "docs", json!({ "name": "docs" })).await;
+        let link = home.link("docs/now").await;
+        home.sh(NAS, script);
+        home.add(NAS, "docs", json!({ "name": "docs" })).await;
+        assert_eq!(home.visit(NAS, &link).await.is_ok(), expected == GrantState::Active, "{script}");
+        assert_eq!(home.link_states(NAS).await, [expected], "{script}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

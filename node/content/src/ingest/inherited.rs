@@ -5,7 +5,7 @@ use std::{collections::HashSet, path::Path};
 use p2p_node_util::wording::first_few;
 use serde::{Deserialize, Serialize};
 
-use crate::scanner::{InnerFolder, PatternList};
+use crate::scanner::{InnerFolder, PatternList, with_held_patterns};
 
 /// Maximum number of patterns that a note lists.
 const MAX_LISTED: usize = 10;
@@ -22,15 +22,30 @@ pub struct InheritedRules {
     pub inner: Vec<InnerFolder>,
 }
 
+/// Which of the previous version's rules an add needs.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct NeededRules {
+    /// True for a folder, unless the command ends the earlier patterns.
+    pub patterns: bool,
+    /// True if the files are on a disk without modes.
+    pub modes: bool,
+}
+
 impl InheritedRules {
-    /// Returns the previous version's patterns that the `given` ones of the folder at `top` do not repeat. An empty
-    /// pattern among those ends them all. Blocks.
-    pub(super) fn held_patterns(&self, given: &[String], top: &Path) -> Vec<String> {
+    /// Adds to the `given` patterns of the folder at `top` those of the previous version that they do not repeat, and
+    /// returns the added ones. An empty pattern among the given ones ends them all. Blocks.
+    pub(super) fn hold_patterns(&self, given: &mut Vec<String>, top: &Path) -> Vec<String> {
         let Some(earlier) = self.patterns.as_ref().filter(|_| !given.iter().any(String::is_empty)) else {
             return Vec::new();
         };
-        let given: HashSet<_> = given.iter().map(|pattern| PatternList::without_top(pattern, top)).collect();
-        earlier.iter().filter(|pattern| !given.contains(*pattern)).cloned().collect()
+        let relative = Vec::from_iter(given.iter().map(|pattern| PatternList::without_top(pattern, top)));
+        let all = with_held_patterns(earlier, &relative);
+        let repeated: HashSet<_> = relative.iter().collect();
+        let held = Vec::from_iter(all.iter().filter(|pattern| !repeated.contains(pattern)).cloned());
+        if !held.is_empty() {
+            *given = all;
+        }
+        held
     }
 
     pub(super) fn mode_of(&self, path: &[&str]) -> Option<u32> {

@@ -154,9 +154,10 @@ impl TreeReader {
             _ => AddError::Failed { shown: shown.to_owned(), why: reason(&why) },
         })?;
         PatternList::check(&options.exclude).map_err(|why| AddError::BadPattern { shown: shown.to_owned(), why })?;
-        let mut held_patterns = options.inherited.held_patterns(&options.exclude, path);
-        held_patterns.retain(|_| status.kind == FileKind::Directory);
-        options.exclude.splice(..0, held_patterns.clone());
+        let held_patterns = match status.kind {
+            FileKind::Directory => options.inherited.hold_patterns(&mut options.exclude, path),
+            _ => Vec::new(),
+        };
         let filter = FolderFilter::default();
         filter.set_given(&options.exclude, path);
         filter.set_inner(&options.inherited.inner, path);
@@ -517,12 +518,13 @@ impl TreeReader {
         }
     }
 
-    fn metadata(&self, status: &FileStatus) -> FileMetadata {
+    fn metadata(&self, name: &str, status: &FileStatus) -> FileMetadata {
         if !self.options.preserve {
             return FileMetadata::default();
         }
         // A symbolic link's own mode is not stored, because it has no effect and differs between systems.
         let has_mode = platform::HAS_MODES && status.kind != FileKind::Symlink;
-        FileMetadata { mode: has_mode.then_some(status.mode), mtime: Some(status.modified) }
+        let mode = self.inherited_mode(name).unwrap_or(status.mode);
+        FileMetadata { mode: has_mode.then_some(mode), mtime: Some(status.modified) }
     }
 }

@@ -6,6 +6,7 @@
 //! additional [readings](PatternLine), and matches if any of them does.
 
 mod index;
+pub(super) mod merge;
 pub(super) mod slips;
 pub(super) mod syncthing;
 mod whole_paths;

@@ -3,7 +3,8 @@
 
 use std::path::{Path, PathBuf};
 
-use p2p_node_content::scanner::{FolderFilter, InnerFolder};
+use p2p_node_cluster::names::catalogue::now_milliseconds;
+use p2p_node_content::scanner::{FolderFilter, InnerFolder, with_held_patterns};
 use p2p_node_platform::canonicalize;
 use p2p_node_util::{boxed, lock, wording::first_few};
 use p2p_protocol::catalogue::Timeline;
@@ -20,13 +21,12 @@ pub(super) fn held_note(omitted: &[String]) -> Option<String> {
 }
 
 impl SyncDeps {
-    /// Returns the synced folders at or below `top` that restrict what a version of `top` may contain. Blocks.
-    fn inner_folders(&self, top: &Path, is_encrypted: bool, forgets_stopped: bool) -> Result<Vec<InnerFolder>> {
+    /// Returns the synced folders at or below `top` that restrict what a version of `top` may contain. Those
+    /// that were stopped by the time `forgot_at` do not count. Blocks.
+    fn inner_folders(&self, top: &Path, is_encrypted: bool, forgot_at: Option<u64>) -> Result<Vec<InnerFolder>> {
         let mut known = std::collections::BTreeMap::new();
-        if !forgets_stopped {
-            for (path, options) in known::stopped(self)? {
-                known.insert(path, (options.exclude, options.encrypt, true));
-            }
+        for (path, options) in known::stopped_after(self, forgot_at)? {
+            known.insert(path, (options.exclude, options.encrypt, true));
         }
         for source in self.fs.synced_sources() {
             known.insert(source.path, (source.exclude, source.is_encrypted, false));
@@ -47,7 +47,7 @@ impl SyncDeps {
 
     /// Gives `filter` all configured exclusions of the synced folder at `top`. Blocks.
     pub(super) fn configure(&self, filter: &FolderFilter, options: &SyncOptions, top: &Path) -> std::io::Result<()> {
-        let inner = self.inner_folders(top, options.encrypt, options.forgets_patterns());
+        let inner = self.inner_folders(top, options.encrypt, options.forgot_at);
         let mut inner = inner.map_err(std::io::Error::other)?;
         inner.retain(|folder| !folder.path.is_empty());
         filter.set_inner(&inner, top);
@@ -89,7 +89,8 @@ impl SyncService {
         forgets_stopped: bool,
     ) -> Result<Vec<InnerFolder>> {
         let deps = self.deps.clone();
-        let finding = tokio::task::spawn_blocking(move || deps.inner_folders(&top, is_encrypted, forgets_stopped));
+        let forgot_at = forgets_stopped.then(now_milliseconds);
+        let finding = tokio::task::spawn_blocking(move || deps.inner_folders(&top, is_encrypted, forgot_at));
         finding.await.map_err(|_| FolderSyncError::Stopped)?
     }
 
@@ -115,6 +116,7 @@ impl SyncService {
             }
         }
         let ended = earlier.patterns_ended_by(&command.options);
+        command.options.forgot_at = command.options.forgets_patterns().then(now_milliseconds);
         let SyncOptions { exclude: given, omitted, .. } = &mut command.options;
         omitted.clear();
         match command.earlier_patterns {
@@ -123,7 +125,9 @@ impl SyncService {
             EarlierPatterns::Hold => {
                 // Ending an exception excludes more, so it needs no confirmation.
                 *omitted = Vec::from_iter(ended.iter().filter(|pattern| !pattern.starts_with('!')).cloned());
-                *given = [omitted.clone(), std::mem::take(given)].concat();
+                if !omitted.is_empty() {
+                    *given = with_held_patterns(&earlier.exclude, given);
+                }
             }
             EarlierPatterns::Keep => *given = earlier.patterns_with(given),
             EarlierPatterns::Ask => *given = earlier.patterns_narrowed_by(given),

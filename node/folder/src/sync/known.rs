@@ -136,9 +136,11 @@ pub(super) async fn recall(deps: &SyncDeps, running: &[SyncRecord], new: &SyncRe
     Ok(RecalledOptions { matches, held, has_new_copy_count })
 }
 
-/// Returns the paths and options of the stopped folders that had a name, in the order in which each path was stopped.
-pub(super) fn stopped(deps: &SyncDeps) -> Result<Vec<(PathBuf, SyncOptions)>> {
-    let folders = list_stopped(deps)?.into_iter().filter(|folder| !folder.name.is_empty());
+/// Returns the paths and options of the folders that had a name and were stopped after `time`, if one is given, in the
+/// order in which each path was stopped.
+pub(super) fn stopped_after(deps: &SyncDeps, time: Option<u64>) -> Result<Vec<(PathBuf, SyncOptions)>> {
+    let is_later = |folder: &KnownFolder| time.is_none() || folder.stopped_at > time;
+    let folders = list_stopped(deps)?.into_iter().filter(|folder| !folder.name.is_empty() && is_later(folder));
     Ok(folders.map(|folder| (folder.top(), folder.options)).collect())
 }
 

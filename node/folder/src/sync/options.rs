@@ -1,11 +1,8 @@
 //! Defines the options of a synced folder, and merges options from commands and from earlier records. Does no I/O.
 
-use std::{
-    cmp::Reverse,
-    collections::{HashMap, HashSet},
-    path::Path,
-};
+use std::{cmp::Reverse, collections::HashSet, path::Path};
 
+use p2p_node_content::scanner::merged_patterns;
 use p2p_node_util::wording::first_few;
 use p2p_node_vfs::tree::TreePath;
 use serde::{Deserialize, Serialize};
@@ -23,6 +20,10 @@ pub struct SyncOptions {
     /// The patterns in `exclude` that a later command did not repeat. They apply until the user confirms their end.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub omitted: Vec<String>,
+    /// When the user passed the empty pattern in `exclude`, in Unix milliseconds. It ended the exclusions of the inner
+    /// folders that were stopped by then.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub forgot_at: Option<u64>,
     /// Whether modes, times and attributes are stored. This is the default for a new folder, unless `no_preserve` is
     /// set.
     pub preserve: bool,
@@ -59,22 +60,9 @@ impl SyncOptions {
         (!omitted.is_empty()).then(|| self.exclude.iter().filter(|own| !omitted.contains(own)).cloned().collect())
     }
 
-    /// Returns the current patterns merged with the `given` ones. Both lists keep their order, because the last
-    /// matching pattern wins.
+    /// Returns the current patterns merged with the `given` ones.
     pub(super) fn patterns_with(&self, given: &[String]) -> Vec<String> {
-        let places: HashMap<_, _> = self.exclude.iter().zip(0..).collect();
-        // The new patterns that precede each current one, or the end, in reverse order.
-        let mut before = vec![Vec::new(); self.exclude.len() + 1];
-        let mut seen = HashSet::new();
-        let mut place = self.exclude.len();
-        for pattern in given.iter().rev() {
-            match places.get(pattern) {
-                Some(repeated) => place = *repeated,
-                None => before[place].extend(seen.insert(pattern).then_some(pattern)),
-            }
-        }
-        let groups = before.into_iter().enumerate().map(|(at, new)| new.into_iter().rev().chain(self.exclude.get(at)));
-        groups.flatten().cloned().collect()
+        merged_patterns(&self.exclude, given)
     }
 
     /// Returns the current patterns merged with the `given` ones, omitting new `!` exceptions, which would include more
@@ -93,6 +81,7 @@ impl SyncOptions {
         if !given.exclude.is_empty() {
             self.exclude = given.exclude;
             self.omitted = given.omitted;
+            self.forgot_at = given.forgot_at;
         }
         if !given.only.is_empty() {
             self.only = if given.only.iter().any(Vec::is_empty) { Vec::new() } else { given.only };

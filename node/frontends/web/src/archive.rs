@@ -56,7 +56,8 @@ impl TarStreamer {
     async fn run(&self, found: ResolvedNode, reference: String, name: String) -> Result<()> {
         let mut place = None;
         if let Some(root) = found.attributes {
-            place = Some(AttributePlace::find(&found.source, root, &found.path, &reference).await?);
+            let located = AttributePlace::find(&found.source, root, &found.path, &reference).await;
+            place = Some(located.unwrap_or(AttributePlace::UNKNOWN));
         }
         self.append_entry(found, place, reference, name, 0).await?;
         self.send(Bytes::from_static(&[0; END_BYTES])).await
@@ -80,12 +81,12 @@ impl TarStreamer {
             }
             let (metadata, size) = (found.node().metadata(), found.node().file_size());
             let attributes = match place {
-                Some(place) => place.read(&found.source, &reference).await?,
+                Some(place) => place.read(&found.source, &reference).await.unwrap_or_else(|_| AttributeNode::unknown()),
                 None => AttributeNode::default(),
             };
             let mut header = Header::new_gnu();
             let directory = found.node().is_directory();
-            let mode = metadata.mode.or(attributes.own.mode);
+            let mode = metadata.mode.or(attributes.own.mode.map(|mode| if directory { mode | 0o700 } else { mode }));
             header.set_mode(mode.unwrap_or(if directory { 0o755 } else { 0o644 }) & 0o777);
             header.set_mtime(metadata.mtime.and_then(|(seconds, _)| u64::try_from(seconds).ok()).unwrap_or(0));
             header.set_size(size.unwrap_or(0));

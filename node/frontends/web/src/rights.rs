@@ -54,6 +54,7 @@ const GRANTS: &[Grant] = &[
             "/icon-180.png",
             "/icon-192.png",
             "/icon-512.png",
+            "/icon.svg",
             "/login",
             "/manifest.webmanifest",
             "/s/{*path}",

@@ -26,7 +26,7 @@ pub fn restrict(path: &Path) -> io::Result<()> {
 
 /// Tells the user how to make a file private.
 pub fn restrict_hint(path: &Path) -> String {
-    format!("run `chmod 600 {}` if no other user has read it", path.display())
+    format!("run `chmod 600 {}` if no other user has read it", crate::shell::quote(path))
 }
 
 /// Restricts an existing data directory if it is empty. Otherwise its permissions are the user's choice.

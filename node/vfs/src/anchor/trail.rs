@@ -8,6 +8,7 @@ use std::collections::{HashSet, VecDeque};
 use p2p_protocol::{
     Cid, Codec,
     catalogue::{ContentKind, Publication, Timeline},
+    dag::ChildLink,
 };
 
 use super::{GrantState, PathAnchor, origins};
@@ -151,6 +152,9 @@ impl Fs {
         let is_same = match [before.kind, now.kind].map(|kind| kind == ContentKind::Directory) {
             [false, false] => true,
             [true, true] => {
+                if let Some(to) = self.moved_and_edited(place, old, new).await? {
+                    return Ok(Some(to));
+                }
                 self.moved_to(place, new, old).await?.is_none() && have_entry_in_common(place, old, new).await?
             }
             _ => false,
@@ -178,6 +182,26 @@ impl Fs {
                 let inside = new.links(&place).await?;
                 written.extend(inside.into_iter().map(|(name, link)| ([&place[..], &[name]].concat(), link)));
             }
+        }
+        Ok(None)
+    }
+
+    /// Finds a folder that is new in `new`, and is more like the old folder at `path` than the one that is there now.
+    async fn moved_and_edited(&self, path: &[String], old: &View, new: &View) -> Result<Option<TreePath>> {
+        let before = FolderEntries::of(old, path).await?;
+        let in_place = before.shared_with(&new.links(path).await?);
+        let changes = self.topmost_changes(old.tree(), new.tree()).await?;
+        let added = changes.into_iter().filter(|it| it.old.is_none() && !it.path.starts_with(path));
+        let mut added = VecDeque::from_iter(added.filter_map(|it| Some((it.path, it.new?))));
+        while let Some((place, link)) = added.pop_front() {
+            if link.cid.codec == Codec::Raw || !new.is_directory(&place).await? {
+                continue;
+            }
+            let inside = new.links(&place).await?;
+            if before.shared_with(&inside) > in_place {
+                return Ok(Some(place));
+            }
+            added.extend(inside.into_iter().map(|(name, link)| ([&place[..], &[name]].concat(), link)));
         }
         Ok(None)
     }
@@ -220,10 +244,26 @@ async fn is_put_back(view: &View, path: &[String], entry: &FsEntry) -> Result<bo
 /// Returns whether the folder at `path` has kept the name or the content of an entry, or was or became empty. Otherwise
 /// it was probably deleted and created again between two versions.
 async fn have_entry_in_common(path: &[String], old: &View, new: &View) -> Result<bool> {
-    let [old, new] = [old.links(path).await?, new.links(path).await?];
-    let names: HashSet<_> = old.iter().map(|(name, _)| name).collect();
-    let roots: HashSet<_> = old.iter().map(|(_, link)| link.cid).collect();
-    Ok(old.is_empty()
-        || new.is_empty()
-        || new.iter().any(|(name, link)| names.contains(name) || roots.contains(&link.cid)))
+    let before = FolderEntries::of(old, path).await?;
+    let now = new.links(path).await?;
+    Ok(before.names.is_empty() || now.is_empty() || before.shared_with(&now) > 0)
+}
+
+/// The names and roots of a folder's entries.
+struct FolderEntries {
+    names: HashSet<String>,
+    roots: HashSet<Cid>,
+}
+
+impl FolderEntries {
+    async fn of(view: &View, path: &[String]) -> Result<Self> {
+        let (names, roots) = view.links(path).await?.into_iter().map(|(name, link)| (name, link.cid)).unzip();
+        Ok(Self { names, roots })
+    }
+
+    /// Counts the names and the roots of `entries` that this folder has too.
+    fn shared_with(&self, entries: &[(String, ChildLink)]) -> usize {
+        let names = entries.iter().filter(|(name, _)| self.names.contains(name));
+        names.count() + entries.iter().filter(|(_, link)| self.roots.contains(&link.cid)).count()
+    }
 }

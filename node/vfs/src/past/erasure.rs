@@ -2,6 +2,8 @@
 //!
 //! A request is a number that only grows, so machines can pass it on in any order. It does not name the content.
 
+use std::time::Duration;
+
 use p2p_node_store::{RecordKind, RecordTable, StoreError, StoredFormats};
 use p2p_node_util::boxed;
 use serde::{Deserialize, Serialize};
@@ -19,6 +21,12 @@ pub struct ErasureProgress {
     pub asked: u64,
     /// The value that `asked` had when the last erasure began.
     pub done: u64,
+    /// The value of `asked` whose grace period this machine is waiting for, or last waited for.
+    #[serde(default)]
+    pub awaited: u64,
+    /// When that wait began, in seconds of this machine's running time, which also measures the grace period.
+    #[serde(default)]
+    pub awaited_since: u64,
 }
 
 #[derive(Default)]
@@ -44,7 +52,21 @@ impl Fs {
     pub(crate) async fn ask_for_erasure(&self) {
         let now = p2p_node_cluster::peers::clock_check::unix_seconds();
         let asked = now.max(self.erasures().borrow().asked.saturating_add(1));
-        self.advance_erasures(ErasureProgress { asked, done: 0 }).await;
+        self.advance_erasures(ErasureProgress { asked, ..ErasureProgress::default() }).await;
+    }
+
+    /// Waits for a request that is not carried out yet, and then until this machine has run for `delay` since it began
+    /// to wait for that request, also across restarts. Returns the request.
+    #[boxed]
+    pub async fn wait_for_erasure(&self, delay: Duration) -> Option<u64> {
+        let old = *self.erasures().wait_for(|progress| progress.asked != progress.done).await.ok()?;
+        if old.awaited <= old.done {
+            self.advance_erasures(ErasureProgress { awaited: old.asked, awaited_since: self.now(), ..old }).await;
+        }
+        let ErasureProgress { awaited, awaited_since, .. } = *self.erasures().borrow();
+        let waited = Duration::from_secs(self.now().saturating_sub(awaited_since));
+        tokio::time::sleep(delay.saturating_sub(waited)).await;
+        Some(awaited)
     }
 
     /// Raises the progress to at least `new`, and saves it. A deletion must succeed on a full disk, so a failure to
@@ -54,7 +76,8 @@ impl Fs {
         let Erasures { progress, saving } = &self.shared.erasures;
         let _in_order = saving.lock().await;
         let old = *progress.borrow();
-        let new = ErasureProgress { asked: old.asked.max(new.asked), done: old.done.max(new.done) };
+        let waiting = if new.awaited > old.awaited { new } else { old };
+        let new = ErasureProgress { asked: old.asked.max(new.asked), done: old.done.max(new.done), ..waiting };
         if new == old {
             return;
         }

@@ -8,11 +8,12 @@ use futures::{
 };
 use p2p_node_cluster::copies::replicate::{ReplicationOptions, ReplicationReport};
 use p2p_node_content::{
+    attributes::AttributeNode,
     distinct_chunks::DistinctChunks,
     import::VerifiedCar,
     ingest::{
-        AddPlan, AnnotationMaker, CompleteDag, IngestOutcome, InheritedRules, PreviousEntry, PreviousVersion,
-        ReadOptions,
+        AddPlan, AnnotationMaker, CompleteDag, IngestOutcome, InheritedRules, NeededRules, PreviousEntry,
+        PreviousVersion, ReadOptions,
     },
     inspect::Inspect,
 };
@@ -138,19 +139,21 @@ impl Transaction {
         Ok(content)
     }
 
-    /// Returns the patterns and modes that a whole tree inherits from its previous version. The modes are needed only
-    /// if its files are on a disk that has none.
+    /// Returns the patterns and modes that a whole tree inherits from its previous version. Only the `needed` ones are
+    /// fetched, so that an add without them works offline.
     ///
     /// # Errors
     /// Fails if they are unavailable.
     #[boxed]
-    pub async fn inherited_rules(&self, has_modes: bool) -> Result<InheritedRules> {
-        let mut rules = InheritedRules { modes: (!has_modes).then(Vec::new), ..InheritedRules::default() };
+    pub async fn inherited_rules(&self, needed: NeededRules) -> Result<InheritedRules> {
+        let mut rules = InheritedRules { modes: needed.modes.then(Vec::new), ..InheritedRules::default() };
         let Some(whole) = self.whole().filter(|whole| whole.request.name.is_some()) else { return Ok(rules) };
         rules.patterns = Some(Vec::new());
         if let Some(previous) = self.readable_previous(whole) {
-            rules.patterns = Some(self.fs.stored_patterns(previous).await?);
-            if !has_modes {
+            if needed.patterns {
+                rules.patterns = Some(self.fs.stored_patterns(previous).await?);
+            }
+            if needed.modes {
                 rules.modes = Some(self.fs.stored_modes(previous).await?);
             }
         }
@@ -174,13 +177,15 @@ impl Transaction {
         let read = async {
             let mut root = self.fs.view_in(previous.clone(), Vec::new()).await?;
             root.view.note_mode(&[], &mut root.entry).await;
-            Ok(root.entry.annotation.metadata.mode.filter(|_| !root.entry.is_directory()))
+            Result::<_>::Ok(root.entry.annotation.metadata.mode.filter(|_| !root.entry.is_directory()))
         };
         // A file whose root is a raw leaf has no mode in its node, and need not be fetched.
         let is_plain = previous.kind == ContentKind::File && previous.root.codec == Codec::Raw;
         let mode = match previous.lineage.attributes {
             None if is_plain => None,
-            _ => read.await.or_else(|why| if self.fs.is_lost(&why) { Ok(None) } else { Err(why) })?,
+            None if !previous.terms().policy.preserve => read.await.unwrap_or(None),
+            // The content has been consumed by now, so the write must not fail.
+            _ => read.await.unwrap_or_else(|_| AttributeNode::unknown().own.mode),
         };
         let Some(mode) = mode.and_then(|mode| notable_mode(mode, false)) else { return Ok(None) };
         let mut nodes = self.fs.new_nodes(self.name(), self.replicas(), self.key());

@@ -55,7 +55,9 @@ impl Fs {
             }
             Ok(modes)
         };
-        read.await.or_else(|why| if self.is_lost(&why) { Ok(Vec::new()) } else { Err(why) })
+        // A version that records no modes must not keep an offline machine from adding the next one.
+        let has_none = attribute_root(version).is_none() && !version.terms().policy.preserve;
+        read.await.or_else(|why| if has_none || self.is_lost(&why) { Ok(Vec::new()) } else { Err(why) })
     }
 
     /// Returns a link to the entry `link` at `path` of `tree` that has its recorded modes in its nodes, so that it

@@ -25,15 +25,22 @@ impl TreeReader {
         self.options.preserve && self.options.attributes
     }
 
-    /// Returns the mode to record for the entry `name`, unless its node has one.
+    /// Returns the mode that the previous version recorded for the entry `name`, if the disk has no modes.
+    pub(super) fn inherited_mode(&self, name: &str) -> Option<u32> {
+        self.options.inherited.modes.as_ref()?;
+        self.options.inherited.mode_of(&self.path(name))
+    }
+
+    /// Returns the mode to record for the entry `name`. With `--preserve`, its node has the mode, but an inherited one
+    /// is recorded too, because the next version inherits from the attribute tree.
     fn recorded_mode(&self, name: &str, status: &FileStatus) -> Option<u32> {
-        let has_own_mode = self.options.preserve && HAS_MODES;
-        if !self.options.attributes || has_own_mode || status.kind == FileKind::Symlink {
+        if !self.options.attributes || status.kind == FileKind::Symlink {
             return None;
         }
         let mode = match &self.options.inherited.modes {
-            Some(_) => self.options.inherited.mode_of(&self.path(name))?,
-            None => Some(status.mode).filter(|_| HAS_MODES)?,
+            Some(_) => self.inherited_mode(name)?,
+            None if HAS_MODES && !self.options.preserve => status.mode,
+            None => return None,
         };
         notable_mode(mode, status.kind == FileKind::Directory)
     }

@@ -147,7 +147,7 @@ impl TreeReader {
             logged: logged.map(str::to_owned).collect(),
             entries: listing.into_reading_order().into_iter(),
             taken: HashSet::new(),
-            builder: DirectoryBuilder::with_profile(self.metadata(&status), self.profile.clone()),
+            builder: DirectoryBuilder::with_profile(self.metadata(name, &status), self.profile.clone()),
             own_attributes,
             attributes: Vec::new(),
             packing,

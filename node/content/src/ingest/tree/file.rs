@@ -182,7 +182,7 @@ impl TreeReader {
         let has_extended = self.has_attributes().then_some(!attributes.extended.is_empty());
         self.scan.iter_mut().for_each(|scan| scan.begin_file(name, status, has_extended));
         let mut file =
-            OpenFile::new(name.to_owned(), content.0, content.1, self.metadata(status), self.profile.clone());
+            OpenFile::new(name.to_owned(), content.0, content.1, self.metadata(name, status), self.profile.clone());
         file.waits_for_writer = self.adviser().is_some();
         file.stored_leaves =
             self.scan.as_ref().and_then(|scan| scan.standard_leaves(name, status.size)).unwrap_or_default();
@@ -304,7 +304,7 @@ impl TreeReader {
         };
         self.stats.external_links += u64::from(self.points_outside(&target));
         let status = self.options.preserve.then(|| self.status_of(raw)).transpose()?;
-        let metadata = status.map(|status| self.metadata(&status)).unwrap_or_default();
+        let metadata = status.map(|status| self.metadata(name, &status)).unwrap_or_default();
         let attributes = status.map(|status| self.attributes_of(name, &status, None::<&File>)).transpose()?;
         let made = dag::symlink_with_profile(&target, metadata, &self.profile);
         let link = self.emit((name, FileKind::Symlink), batch, |batch| {

@@ -400,10 +400,8 @@ impl Reviewer {
             && node.fs().shares_names()
         {
             let fs = node.fs().clone();
-            drop(
-                node.tasks()
-                    .task(async move { fs.advance_erasures(p2p_node_vfs::ErasureProgress { asked, done: 0 }).await }),
-            );
+            let request = p2p_node_vfs::ErasureProgress { asked, ..Default::default() };
+            drop(node.tasks().task(async move { fs.advance_erasures(request).await }));
         }
         let mut peer_report = PeerReport {
             sequence: record.own.sequence.saturating_add(1).max(now),

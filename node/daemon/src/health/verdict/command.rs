@@ -66,8 +66,7 @@ impl AdvisedCommand {
 
 impl fmt::Display for AdvisedCommand {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let values = Vec::from_iter(self.values.iter().map(String::as_str));
-        write!(f, "`{}", shell::command(self.pattern, &values))?;
+        write!(f, "`{}", shell::command_line(&self.arguments))?;
         match &self.on {
             RunOn::Any => f.write_str("`"),
             RunOn::Machine(machine) => write!(f, "` on {}", machine.label),

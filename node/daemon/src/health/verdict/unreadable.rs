@@ -1,6 +1,8 @@
 //! Produces the finding about unreadable versions, which stop this machine from freeing space because they may
 //! reference any of its chunks.
 
+use p2p_node_platform::shell;
+
 use super::{Act, AdvisedCommand, Facts, Finding, FindingKind, Patience, Remedy};
 use crate::{messages::listed, report::SafetyLevel::Warning};
 
@@ -23,10 +25,7 @@ pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
     // A laptop that cannot reach any peer cannot tell whether the version is lost, so it raises no alert.
     let patience = if facts.is_travelling() { Patience::Endless } else { Patience::RepairDelay };
     let mut command = AdvisedCommand::new(this.into(), "gc", &[]);
-    command.arguments.extend(names.iter().flat_map(|name| match name.starts_with('-') {
-        true => vec![format!("--give-up={name}")],
-        false => vec!["--give-up".to_owned(), name.clone()],
-    }));
+    command.arguments.extend(names.iter().flat_map(|name| shell::arguments_of("--give-up {}", &[name])));
     command.values.extend(names.iter().cloned());
     let give_up = Remedy::when("If the rest of that version is gone for good", [Act::Run(command)])
         .losing(format!("deletes the files that {label} keeps only for the unreadable versions"));

@@ -10,7 +10,7 @@ use std::{
 use futures::FutureExt as _;
 use p2p_node_cluster::names::catalogue::now_milliseconds;
 use p2p_node_content::{
-    ingest::{AddError, InheritedRules, NoPreviousVersion, PreviousVersion, ReadOptions, StagedFolder},
+    ingest::{AddError, InheritedRules, NeededRules, NoPreviousVersion, PreviousVersion, ReadOptions, StagedFolder},
     inspect::ReadError,
 };
 use p2p_node_util::{
@@ -439,7 +439,7 @@ impl FolderWorker<OneWayRounds> {
         // The folder's record has the patterns of the earlier versions already.
         let mut inherited = InheritedRules { patterns: Some(Vec::new()), ..InheritedRules::default() };
         if !has_modes.await? {
-            inherited.modes = transaction.inherited_rules(false).await?.modes;
+            inherited.modes = transaction.inherited_rules(NeededRules { patterns: false, modes: true }).await?.modes;
         }
         let read = ReadOptions {
             chunker: ChunkerKind::for_versions(key.is_some()),

@@ -9,7 +9,7 @@ use std::{fs::File, io};
 use p2p_node_platform::{self as platform, Dir, ExtendedAttributes, FileHandle as _, FileKind};
 
 use super::{
-    metadata::{ACCESS_ACL, entries_beyond_mode},
+    metadata::{ACCESS_ACL, entries_beyond_mode, without_owning_group},
     record::FileNote,
 };
 
@@ -25,6 +25,12 @@ pub(super) fn withheld_bits(note: &FileNote) -> u32 {
         Some((mode, disk_mode)) if mode & GROUP != 0 && disk_mode & GROUP == 0 => mode & !disk_mode & GROUP_AND_OTHERS,
         _ => 0,
     }
+}
+
+/// Denies the owning group all access in the ACL of `file`. Returns false if it has no ACL, or if that cannot be set.
+fn close_group_entry(file: &File) -> bool {
+    let acl = file.extended_attributes().unwrap_or_default().remove(ACCESS_ACL);
+    acl.is_some_and(|acl| file.set_extended_attribute(ACCESS_ACL, Some(&without_owning_group(acl))).is_ok())
 }
 
 /// Who had access to a file that is being replaced.
@@ -60,11 +66,12 @@ impl FormerAccess {
             let _checked_below = file.set_owner(owner);
         }
         let (user, group) = file.status()?.owner;
-        if group != self.owner.1 {
-            mode &= !GROUP;
-        }
         if !self.keep_attributes(&file, user == self.owner.0) {
             mode &= !GROUP_AND_OTHERS;
+        }
+        // With an ACL, the mode's group bits are its mask, and clearing them would also lock out the named users.
+        if group != self.owner.1 && !close_group_entry(&file) {
+            mode &= !GROUP;
         }
         if file.status()?.mode != mode {
             file.set_mode(mode)?;

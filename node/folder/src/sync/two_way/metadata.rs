@@ -41,6 +41,15 @@ pub(super) fn entries_beyond_mode(acl: &[u8]) -> impl Iterator<Item = &[u8; 8]> 
     acl_entries(acl).iter().filter(|entry| matches!(entry[0], ACL_NAMED_USER | ACL_GROUP | ACL_NAMED_GROUP))
 }
 
+/// Returns an ACL in which the owning group has no permissions.
+pub(super) fn without_owning_group(mut acl: Vec<u8>) -> Vec<u8> {
+    let entries = acl.get_mut(4..).unwrap_or_default().as_chunks_mut::<8>().0;
+    for entry in entries.iter_mut().filter(|entry| entry[0] == ACL_GROUP) {
+        entry[2] = 0;
+    }
+    acl
+}
+
 /// The group and the default ACL that new entries inherit from a directory.
 #[derive(Clone, Default, Debug)]
 pub(super) struct Inheritance {

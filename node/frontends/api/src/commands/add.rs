@@ -2,7 +2,7 @@
 
 use std::{path::Path, sync::Arc};
 
-use p2p_node_content::ingest::{IngestOutcome, InheritedRules, ReadOptions};
+use p2p_node_content::ingest::{IngestOutcome, InheritedRules, NeededRules, ReadOptions};
 use p2p_node_daemon::{
     error::{Error, Result},
     node::LocalNode,
@@ -126,7 +126,7 @@ pub(super) async fn begin_tree(fs: &Fs, options: &AddOptions, folder: Option<Fol
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct LocalSource {
     path: WirePath,
-    has_modes: bool,
+    needs: NeededRules,
     /// Whether an empty `--exclude` ends the patterns of stopped folders.
     forgets_stopped: bool,
 }
@@ -135,18 +135,26 @@ impl LocalSource {
     /// Describes the absolute `path` of an add with these `options`.
     pub async fn at(path: &Path, options: &AddOptions) -> Self {
         let owned = path.to_owned();
-        let has_modes = tokio::task::spawn_blocking(move || p2p_node_platform::stores_modes(&owned)).await;
-        Self {
-            path: WirePath(path.to_owned()),
-            has_modes: has_modes.unwrap_or(true),
-            forgets_stopped: options.exclude.iter().any(String::is_empty),
-        }
+        let forgets_stopped = options.exclude.iter().any(String::is_empty);
+        let needs = tokio::task::spawn_blocking(move || NeededRules {
+            patterns: !forgets_stopped && owned.is_dir(),
+            modes: !p2p_node_platform::stores_modes(&owned),
+        });
+        let needs = needs.await.unwrap_or(NeededRules { patterns: true, modes: false });
+        Self { path: WirePath(path.to_owned()), needs, forgets_stopped }
     }
 
     pub(super) async fn inherited_rules(self, node: &LocalNode, transaction: &Transaction) -> Result<InheritedRules> {
         let is_encrypted = transaction.is_encrypted();
         let inner = node.folders().inner_folders(self.path.0, is_encrypted, self.forgets_stopped).await?;
-        Ok(InheritedRules { inner, ..transaction.inherited_rules(self.has_modes).await? })
+        let stored = transaction.inherited_rules(self.needs).await.map_err(|why| match self.needs {
+            NeededRules { patterns: true, modes: false } => Error::from(why).hint(
+                "the previous version's exclude patterns are needed: connect a machine that has it, or pass \
+                 --exclude '' and all patterns that should apply",
+            ),
+            _ => why.into(),
+        })?;
+        Ok(InheritedRules { inner, ..stored })
     }
 }
 

@@ -40,8 +40,9 @@ impl ApiCommand for CodeRequest {
         node.apply_lock_outs().await;
         let Some(code) = code else {
             let name = node.network_name();
+            let start = p2p_node_platform::shell::command("daemon --network {}", &[name]);
             return Err(Error::refused(format!("The network \"{name}\" is open, and has no join code"))
-                .hint(format!("start the other machine with --network {name}")));
+                .hint(format!("on the other machine, run `{start}`")));
         };
         let report = JoinCodeReport { code: code.to_text().to_string(), recovery_file: node.status().recovery_file() };
         Ok(single_item(report))

@@ -86,7 +86,8 @@ async function joinInstructions() {
   const [network] = await get('network/show');
   const lead = network.private ? 'Or run there:' : 'Install p2p-node on the other machine and run:';
   const command = (option) => [h('p', {}, lead), h('code', {}, `p2p-node daemon ${option}`)];
-  if (!network.private) return [h('div', {}, command(`--network ${network.name}`), h('p', { class: 'muted' }, 'This network is open: any machine that can reach it can join.'))];
+  const quoted = /^\w[\w.-]*$/.test(network.name) ? ` ${network.name}` : `='${network.name.replaceAll("'", "'\\''")}'`;
+  if (!network.private) return [h('div', {}, command(`--network${quoted}`), h('p', { class: 'muted' }, 'This network is open: any machine that can reach it can join.'))];
   const [{ code }] = await get('network/code');
   const paste = h('p', {}, 'On the other machine, open p2p-node, choose “Join with a code”, and paste this:');
   return [h('div', {}, paste, copyField(code, 'Code'), command(`--join ${code}`),

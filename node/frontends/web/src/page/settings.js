@@ -22,7 +22,7 @@ export async function askPhoneAccess(isWanted) {
   const offer = encrypts.checked ? choice(encrypts, 'Use HTTPS; each device accepts a certificate once') : null;
   openDialog(`${verb} phone access?`, [h('p', {}, effect), offer, note(RESTART)], verb, async () => {
     const done = isWanted ? 'Phone access is on. Add a device under Machines.' : 'Phone access is off.';
-    notify(done, await post('setting', { phone_access: isWanted, https: encrypts.checked || undefined }));
+    notify(done, await post('setting', { phone_access: isWanted, https: offer ? encrypts.checked : undefined }));
   });
 }
 
