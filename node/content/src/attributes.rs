@@ -112,13 +112,16 @@ impl AttributePlace {
     }
 
     /// Returns a fingerprint that is equal for two locations if they give the same attributes to an entry and to
-    /// everything below it.
-    pub fn key(&self) -> u64 {
+    /// everything below it. Returns `None` if they give none, as a version without an attribute tree does.
+    pub fn key(&self) -> Option<u64> {
+        if self.link.is_none() && self.inherited.is_none() {
+            return None;
+        }
         let mut hasher = blake3::Hasher::new();
         hasher.update(self.link.as_ref().map_or(&[0; 32], |link| &link.cid.hash.digest));
         let (user, group) = self.inherited.unwrap_or((u32::MAX, u32::MAX));
         let hash = hasher.update(&user.to_be_bytes()).update(&group.to_be_bytes()).finalize();
-        hash.as_bytes().first_chunk().copied().map_or(0, u64::from_be_bytes)
+        hash.as_bytes().first_chunk().copied().map(u64::from_be_bytes)
     }
 
     /// Fetches and decodes the entry's attributes. A leaf in the format of a later release is treated as empty.

@@ -343,8 +343,12 @@ async fn write<S: ChunkSource>(
         let place = job.find_attributes(resolved.attributes, &resolved.path).await?;
         let attributes = job.attributes(place, String::new).await?;
         let wanted = WantedState::of_node(&node, attributes.as_ref().map(|node| &node.own), modes);
-        let top =
-            PartialTop { root: &resolved.chunk, wanted: wanted.clone(), attributes, key: place.map(|of| of.key()) };
+        let top = PartialTop {
+            root: &resolved.chunk,
+            wanted: wanted.clone(),
+            attributes,
+            key: place.and_then(|of| of.key()),
+        };
         Ok((write_partial(&job, &target, top, total_bytes, max_entries).await?, wanted))
     };
     let ((entry, differs), wanted) = match writing.await {

@@ -22,6 +22,7 @@ use std::{
 
 use libp2p::{Multiaddr, multiaddr::Protocol};
 use p2p_node_platform::machine::host_name;
+use p2p_node_store::convert::defaults_to_plain_http;
 use p2p_node_util::plain_text;
 use p2p_protocol::{
     Label,
@@ -112,7 +113,8 @@ pub struct Settings {
     pub http_origin: Vec<HttpOrigin>,
     /// Whether the dashboard also serves HTTPS. Other machines can then use only HTTPS.
     pub https: bool,
-    /// Whether nothing has decided `https`, so that it is on whenever the dashboard listens beyond the loopback.
+    /// Whether nothing has decided `https`, so that it is on whenever the dashboard listens beyond the loopback,
+    /// unless the data directory is from before release 0.6.
     pub https_follows_address: bool,
     /// The PEM files with the certificate chain and private key for HTTPS. Without them, the machine generates its own
     /// certificate.
@@ -470,8 +472,8 @@ impl Settings {
         };
         let https_follows_address = partial.https.is_none()
             && partial.https_cert.is_none()
-            && partial.http_origin.iter().flatten().all(is_own_name)
-            && !p2p_node_store::convert::defaults_to_plain_http(&data_dir);
+            && partial.http_origin.iter().flatten().all(is_own_name);
+        let defaults_to_https = is_exposed && https_follows_address && !defaults_to_plain_http(&data_dir);
         if partial.https_cert.is_some() != partial.https_key.is_some() {
             return Err(Error::usage("A certificate and its key must be set together")
                 .hint("set both --https-cert and --https-key, which may name the same file"));
@@ -497,7 +499,7 @@ impl Settings {
             label: partial.label.map_or_else(|| Ok(Label::new(&host_name())), |text| check_label(&text))?,
             http: partial.http,
             http_origin: partial.http_origin.unwrap_or_default(),
-            https: partial.https.unwrap_or(partial.https_cert.is_some() || https_follows_address && is_exposed),
+            https: partial.https.unwrap_or(partial.https_cert.is_some() || defaults_to_https),
             https_follows_address,
             https_files: partial.https_cert.zip(partial.https_key),
             outside_address: partial.outside_address,

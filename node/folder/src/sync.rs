@@ -565,7 +565,7 @@ impl SyncService {
         let is_new = !was_listed || one_way.is_some();
         let ended = self.give_patterns(path, &mut command)?;
         let given = command.options.exclude.clone();
-        let held_note = exclusions::held_note(&command.options.omitted);
+        let held_patterns = command.options.omitted.clone();
         let mut outcome = if command.earlier_patterns == EarlierPatterns::Ask && !ended.is_empty() {
             if !is_new {
                 requests.send(holding_back(command)).await.map_err(|_| FolderSyncError::Stopped)?;
@@ -589,8 +589,7 @@ impl SyncService {
             let record = view.borrow().record.clone();
             report.notes.insert(0, record.options.describe(record.is_two_way, self.deps.copies_of(&record)));
         }
-        let mut report = outcome?;
-        report.notes.extend(held_note);
+        let report = RoundReport { held_patterns, ..outcome? };
         let verifier = self.verifier(path).map_err(|_| FolderSyncError::Stopped)?;
         Ok((verifier.scanned_folder().await, report))
     }

@@ -17,7 +17,7 @@ use futures::{
 use p2p_node_api::{
     client::{ApiClient, ContentStream},
     commands::{
-        add::{LocalSource, read_options},
+        add::{AddedPath, read_options},
         parent::RememberRequest,
         previous_version::{PreviousVersionRequest, PreviousVersionResponse},
         remote::{ForwardedAddRequest, MissingChunk, OpenRequest, OpenResponse, ServedChunk, encode_chunk_request},
@@ -178,7 +178,7 @@ impl RemotePreviousVersion {
 
     /// Asks what an add of `path` inherits.
     async fn inheritance(&self, path: &Path, options: &AddOptions) -> Result<PreviousVersionResponse> {
-        let source = Some(LocalSource::at(&absolute(path)?, options).await);
+        let source = Some(AddedPath::at(&absolute(path)?, options).await);
         call_for_one(&self.client, &PreviousVersionRequest { source, ..self.request.clone() }).await
     }
 

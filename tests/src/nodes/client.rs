@@ -86,6 +86,8 @@ pub enum Login<'a> {
     Dashboard,
     Drive,
     Restic,
+    /// A token that need not be the current one.
+    Token(&'a str),
     /// The secret in a phone's cookie.
     Phone(&'a str),
     /// A device's own WebDAV password.
@@ -187,6 +189,7 @@ impl Client {
         let basic = |password: &str| format!("Basic {}", BASE64_STANDARD.encode(format!("me:{password}")));
         let authorization = match login {
             Login::Dashboard => format!("Bearer {}", *self.access().token),
+            Login::Token(token) => format!("Bearer {token}"),
             Login::Friend | Login::Phone(_) => String::new(),
             Login::App(password) | Login::Rclone(password) | Login::Agent { password, .. } => basic(password),
             Login::Drive => basic(&self.access().drive_password()),

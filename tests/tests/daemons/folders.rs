@@ -20,7 +20,7 @@ fn a_new_synced_folder_keeps_modes_and_times_unless_told_not_to() {
     assert!(!home.run("sync docs --preserve=false").ok().stderr.contains("--preserve"));
     home.text("sync docs");
     home.text("get docs plain");
-    assert_eq!(home.shell("find plain -perm 600 -o ! -newermt 2020-01-01"), "");
+    assert_eq!(home.shell("find plain -perm 600 -o ! -newermt 2020-01-01"), "plain/key");
 }
 
 #[test]
@@ -110,7 +110,8 @@ fn a_folder_is_found_by_its_name_and_by_the_path_that_is_listed() {
 
 #[test]
 fn patterns_work_as_they_are_typed_or_are_mentioned() {
-    let setup = r"mkdir -p docs/{out,'#recycle','{id}',id}; for d in docs/*; do echo x >$d/f; done; printf 'out\r*.tmp\r' >list";
+    let setup =
+        r"mkdir -p docs/{out,'#recycle','{id}',id}; for d in docs/*; do echo x >$d/f; done; printf 'out\r\n' >list";
     let home = UserHome::new(alone(), setup);
     let absolute = format!("--exclude={}", utf8(&home.path("docs/out")));
     for (option, folder) in [
@@ -165,7 +166,7 @@ fn mixed_unicode_an_address_of_the_drive_and_a_link_that_leads_out_are_understoo
 }
 
 #[test]
-fn a_renamed_folder_keeps_its_patterns_and_names_those_that_are_replaced() {
+fn a_renamed_folder_keeps_its_patterns_and_holds_those_that_are_omitted() {
     let home = UserHome::new(alone(), DOCUMENTS);
     home.text("sync docs --exclude key");
     home.text("sync docs --stop");
@@ -174,7 +175,10 @@ fn a_renamed_folder_keeps_its_patterns_and_names_those_that_are_replaced() {
         home.text(&format!("sync {new}"));
         assert_eq!(home.fields(&format!("ls {new}"), &["name"]), ["photo", "script"]);
     }
-    assert!(home.run("sync work --exclude photo").ok().stderr.contains("replaced these: key"));
+    assert!(home.run("sync work --exclude photo").expect_code(6).text().contains("a pattern that excludes key"));
+    assert_eq!(home.fields("ls work", &["name"]), ["script"]);
+    home.text("sync work --confirm");
+    assert_eq!(home.fields("ls work", &["name"]), ["key", "script"]);
 }
 
 #[test]

@@ -45,7 +45,9 @@ fn check_browser_link(machine: &mut Newcomer, command: &str, lasting_link: &str)
     assert!(!opened.contains(token), "{opened}");
     let address = origin.trim_start_matches("http://").parse().expect("an address");
     let follow = || request(address, "GET", opened.trim().strip_prefix(origin).expect(&opened), &[], b"");
-    assert!(follow().header("set-cookie").contains(token));
+    let entered = follow();
+    let cookie = entered.header("set-cookie");
+    assert!(cookie.contains("; Path=/b/") && !cookie.contains(token), "{cookie}");
     assert_eq!(follow().status, 403);
 }
 

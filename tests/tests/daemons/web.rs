@@ -102,8 +102,11 @@ fn requests_without_token_or_from_other_origins_are_refused() {
 
     // The login link sets a cookie that scripts cannot read and cross-site requests do not include.
     let login = request(client.address, "GET", &format!("/login?token={}", client.token), &[], b"");
-    assert_eq!((login.status, login.header("location")), (303, "/"));
+    assert_eq!(login.status, 303);
     let cookie = login.header("set-cookie");
+    let path = login.header("location").trim_end_matches('/');
+    assert!(path.starts_with("/b/") && cookie.contains(&format!("; Path={path};")), "{path}: {cookie}");
+    assert!(!cookie.contains(&client.token), "{cookie}");
     assert!(cookie.contains("HttpOnly") && cookie.contains("SameSite=Strict"), "{cookie}");
     let cookie = cookie.split(';').next().expect("a cookie");
     assert_eq!(asked(&[("Cookie", cookie)]), 200);

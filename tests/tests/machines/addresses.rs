@@ -43,7 +43,7 @@ fn no_default_route() {
     let node = lan.on(0, NODE.daemon().arguments(["--http", ":4280"])).start();
     wait_until("the link has the interface's address", TIMEOUT, || {
         let link = node.run(["web", "--phone"]).text();
-        check(link.starts_with("http://10.94.0.1:4280/login?code="), link)
+        check(link.starts_with("https://10.94.0.1:4280/login?code="), link)
     });
 }
 

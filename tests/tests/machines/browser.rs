@@ -313,7 +313,7 @@ const LARGE_CATALOGUE_SCRIPT: &str = "
         updated: new Date(1e12 + at * 1000).toISOString(), version: 1 });
     const lines = Array.from({ length: 65536 }, (_, at) => line(at)).join('\\n');
     const real = window.fetch;
-    window.fetch = (url, ...rest) => (String(url).startsWith('/api/v1/ls?') ? Promise.resolve(new Response(lines)) : real(url, ...rest));
+    window.fetch = (url, ...rest) => (String(url).startsWith('api/v1/ls?') ? Promise.resolve(new Response(lines)) : real(url, ...rest));
     // The first frames scroll at a user's pace, the rest by hundreds of rows.
     const HAND = 20;
     window.frames_ms = { hand: [], jumps: [] };

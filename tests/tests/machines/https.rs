@@ -104,7 +104,7 @@ fn browser() -> Result<(), String> {
         browser.choose_files("#files", &[&home.path(&format!("{kind}.txt"))]);
         browser.wait_for_text("#entry .row", kind);
         let cookie = &browser.devtools("Network.getCookies", &serde_json::json!({}))["cookies"][0];
-        assert!(cookie["secure"] == true && text(&cookie["name"]).starts_with("__Host-"), "{cookie}");
+        assert!(cookie["secure"] == true && text(&cookie["name"]).starts_with("__Secure-"), "{cookie}");
 
         let password = home.text("web --new-password laptop");
         let flow =
@@ -173,9 +173,10 @@ fn other_machines() -> Result<(), String> {
         ))
     };
     let link = home.text("web");
+    let entered = ask(&home, &link);
+    assert!(entered.starts_with("303 https://10.94.0.1:4280/b/"), "{entered}");
     let token = home.text("web --password api");
     for (arguments, expected) in [
-        (&*link, "303 https://10.94.0.1:4280/"),
         ("-H Accept:text/html http://10.94.0.1:4280/s/a?b", "307 https://10.94.0.1:4280/s/a?b"),
         (&format!("-u me:{token} http://10.94.0.1:4280/dav/docs/a"), "403"),
         (&format!("-u me:{token} http://10.94.0.1:4280/prefix/dav/docs/a"), "403"),
@@ -183,7 +184,7 @@ fn other_machines() -> Result<(), String> {
         ("http://10.94.0.1:4280/health/ready", "200"),
         ("-H Origin:http://10.94.0.1:4280 https://10.94.0.1:4280/status.php", "403"),
         (&home.text("share docs/a"), "200"),
-        (&format!("-D head -b p2p-node-4280={token} https://10.94.0.1:4280/"), "200"),
+        (&format!("-D head -H Accept:text/html -b p2p-node-4280={token} https://10.94.0.1:4280/"), "200"),
         ("https://10.94.0.1:4280/authority.crt", "200"),
     ] {
         assert_eq!(ask(&home, arguments), expected, "{arguments}");
@@ -191,7 +192,7 @@ fn other_machines() -> Result<(), String> {
     let sent = format!("nsenter {} openssl s_client -showcerts 10.94.0.1:4280 </dev/null", lan.namespace(1).display());
     assert_eq!(home.shell(&sent).matches("BEGIN CERTIFICATE").count(), 1, "an app has one fingerprint to show");
     home.shell(
-        "openssl x509 -inform der -in answer | cmp - authority.crt; grep 'p2p-node-4280=;' head; grep __Host- head",
+        "openssl x509 -inform der -in answer | cmp - authority.crt; grep 'p2p-node-4280=;' head; grep __Secure- head",
     );
     assert_eq!(home.shell(&format!("grep -rh 'BEGIN.*KEY' {} | wc -l", utf8(home.node.data_dir()))), "1");
 

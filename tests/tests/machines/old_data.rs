@@ -133,7 +133,7 @@ fn stopped_folders_keep_their_options() -> Result<(), String> {
     );
     for (folder, code) in [("same", 6), ("new", 0), ("disk/moved", 6), ("both --two-way", 6)] {
         let said = run(&node, &format!("sync /srv/fixture/{folder}")).expect_code(code).to_string();
-        assert!(said.contains("; encrypted; excludes key"), "{said}");
+        assert!(said.contains("; encrypted, ") && said.contains("; excludes key"), "{said}");
     }
     for name in ["same", "new", "moved", "both"] {
         run(&node, &format!("cat {name}/k")).ok();

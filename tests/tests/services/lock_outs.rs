@@ -36,7 +36,7 @@ async fn opens(client: &Client, login: Login<'_>, line: &str) -> bool {
 /// Returns whether each of the token, the drive password and the restic password is accepted.
 async fn accepted(client: &Client, access: &DashboardAccess) -> [bool; 3] {
     [
-        opens(client, Login::Phone(&access.token), "GET /api/v1/network/code").await,
+        opens(client, Login::Token(&access.token), "GET /api/v1/network/code").await,
         opens(client, Login::App(&access.drive_password()), "PROPFIND /dav/").await,
         opens(client, Login::App(&access.restic_password()), "GET /restic/backup/config").await,
     ]

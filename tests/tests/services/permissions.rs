@@ -151,15 +151,17 @@ async fn no_writer_and_no_reader_widens_a_mode() {
             home.sh(NAS, &format!("put {how:?} {how:?}; chmod 600 {how:?}"));
         }
         home.write(NAS, "other/text", "other");
+        home.add(NAS, "other", json!({ "name": "other" })).await;
         let encrypt = matches!(store, Store::AddEncrypted).then_some("random");
-        home.add(NAS, "other", json!({ "name": "other", "encrypt": encrypt })).await;
         if matches!(store, Store::TwoWay) {
             home.sync_with(NAS, json!({})).await.unwrap();
         } else {
             let preserve = matches!(store, Store::AddPreserved);
             home.add(NAS, "docs", json!({ "name": "docs", "preserve": preserve, "encrypt": encrypt })).await;
         }
-        for how in CHANGES {
+        // A file cannot move between folders with different keys.
+        for how in CHANGES.into_iter().filter(|how| encrypt.is_none() || !matches!(how, Change::MoveThroughOtherFolder))
+        {
             change(&home, how).await;
         }
         if !matches!(store, Store::TwoWay) {

@@ -128,7 +128,7 @@ async fn link_of_a_folder_follows_edits_but_not_a_move_with_an_edit() {
         (&format!("{moved}; put now/README template"), GrantState::Ended),
     ] {
         let home = Household::found(1).await;
-        home.sh(NAS, "put now/README template; put now/offer first; put now/notes some");
+        home.sh(NAS, "put now/README template; put now/offer first; put now/notes some; put keep it");
         home.add(NAS, "docs", json!({ "name": "docs" })).await;
         let link = home.link("docs/now").await;
         home.sh(NAS, script);

@@ -86,7 +86,7 @@ fn every_kind_has_a_table_and_every_format_a_sample() {
 fn only_flags_take_noise_for_a_record() {
     let careless = samples().into_iter().filter(|sample| sample.format.rewrite(&sample.key, b"?").is_some());
     let names: BTreeSet<_> = careless.map(|sample| sample.format.name()).collect();
-    assert_eq!(names, ["archive/on", "fresh/joining", "setting/draining", "told/"].into());
+    assert_eq!(names, ["archive/on", "fresh/joining", "patterns/", "setting/draining", "told/"].into());
 }
 
 #[test]

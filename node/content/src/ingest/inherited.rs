@@ -58,6 +58,7 @@ impl InheritedRules {
 /// Returns the note that tells the user about `held` patterns, if there are any.
 pub(super) fn held_note(held: &[String]) -> Option<String> {
     let listed = first_few(held, MAX_LISTED);
-    (!held.is_empty())
-        .then(|| format!("the previous version's patterns still apply (--exclude '' ends them): {listed}"))
+    (!held.is_empty()).then(|| {
+        format!("the previous version's patterns still apply, until you exclude the empty pattern '': {listed}")
+    })
 }

@@ -54,7 +54,8 @@ impl SettingChange {
             Self::Http(address) => {
                 settings.http = Some(ListenSetting::At(address));
                 if settings.https_follows_address {
-                    settings.https = !address.ip().is_loopback();
+                    let is_converted = p2p_node_store::convert::defaults_to_plain_http(&settings.data_dir);
+                    settings.https = !address.ip().is_loopback() && !is_converted;
                 }
             }
             Self::Https(is_on) => {

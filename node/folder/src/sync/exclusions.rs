@@ -6,19 +6,13 @@ use std::path::{Path, PathBuf};
 use p2p_node_cluster::names::catalogue::now_milliseconds;
 use p2p_node_content::scanner::{FolderFilter, InnerFolder, with_held_patterns};
 use p2p_node_platform::canonicalize;
-use p2p_node_util::{boxed, lock, wording::first_few};
+use p2p_node_util::{boxed, lock};
 use p2p_protocol::catalogue::Timeline;
 
 use super::{
     EarlierPatterns, FolderCondition, FolderSyncError, HoldCause, Result, SyncCommand, SyncDecision, SyncDeps,
-    SyncOptions, SyncService, known, options::MAX_LISTED,
+    SyncOptions, SyncService, known,
 };
-
-/// Returns the note that tells the user about the `omitted` patterns of a command, if there are any.
-pub(super) fn held_note(omitted: &[String]) -> Option<String> {
-    let listed = first_few(omitted, MAX_LISTED);
-    (!omitted.is_empty()).then(|| format!("these earlier patterns still apply, until --confirm ends them: {listed}"))
-}
 
 impl SyncDeps {
     /// Returns the synced folders at or below `top` that restrict what a version of `top` may contain. Those

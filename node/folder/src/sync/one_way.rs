@@ -129,7 +129,13 @@ impl FolderWorker<OneWayRounds> {
         }
         let OneWayRounds { notes, unmatched, .. } = &self.direction;
         let withheld = if self.record.is_paused { Vec::new() } else { self.inbox.filter.withheld_repositories() };
-        Ok(RoundReport { receipt, notes: notes.clone(), unmatched: unmatched.clone(), warnings: Vec::new(), withheld })
+        Ok(RoundReport {
+            receipt,
+            notes: notes.clone(),
+            unmatched: unmatched.clone(),
+            withheld,
+            ..RoundReport::default()
+        })
     }
 
     /// Releases the held patterns if `decision` confirms that. Returns the decision that remains for the round, which

@@ -68,6 +68,8 @@ pub struct RoundReport {
     pub notes: Vec<String>,
     /// The given patterns that match nothing.
     pub unmatched: Vec<String>,
+    /// The earlier patterns that the command omitted, and that still apply.
+    pub held_patterns: Vec<String>,
     /// Warnings about effects of the command that the user may not expect.
     pub warnings: Vec<String>,
     /// The git repositories that are withheld from saving, as paths in the folder. They are listed whichever question

@@ -456,9 +456,13 @@ async fn serve_authorised(guard: Arc<DashboardGuard>, mut request: Request, next
         request.extensions_mut().insert(OwnerRights);
     }
     // Each visit renews the cookie, so that a login in use does not expire.
-    let secret = guard.cookie.secret(request.headers()).filter(|_| is_below_login_path && request.uri().path() == "/");
-    let renewal =
-        secret.map(|secret| guard.set_cookie(secret, &path_of(secret), request.headers(), request.extensions()));
+    let renewal = match guard.cookie.secret(request.headers()) {
+        Some(secret) if request.uri().path() == "/" && (is_below_login_path || visitor.login.is_some()) => {
+            let path = if is_below_login_path { path_of(secret) } else { "/".to_owned() };
+            Some(guard.set_cookie(secret, &path, request.headers(), request.extensions()))
+        }
+        _ => None,
+    };
     // A lock-out replaces the token that requested it, so these requests must be allowed to finish. This is safe,
     // because a lock-out needs the recovery code and its response contains no secret.
     let outlasts_token = matches!(request.uri().path(), "/api/v1/network/rotate" | "/api/v1/remedy");

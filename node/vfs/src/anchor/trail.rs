@@ -36,6 +36,15 @@ fn is_backup_of(path: &[String], to: &[String]) -> bool {
     above == place && (has_further_ending || other.contains(" (conflict") || is_scratch(to, false))
 }
 
+/// Returns the root of the entry at `path`. For a whole name that needs no read, so a login still works while one of its
+/// folders is unavailable.
+async fn root_at(view: &View, path: &[String]) -> Result<Option<Cid>> {
+    if path.is_empty() {
+        return Ok(Some(view.tree().root()));
+    }
+    Ok(view.link(path).await?.map(|link| link.cid))
+}
+
 async fn is_empty(view: &View, path: &[String], entry: &FsEntry) -> Result<bool> {
     Ok(match entry.kind {
         ContentKind::Directory if path.is_empty() => view.tree().head.size == 0,
@@ -88,13 +97,13 @@ impl Fs {
         version: Publication,
     ) -> Result<GrantState> {
         let view = self.view_of(&version)?;
-        let at_path = view.link(&anchor.path).await?.map(|link| link.cid);
+        let at_path = root_at(&view, &anchor.path).await?;
         let place = match trail {
             None => at_path.map(|_| anchor.path.clone()),
             Some(trail) => self.next_place(anchor, trail, &view).await?,
         };
         let root = match &place {
-            Some(place) => view.link(place).await?.map(|link| link.cid),
+            Some(place) => root_at(&view, place).await?,
             None => trail.as_ref().and_then(|trail| trail.root),
         };
         let state = match at_path {
@@ -114,7 +123,7 @@ impl Fs {
             let Some(entry) = entry else { return Ok(None) };
             return Ok(is_put_back(new, &anchor.path, &entry).await?.then(|| anchor.path.clone()));
         };
-        let found = new.link(&place).await?.map(|link| link.cid);
+        let found = root_at(new, &place).await?;
         if found == trail.root {
             return Ok(Some(place));
         }

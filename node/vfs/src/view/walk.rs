@@ -47,7 +47,7 @@ impl WalkedEntry {
     async fn read(viewed: ViewedEntry, place: Option<AttributePlace>) -> Self {
         let mut walked = Self { viewed, attributes: None, attributes_key: 0, link_group: None, lost_attributes: None };
         let Some(place) = place else { return walked };
-        walked.attributes_key = place.key();
+        walked.attributes_key = place.key().unwrap_or(0);
         match place.read(&walked.viewed.view.source, &walked.viewed.entry.name).await {
             Ok(node) => {
                 walked.link_group = node.own.hard_link.and(place.link).map(|leaf| walked.group_with(leaf));

@@ -160,7 +160,7 @@ fn browser_gets_pages_where_a_program_gets_text() {
         assert!(page.text().contains(words) && page.text().contains("name=viewport"), "{}", page.text());
     }
     let link = format!("/login?token={}", client.token);
-    assert_eq!([open(&link, "none").status, open(&link, "cross-site").status], [303, 200]);
+    assert_eq!([open(&link, "none").status, open(&link, "cross-site").status], [200, 200]);
 }
 
 #[test]

@@ -38,9 +38,7 @@ fn limited_phones() {
         fs::create_dir(work.join(name)).expect("create dir");
         let photo = Landscape::new(seed, 480, 360).draw(&browser);
         fs::write(work.join(format!("{name}/{name}.jpg")), photo).expect("write file");
-        fs::write(work.join(format!("{name}/old.txt")), name).expect("write file");
         node.json(["add", "--name", name, utf8(&work.join(name))]);
-        node.json(["rm", &format!("{name}/old.txt")]);
     }
     browser.open(&text(&node.json(["web"])["url"]));
     let origin = text(&browser.run("return location.origin"));
@@ -63,6 +61,13 @@ fn limited_phones() {
     browser.wait_for_text("dialog", "can read and change Photos.");
     let writer = text(&browser.run("return document.querySelector('dialog[open] input').value"));
     let reader = text(&node.json(["web", "--phone", "--label", "<b>Frame", "--only", "Photos", "--read-only"])["url"]);
+
+    // A login sees only what is deleted after it was made.
+    fs::write(work.join("old.txt"), "old").expect("write file");
+    for name in ["Photos", "Private"] {
+        node.json(["add", "--into", name, utf8(&work.join("old.txt"))]);
+        node.json(["rm", &format!("{name}/old.txt")]);
+    }
 
     browser.set_viewport(390, 780);
     for (link, writes) in [(reader, false), (writer, true)] {

@@ -255,7 +255,7 @@ fn late_answer() {
         const released = new Promise((resolve) => { window.release = resolve; });
         window.fetch = async (url, options) => {
             const answer = await send(url, options);
-            if (url === '/api/v1/mv') await released;
+            if (url === 'api/v1/mv') await released;
             return answer;
         };",
     );

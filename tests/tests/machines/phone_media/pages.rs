@@ -57,9 +57,9 @@ pub(super) fn photos_view() {
     browser.wait_for_text(".tile:focus-within", "IMG_2.avif");
 
     browser.click(".tile a", "IMG_1.HEIC");
-    wait_for_picture(&browser, "/thumbnail/Phone/IMG_1.HEIC");
+    wait_for_picture(&browser, "thumbnail/Phone/IMG_1.HEIC");
     browser.reload();
-    wait_for_picture(&browser, "/thumbnail/Phone/IMG_1.HEIC");
+    wait_for_picture(&browser, "thumbnail/Phone/IMG_1.HEIC");
     browser.run("addEventListener('playing', ({ target }) => { window.played = target.src; }, { capture: true })");
     // The button is activated with a key press, because a browser does not start playback after a scripted click.
     browser.wait_for_text(".viewer button:not([hidden])", "Live");
@@ -98,7 +98,7 @@ pub(super) fn missing_programs() {
     browser.wait_for_text(".tile.plain", "Live");
     browser.assert_accessible("photos without thumbnails");
     browser.click(".tile.plain a", "IMG_2.avif");
-    wait_for_picture(&browser, "/content/Phone/IMG_2.avif");
+    wait_for_picture(&browser, "content/Phone/IMG_2.avif");
     choose(&browser, "Open its folder");
     browser.wait_for_text("#entry", "apt install libheif-examples ffmpeg");
 

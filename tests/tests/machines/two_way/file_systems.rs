@@ -159,6 +159,8 @@ pub fn inheritance() -> Result<(), String> {
         folder.on_disk(&format!("chgrp {team_group} team; chmod g+s team"));
         folder.on_disk(&format!("setfacl -m d:u:{other_user}:--- staff; setfacl -m d:o::--- closed"));
         folder.sync("--two-way");
+        let rights_of_edited = || folder.on_disk("getfacl -n */edited");
+        let before_edit = rights_of_edited();
         let create = |name: &str| {
             format!(
                 "for d in *; do mkdir -m 755 $d/{name}.d; git init -q $d/{name}.d; install -m 644 /dev/null $d/{name}; done"
@@ -172,6 +174,7 @@ pub fn inheritance() -> Result<(), String> {
         let versions_before = versions(&folder.desk);
         folder.sync("--two-way");
         assert_eq!(versions(&folder.desk), versions_before, "nothing is sent back");
+        assert_eq!(rights_of_edited(), before_edit, "a replaced file keeps its own group and ACL");
         assert_eq!(folder.on_desk("stat -c %a */new */edited */widened */widened.d | uniq"), "644\n755");
 
         folder.lap.run_words(&["sync", "--stop", utf8(&folder.disk.path().join("docs"))]).ok();
@@ -183,7 +186,6 @@ pub fn inheritance() -> Result<(), String> {
                 |name: &str| folder.on_disk(&format!("cd {directory}; stat -c '%g %A' {name}; getfacl -cn {name}"));
             for (arrived, created) in [
                 ("new", "native"),
-                ("edited", "native"),
                 ("widened", "native"),
                 ("new.d/.git/HEAD", "native"),
                 ("new.d", "native.d"),

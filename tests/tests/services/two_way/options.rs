@@ -127,6 +127,8 @@ impl FolderWithOptions {
     }
 }
 
+const ENCRYPTED: &str = "encrypted, but readable by every machine of this network";
+
 fn options_in_effect(line: &SyncLine) -> &str {
     line.notes.iter().find_map(|note| note.strip_prefix("options in effect: ")).expect("a new folder lists them")
 }
@@ -151,20 +153,20 @@ async fn options_outlast_each_event(is_two_way: bool, expected_options: &str, ex
 
 #[tokio::test(start_paused = true)]
 async fn a_one_way_folder_keeps_its_options() {
-    let options = "one-way; 1 copy; encrypted; without times and modes; excludes key";
-    options_outlast_each_event(false, options, "a/k=0 b/k=1").await;
+    let options = format!("one-way; 1 copy; {ENCRYPTED}; without times and modes; excludes key");
+    options_outlast_each_event(false, &options, "a/k=0 b/k=1").await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_two_way_folder_keeps_its_options() {
-    options_outlast_each_event(true, "two-way; 1 copy; encrypted; excludes key; only a", "a/k=0").await;
+    options_outlast_each_event(true, &format!("two-way; 1 copy; {ENCRYPTED}; excludes key; only a"), "a/k=0").await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn ended_patterns_do_not_return_with_a_later_move() {
     let (mut folder, _) = FolderWithOptions::begin(false).await;
     folder.undergo(FolderEvent::Rename).await;
-    folder.sync(json!({ "options": { "exclude": ["b"] } })).await;
+    folder.sync(json!({ "options": { "exclude": ["b"] }, "confirm": true })).await;
     folder.stop().await;
     folder.rename_to("again");
     assert!(options_in_effect(&folder.sync(json!({})).await).ends_with("excludes b"));
@@ -203,5 +205,5 @@ async fn a_refused_first_sync_keeps_its_encryption() {
     folder.home.sh(DESK, "put k 0");
     let refused = json!({ "two_way": false, "undo": true, "options": { "encrypt": true } });
     folder.home.sync_with(DESK, refused).await.expect_err("there is nothing to undo");
-    assert!(options_in_effect(&folder.sync(json!({})).await).ends_with("; encrypted"));
+    assert!(options_in_effect(&folder.sync(json!({})).await).ends_with(ENCRYPTED));
 }

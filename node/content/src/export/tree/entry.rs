@@ -71,7 +71,7 @@ pub(super) async fn write<S: ChunkSource>(
     fresh: bool,
 ) -> Result<TreeWriteEvent> {
     let (id, node) = (dir.id.child(name.as_bytes()), cid.codec != Codec::Raw);
-    let attributes = dir.attributes.as_ref().map(|above| above.child(&name).key());
+    let attributes = dir.attributes.as_ref().and_then(|above| above.child(&name).key());
     let mut writer = EntryWriter {
         job,
         dir: dir.clone(),

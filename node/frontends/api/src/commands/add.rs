@@ -124,14 +124,14 @@ pub(super) async fn begin_tree(fs: &Fs, options: &AddOptions, folder: Option<Fol
 
 /// The path that an add reads, as far as it determines what the add inherits.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct LocalSource {
+pub struct AddedPath {
     path: WirePath,
     needs: NeededRules,
     /// Whether an empty `--exclude` ends the patterns of stopped folders.
     forgets_stopped: bool,
 }
 
-impl LocalSource {
+impl AddedPath {
     /// Describes the absolute `path` of an add with these `options`.
     pub async fn at(path: &Path, options: &AddOptions) -> Self {
         let owned = path.to_owned();
@@ -175,7 +175,7 @@ impl Adding<'_> {
         let Self { node, options, label, shown, folder } = self;
         let (fs, began) = (node.fs(), Instant::now());
         let mut read = read_options(options, node.keeps_going());
-        let path = if let AddSource::Path(path) = source { Some(LocalSource::at(path, options).await) } else { None };
+        let path = if let AddSource::Path(path) = source { Some(AddedPath::at(path, options).await) } else { None };
         if let Some(mut into) = TargetFolder::find(fs, options).await? {
             if label.is_empty() {
                 return Err(Error::usage(format!("{shown} does not end in a UTF-8 file name, which --into needs")));

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     ApiCommand, CommandContext, CommandResult,
-    add::{LocalSource, begin_tree},
+    add::{AddedPath, begin_tree},
     add_into::TargetFolder,
     single_item,
 };
@@ -44,7 +44,7 @@ pub struct PreviousVersionRequest {
     pub into: Option<String>,
     /// The path that is added, if the response is to have its inherited rules.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub source: Option<LocalSource>,
+    pub source: Option<AddedPath>,
 }
 
 /// The response to a `PreviousVersionRequest`.

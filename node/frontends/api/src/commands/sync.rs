@@ -22,6 +22,8 @@ use serde::{Deserialize, Serialize};
 use super::{ApiCommand, CommandContext, CommandResult, item_stream, receipt, single_item};
 use crate::wire::WirePath;
 
+/// Maximum number of patterns that a note lists. `--exclude-from` may have supplied thousands.
+const MAX_LISTED_PATTERNS: usize = 10;
 /// The hint for a user whose folder has the same name as a folder on another machine. It offers both likely intentions.
 const BOTH_CHOICES: &str =
     "use --two-way on both machines to keep the folders in sync, or --name to back this one up under a separate name";
@@ -144,7 +146,7 @@ async fn keep(
     if command.decision == SyncDecision::Scan && !is_pausing && command.options.exclude.is_empty() {
         fs.publish_writes(&folder.1).await;
     }
-    let (folder, RoundReport { receipt, mut notes, unmatched, warnings, withheld }) =
+    let (folder, RoundReport { receipt, mut notes, unmatched, held_patterns, warnings, withheld }) =
         match node.folders().keep(folder, command, call.progress).await {
             Err(FolderSyncError::Tree(
                 why @ (FsError::OtherWriter { kind: WriterKind::Sync, .. } | FsError::Emptied { .. }),
@@ -155,6 +157,10 @@ async fn keep(
             }
             kept => kept?,
         };
+    if !held_patterns.is_empty() {
+        let listed = p2p_node_util::wording::first_few(held_patterns, MAX_LISTED_PATTERNS);
+        notes.push(format!("these earlier patterns still apply, until --confirm ends them: {listed}"));
+    }
     notes.extend(preserve_note(node, &folder.path).await);
     let unsaved = Vec::from_iter(withheld.iter().map(|repository| SkippedFile {
         path: folder.path.join(repository).to_string_lossy().into_owned(),

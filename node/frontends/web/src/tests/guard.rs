@@ -74,18 +74,16 @@ fn foreign_hosts_are_rejected() {
 }
 
 #[test]
-fn the_token_is_taken_from_a_header_or_the_cookie_of_this_port() {
+fn the_token_is_taken_from_the_authorization_header_only() {
     let guard = guard("127.0.0.1:4280");
     let knows = |name: HeaderName, value: &'static str| {
         guard.authenticate(&[(name, HeaderValue::from_static(value))].into_iter().collect(), None).is_some()
     };
     assert!(knows(header::AUTHORIZATION, "Bearer secret"));
-    assert!(knows(header::COOKIE, "a=b; p2p-node-4280=secret"));
     for (name, value) in [
         (header::AUTHORIZATION, "Bearer Secret"),
         (header::AUTHORIZATION, "secret"),
-        (header::COOKIE, "p2p-node-4281=secret"),
-        (header::COOKIE, "p2p-node-4280=; secret"),
+        (header::COOKIE, "p2p-node-4280=secret"),
         (header::REFERER, "secret"),
     ] {
         assert!(!knows(name, value), "{value}");
