@@ -38,7 +38,7 @@ pub use self::{
     memory::{HoldCause, PatternMemory, WithheldPaths},
     patterns::{
         MAX_PATTERN_BYTES, PATTERN_FILE, PatternList, TWO_WAY_DIRECTORY, is_staged_name, is_two_way_directory,
-        merge::{merged_patterns, with_held_patterns},
+        merge::{merged_patterns, patterns_below, with_held_patterns},
         syncthing::SYNCTHING_FILE,
     },
     search::{SearchOutcome, SearchStep, search},

@@ -253,11 +253,14 @@ async fn list_logins(client: &ApiClient, output: &mut Printer) -> Result<(), Cli
     let mut columns = Columns::new(&['<'; 6]);
     let row = |line: LoginLine| {
         let [created, seen] = [line.created, line.last_seen].map(|time| local_time::format(&time));
-        let rights = match line.kind {
+        let mut rights = match line.kind {
             LoginKind::Browser => rights(&line.scope),
             LoginKind::Drive => rights(&line.scope) + " over WebDAV",
             LoginKind::Owner => "has the owner's rights".to_owned(),
         };
+        if !line.ended.is_empty() {
+            rights += &format!("; ended for {}", text::escape(&line.ended.join(", ")));
+        }
         let sent = line.last_sent.map(|time| format!("last sent {}", local_time::format(&time)));
         let sent = sent.unwrap_or_else(|| "nothing sent".to_owned());
         vec![line.id, line.label, format!("since {created}"), format!("last seen {seen}"), sent, rights]

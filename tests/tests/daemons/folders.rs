@@ -126,7 +126,7 @@ fn patterns_work_as_they_are_typed_or_are_mentioned() {
         assert!(!run.text().contains(&format!("/{folder}/")) && run.text().lines().count() == 3, "{option}: {run}");
         assert!(!run.stderr.contains("matches nothing"), "{option}: {run}");
     }
-    assert!(home.run("add docs --exclude-from /dev/zero").expect_code(2).stderr.contains("larger than 1 MiB"));
+    assert!(home.run("add docs --exclude-from /dev/zero").expect_code(2).stderr.contains("over 1 MiB"));
     for command in ["add", "add --dry-run", "sync"] {
         let said = home.run(&format!("{command} docs --exclude otu --exclude id")).ok().stderr;
         assert!(said.contains("--exclude otu matches nothing") && !said.contains("id matches"), "{said}");

@@ -44,8 +44,11 @@ async fn named_add_applies_the_stored_patterns_on_any_machine() {
     home.sh(DESK, "put b.key 3; put more 4");
     home.add(DESK, "docs", json!({ "name": "docs" })).await;
     assert_eq!(files(&home, DESK, "docs").await, "more text");
+    home.sh(DESK, "put sub/c.key 5; put sub/new 6");
+    home.add(DESK, "docs/sub", json!({ "into": "docs" })).await;
+    assert_eq!(files(&home, DESK, "docs").await, "more sub/new text");
     home.add(DESK, "docs", json!({ "name": "docs", "exclude": [""] })).await;
-    assert_eq!(files(&home, DESK, "docs").await, "b.key more text");
+    assert_eq!(files(&home, DESK, "docs").await, "b.key more sub/c.key sub/new text");
 }
 
 #[tokio::test(start_paused = true)]

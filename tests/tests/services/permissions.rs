@@ -35,6 +35,8 @@ enum Change {
     DrivePut,
     DriveMoveOver,
     DriveCopyOver,
+    DriveBackUpAndPut,
+    DriveBackUpAndMove,
     Upload,
     MountWrite,
     MoveAwayAndBack,
@@ -42,12 +44,14 @@ enum Change {
     RemoveAndRestore,
 }
 
-const CHANGES: [Change; 10] = [
+const CHANGES: [Change; 12] = [
     Change::None,
     Change::AddInto,
     Change::DrivePut,
     Change::DriveMoveOver,
     Change::DriveCopyOver,
+    Change::DriveBackUpAndPut,
+    Change::DriveBackUpAndMove,
     Change::Upload,
     Change::MountWrite,
     Change::MoveAwayAndBack,
@@ -73,6 +77,15 @@ async fn change(home: &Household, how: Change) {
             let method = if matches!(how, Change::DriveMoveOver) { "MOVE" } else { "COPY" };
             dav("PUT /dav/docs/draft".to_owned(), "new").await;
             dav(format!("{method} /dav/docs/draft /dav/{file}"), "").await;
+        }
+        Change::DriveBackUpAndPut => {
+            dav(format!("MOVE /dav/{file} /dav/{file}~"), "").await;
+            dav(format!("PUT /dav/{file}"), "new").await;
+        }
+        Change::DriveBackUpAndMove => {
+            dav(format!("PUT /dav/{file}.tmp"), "new").await;
+            dav(format!("MOVE /dav/{file} /dav/{file}.bak"), "").await;
+            dav(format!("MOVE /dav/{file}.tmp /dav/{file}"), "").await;
         }
         Change::Upload => {
             let line = format!("PUT /api/v1/uploads/1?into=docs&path={name}&size=3");

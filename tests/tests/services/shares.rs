@@ -1,7 +1,7 @@
 //! Tests share links on machines that are off, disconnected or restored from a backup, and links to names that change.
 
 use p2p_node::{
-    api::commands::share::ShareStopRequest,
+    api::commands::{edit::MvRequest, share::ShareStopRequest},
     daemon::{health::FindingKind, report::GrantState},
     settings::MachineRole,
 };
@@ -124,6 +124,7 @@ async fn link_of_a_folder_follows_edits_but_not_a_move_with_an_edit() {
     for (script, expected) in [
         ("put now/offer changed; mkdir other; mv now/notes other", GrantState::Active),
         ("rm now/*", GrantState::Active),
+        ("rm -r now; put now/offer other; put now/salaries high", GrantState::Ended),
         (moved, GrantState::Ended),
         (&format!("{moved}; put now/README template"), GrantState::Ended),
     ] {
@@ -136,6 +137,22 @@ async fn link_of_a_folder_follows_edits_but_not_a_move_with_an_edit() {
         assert_eq!(home.visit(NAS, &link).await.is_ok(), expected == GrantState::Active, "{script}");
         assert_eq!(home.link_states(NAS).await, [expected], "{script}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn link_outlasts_a_rename_and_its_undoing() {
+    let home = Household::found(2).await;
+    home.save(NAS, "trip", "first").await;
+    let links = [home.link("trip").await, home.link("trip/text").await];
+    home.save(NAS, "trip", "second").await;
+    for (old, new) in [("trip", "away"), ("away", "trip")] {
+        home.on(NAS)
+            .command::<MvRequest>(json!({ "sources": [old], "destination": new }))
+            .await
+            .expect("it is renamed");
+    }
+    assert!(home.visit(NAS, &links[0]).await.is_ok());
+    assert_eq!(home.visit(DESK, &links[1]).await.as_deref(), Ok("second"));
 }
 
 #[tokio::test(start_paused = true)]

@@ -16,6 +16,8 @@ const MAX_LISTED: usize = 10;
 pub struct InheritedRules {
     /// The exclude patterns of the previous version. If this is `Some`, the new version stores its patterns too.
     pub patterns: Option<Vec<String>>,
+    /// The patterns of the version that the folder is added into, relative to the folder. They are not stored again.
+    pub outer: Vec<String>,
     /// The notable modes of the previous version, sorted by path. Set only if the files are on a disk without modes.
     pub modes: Option<Vec<(Vec<String>, u32)>>,
     /// The synced folders at or below the path.
@@ -35,9 +37,10 @@ impl InheritedRules {
     /// Adds to the `given` patterns of the folder at `top` those of the previous version that they do not repeat, and
     /// returns the added ones. An empty pattern among the given ones ends them all. Blocks.
     pub(super) fn hold_patterns(&self, given: &mut Vec<String>, top: &Path) -> Vec<String> {
-        let Some(earlier) = self.patterns.as_ref().filter(|_| !given.iter().any(String::is_empty)) else {
+        let earlier = self.patterns.as_ref().unwrap_or(&self.outer);
+        if earlier.is_empty() || given.iter().any(String::is_empty) {
             return Vec::new();
-        };
+        }
         let relative = Vec::from_iter(given.iter().map(|pattern| PatternList::without_top(pattern, top)));
         let all = with_held_patterns(earlier, &relative);
         let repeated: HashSet<_> = relative.iter().collect();

@@ -95,7 +95,9 @@ impl DeviceLogin {
         if grants.is_empty() {
             grants.extend(self.scope.only.iter().map(|name| PathAnchor::with_history(name)));
         }
+        let ended = grants.iter().filter(|grant| grant.has_ended()).filter_map(PathAnchor::name);
         LoginLine {
+            ended: ended.map(str::to_owned).collect(),
             id: self.id().to_owned(),
             label: self.label.clone(),
             created: rfc3339(self.created.saturating_mul(1000)),

@@ -125,6 +125,10 @@ pub struct LoginLine {
     /// What the login gives access to.
     #[serde(default)]
     pub kind: LoginKind,
+    /// The folders in `only` that the login can never open again, because they were replaced or are gone for good.
+    /// Omitted if empty.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ended: Vec<String>,
     /// Permissions of the login.
     #[serde(flatten)]
     pub scope: LoginScope,

@@ -11,6 +11,7 @@ pub mod clients;
 mod conditions;
 mod failed_uploads;
 mod locks;
+mod modes;
 mod names;
 pub mod nextcloud;
 mod properties;
@@ -59,6 +60,7 @@ struct DavCall {
     api: ApiState<LocalNode>,
     locks: DavLocks,
     failed_uploads: FailedUploads,
+    vacated_modes: Arc<modes::VacatedModes>,
     request: Parts,
     body: IncomingBody,
     address: DriveAddress,
@@ -75,6 +77,7 @@ struct DavServer {
     api: ApiState<LocalNode>,
     locks: DavLocks,
     failed_uploads: FailedUploads,
+    vacated_modes: Arc<modes::VacatedModes>,
     nextcloud: Arc<NextcloudState>,
 }
 
@@ -86,6 +89,7 @@ pub fn routes(api: ApiState<LocalNode>, nextcloud: Arc<NextcloudState>) -> Route
         api,
         locks: DavLocks::default(),
         failed_uploads: FailedUploads::default(),
+        vacated_modes: Arc::default(),
         nextcloud,
     })
 }
@@ -114,6 +118,7 @@ impl DavServer {
             api,
             locks: self.locks.clone(),
             failed_uploads: self.failed_uploads.clone(),
+            vacated_modes: self.vacated_modes.clone(),
             client: ClientProfile::of(&request.headers),
             request,
             body,

@@ -12,12 +12,9 @@ use axum::{
 };
 use p2p_node_api::http::files::BodyClaims;
 use p2p_node_util::{lock, plain_text::composed};
-use p2p_node_vfs::{
-    Author, Durability, FsEntry, FsError, If, StagedFile, Transaction, View, database_of, tree::WhenTaken,
-};
+use p2p_node_vfs::{Author, Durability, FsEntry, FsError, If, Transaction, View, database_of, tree::WhenTaken};
 use p2p_protocol::{
     catalogue::ContentKind,
-    dag::notable_mode,
     dag::{FileAnnotation, FileMetadata},
 };
 use tokio_util::io::InspectReader;
@@ -109,7 +106,10 @@ impl DavCall {
             *name = p2p_node_vfs::original_name(name);
         }
         let copied = if original == self.path { None } else { self.entry(&original).await? };
-        Ok(existing.or(copied.as_ref()).and_then(|model| model.annotation.metadata.mode))
+        match existing.or(copied.as_ref()).and_then(|model| model.annotation.metadata.mode) {
+            None if existing.is_none() => self.notable_mode_at(&original).await,
+            mode => Ok(mode),
+        }
     }
 
     pub(super) async fn put(&self) -> HttpResult {
@@ -299,6 +299,7 @@ impl DavCall {
         self.locks.check(&to, true, &tokens)?;
         let root = entry.link.cid;
         let existed = if moves && is_within(&to, &self.path[..1]) {
+            self.note_vacated().await?;
             let with_mode = self.with_mode_of(&to, &entry).await?;
             let rename = |transaction: &mut Transaction| {
                 transaction.rename(&self.path[1..], &to[1..], false);
@@ -313,28 +314,6 @@ impl DavCall {
             self.locks.forget(&self.path);
         }
         created_or_replaced(existed)
-    }
-
-    /// Stages the file `new` of the request's path with the private or executable mode of the file at `to`, which it is
-    /// about to replace. Programs save through a temporary file, to which WebDAV cannot give a mode.
-    async fn with_mode_of(&self, to: &[String], new: &FsEntry) -> HttpResult<Option<StagedFile>> {
-        let is_plain_file = new.kind == ContentKind::File && new.annotation.metadata.mode.is_none();
-        let Some(mut old) = self.lookup(to).await?.filter(|old| is_plain_file && old.kind == ContentKind::File) else {
-            return Ok(None);
-        };
-        let (target, inside) = split_name(to)?;
-        self.fs().view(target).await?.note_mode(inside, &mut old).await;
-        let Some(mode) = old.annotation.metadata.mode.and_then(|mode| notable_mode(mode, false)) else {
-            return Ok(None);
-        };
-        // A second put would separate a database from its logs.
-        let (source, from) = split_name(&self.path)?;
-        if self.fs().view(source).await?.logs_of(from).await?.beside(from).next().is_some() {
-            return Ok(None);
-        }
-        let mut annotation = new.annotation.clone();
-        annotation.metadata.mode = Some(mode);
-        Ok(Some(self.begin(to).await?.annotate(new, &annotation).await?))
     }
 
     /// Removes any existing entry at `to` and applies `edit`, in one transaction. Returns whether an entry existed.

@@ -36,8 +36,8 @@ fn is_backup_of(path: &[String], to: &[String]) -> bool {
     above == place && (has_further_ending || other.contains(" (conflict") || is_scratch(to, false))
 }
 
-/// Returns the root of the entry at `path`. For a whole name that needs no read, so a login still works while one of its
-/// folders is unavailable.
+/// Returns the root of the entry at `path`. For a whole name that needs no read, so a login still works while one of
+/// its folders is unavailable.
 async fn root_at(view: &View, path: &[String]) -> Result<Option<Cid>> {
     if path.is_empty() {
         return Ok(Some(view.tree().root()));
@@ -164,7 +164,7 @@ impl Fs {
                 if let Some(to) = self.moved_and_edited(place, old, new).await? {
                     return Ok(Some(to));
                 }
-                self.moved_to(place, new, old).await?.is_none() && have_entry_in_common(place, old, new).await?
+                self.moved_to(place, new, old).await?.is_none() && !seems_replaced(place, old, new).await?
             }
             _ => false,
         };
@@ -250,12 +250,13 @@ async fn is_put_back(view: &View, path: &[String], entry: &FsEntry) -> Result<bo
     Ok(lineage.has_state && entry.kind == ContentKind::Directory && !is_empty(view, path, entry).await?)
 }
 
-/// Returns whether the folder at `path` has kept the name or the content of an entry, or was or became empty. Otherwise
-/// it was probably deleted and created again between two versions.
-async fn have_entry_in_common(path: &[String], old: &View, new: &View) -> Result<bool> {
-    let before = FolderEntries::of(old, path).await?;
-    let now = new.links(path).await?;
-    Ok(before.names.is_empty() || now.is_empty() || before.shared_with(&now) > 0)
+/// Returns whether the folder at `path` was probably deleted and created again between two versions: it has kept no
+/// entry's content, and has both lost and gained names.
+async fn seems_replaced(path: &[String], old: &View, new: &View) -> Result<bool> {
+    let [before, now] = [FolderEntries::of(old, path).await?, FolderEntries::of(new, path).await?];
+    Ok(before.roots.is_disjoint(&now.roots)
+        && !before.names.is_subset(&now.names)
+        && !now.names.is_subset(&before.names))
 }
 
 /// The names and roots of a folder's entries.

@@ -160,6 +160,16 @@ impl Transaction {
         Ok(rules)
     }
 
+    /// Returns the stored patterns of the edited version, relative to the folder at `path` in it.
+    ///
+    /// # Errors
+    /// Fails if they are unavailable.
+    #[boxed]
+    pub async fn patterns_below(&self, path: &[String]) -> Result<Vec<String>> {
+        let TransactionBase::Head(tree) = &self.base else { return Ok(Vec::new()) };
+        Ok(p2p_node_content::scanner::patterns_below(&self.fs.stored_patterns(&tree.head).await?, path))
+    }
+
     /// Returns the attribute tree of a whole tree's previous version, if the new version can link to it.
     pub(crate) fn previous_attributes(&self) -> Option<Cid> {
         let previous = self.fs.open_version(self.whole()?.previous.clone()?).ok()?;

@@ -33,7 +33,7 @@ fn wait_for_grid(browser: &Browser, expected: &str) {
 
 #[track_caller]
 fn wait_for_picture(browser: &Browser, route: &str) {
-    let image = format!("document.querySelector('.slide:not([hidden]) img:not(.draft)[src^=\"{route}\"]')");
+    let image = format!("document.querySelector('.slide:not([hidden]) img:not(.draft)[src*=\"/{route}\"]')");
     browser.wait(route, &format!("{image}?.naturalWidth === 128"));
 }
 

@@ -159,7 +159,7 @@ pub fn inheritance() -> Result<(), String> {
         folder.on_disk(&format!("chgrp {team_group} team; chmod g+s team"));
         folder.on_disk(&format!("setfacl -m d:u:{other_user}:--- staff; setfacl -m d:o::--- closed"));
         folder.sync("--two-way");
-        let rights_of_edited = || folder.on_disk("getfacl -n */edited");
+        let rights_of_edited = || folder.on_disk("getfacl -n team/edited staff/edited plain/edited");
         let before_edit = rights_of_edited();
         let create = |name: &str| {
             format!(

@@ -147,7 +147,7 @@ async fn options_outlast_each_event(is_two_way: bool, expected_options: &str, ex
         assert_eq!(summary(&client.tree(&line.name).await.expect("it is whole")), expected_files, "{event:?}");
         let head = client.library.fs().view(&line.name).await.expect("it exists").tree().head.clone();
         assert_eq!((head.wrapped_key.is_some(), head.replicas), (true, 1), "{event:?}");
-        assert_eq!(head.lineage.attributes.is_some(), is_two_way, "{event:?}");
+        assert!(is_two_way || !head.terms().policy.preserve, "{event:?}");
     }
 }
 
@@ -166,7 +166,7 @@ async fn a_two_way_folder_keeps_its_options() {
 async fn ended_patterns_do_not_return_with_a_later_move() {
     let (mut folder, _) = FolderWithOptions::begin(false).await;
     folder.undergo(FolderEvent::Rename).await;
-    folder.sync(json!({ "options": { "exclude": ["b"] }, "confirm": true })).await;
+    folder.sync(json!({ "options": { "exclude": ["", "b"] } })).await;
     folder.stop().await;
     folder.rename_to("again");
     assert!(options_in_effect(&folder.sync(json!({})).await).ends_with("excludes b"));

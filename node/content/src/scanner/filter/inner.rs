@@ -25,12 +25,14 @@ impl InnerFolder {
         let folder = if self.path.is_empty() { "this folder".to_owned() } else { self.path.join("/") };
         let is = if self.is_stopped { "was" } else { "is" };
         let mut warning = if self.is_left_out {
-            format!("{folder} is excluded, because it {is} synced with --encrypt; pass --encrypt here to include it")
+            format!(
+                "{folder} is excluded, because it {is} synced with encryption; encrypt this folder too to include it"
+            )
         } else {
-            format!("{folder} {is} synced with --exclude, so those patterns apply here too")
+            format!("{folder} {is} synced with exclude patterns, so they apply here too")
         };
         if self.is_stopped {
-            warning += " (--exclude '' ends that)";
+            warning += " (excluding the empty pattern '' ends that)";
         }
         warning
     }

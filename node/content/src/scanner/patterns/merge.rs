@@ -2,6 +2,8 @@
 
 use std::collections::{HashMap, HashSet};
 
+use gix_glob::{wildmatch, wildmatch::Mode};
+
 /// Returns the `earlier` patterns merged with the `given` ones. Both lists keep their order, because the last matching
 /// pattern wins.
 pub fn merged_patterns(earlier: &[String], given: &[String]) -> Vec<String> {
@@ -29,13 +31,45 @@ pub fn with_held_patterns(earlier: &[String], given: &[String]) -> Vec<String> {
     merged_patterns(&held, given)
 }
 
+/// Rewrites a folder's `patterns` so that they apply in the same way relative to its subfolder at `path`.
+pub fn patterns_below(patterns: &[String], path: &[String]) -> Vec<String> {
+    let rewrite = |line: &String| {
+        let (sign, pattern) = line.split_at(usize::from(line.starts_with('!')));
+        if !pattern.trim_end_matches('/').contains('/') {
+            return Some(line.clone());
+        }
+        let mut rest = pattern.trim_start_matches('/');
+        for name in path {
+            if rest.starts_with("**/") || rest == "**" {
+                break;
+            }
+            let (first, others) = rest.split_once('/')?;
+            if !wildmatch(first.into(), name.as_str().into(), Mode::empty()) {
+                return None;
+            }
+            rest = others;
+        }
+        (!rest.is_empty()).then(|| format!("{sign}/{rest}"))
+    };
+    patterns.iter().filter_map(rewrite).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn words(line: &str) -> Vec<String> {
+        line.split_whitespace().map(str::to_owned).collect()
+    }
+
+    #[test]
+    fn anchored_patterns_move_into_a_subfolder() {
+        let patterns = words("*.key out/ /top /a/b/ /a/b/c !*/b/d/ other/b/e **/f a/**/g");
+        assert_eq!(patterns_below(&patterns, &words("a b")), words("*.key out/ /c !/d/ /**/f /**/g"));
+    }
+
     #[test]
     fn held_patterns_keep_their_place_among_exceptions() {
-        let words = |line: &str| Vec::from_iter(line.split_whitespace().map(str::to_owned));
         for (earlier, given, expected) in [
             ("* !*.txt secret.txt", "* !*.txt", "* !*.txt secret.txt"),
             ("* !*.txt", "", "* !*.txt"),

@@ -144,6 +144,17 @@ impl AddedPath {
         Self { path: WirePath(path.to_owned()), needs, forgets_stopped }
     }
 
+    /// Returns the rules for an add into the stored folder `into`, whose version's patterns apply too.
+    pub(super) async fn rules_inside(self, node: &LocalNode, into: &TargetFolder) -> Result<InheritedRules> {
+        let mut outer = Vec::new();
+        if self.needs.patterns {
+            let mut path = into.path.clone();
+            path.extend(self.path.0.file_name().map(|name| name.to_string_lossy().into_owned()));
+            outer = into.transaction.patterns_below(&path).await?;
+        }
+        Ok(InheritedRules { outer, ..self.inherited_rules(node, &into.transaction).await? })
+    }
+
     pub(super) async fn inherited_rules(self, node: &LocalNode, transaction: &Transaction) -> Result<InheritedRules> {
         let is_encrypted = transaction.is_encrypted();
         let inner = node.folders().inner_folders(self.path.0, is_encrypted, self.forgets_stopped).await?;
@@ -181,7 +192,7 @@ impl Adding<'_> {
                 return Err(Error::usage(format!("{shown} does not end in a UTF-8 file name, which --into needs")));
             }
             if let Some(path) = path {
-                read.inherited = path.inherited_rules(node, &into.transaction).await?.into();
+                read.inherited = path.rules_inside(node, &into).await?.into();
             }
             let content = into.transaction.add(source, label, shown, read, progress).await?;
             let attributes = content.attributes.map(|root| root.to_string());

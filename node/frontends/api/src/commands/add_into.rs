@@ -26,7 +26,7 @@ const MAX_STAGED_BYTES: u64 = 32 << 20;
 /// The stored folder that `add --into` adds to.
 pub(super) struct TargetFolder {
     pub(super) transaction: Transaction,
-    path: TreePath,
+    pub(super) path: TreePath,
     options: AddOptions,
 }
 

@@ -1,6 +1,7 @@
 //! Looks up entries in the previous version of a name. `add` keeps the previous content of any file that it cannot read
 //! now.
 
+use futures::future::OptionFuture;
 use p2p_node_content::ingest::{InheritedRules, PreviousEntry};
 use p2p_node_daemon::{
     error::Error,
@@ -111,16 +112,19 @@ impl ApiCommand for PreviousVersionRequest {
             local: self.local || !self.path.is_empty(),
             ..AddOptions::default()
         };
-        let transaction = match TargetFolder::find(fs, &options).await? {
-            Some(into) => into.transaction,
-            None => begin_tree(fs, &options, self.folder).await?,
+        let (transaction, inherited) = match TargetFolder::find(fs, &options).await? {
+            Some(into) => {
+                let rules = OptionFuture::from(self.source.map(|source| source.rules_inside(&node, &into))).await;
+                (into.transaction, rules.transpose()?)
+            }
+            None => {
+                let whole = begin_tree(fs, &options, self.folder).await?;
+                let rules = OptionFuture::from(self.source.map(|source| source.inherited_rules(&node, &whole))).await;
+                (whole, rules.transpose()?)
+            }
         };
         let (key, preserve) = (transaction.key().map(|key| *key.bytes()), transaction.preserves());
         let reread_period = fs.reread_period().map(|period| period.as_secs_f64().ceil() as u64);
-        let inherited = match self.source {
-            Some(source) => Some(source.inherited_rules(&node, &transaction).await?),
-            None => None,
-        };
         let previous = transaction.previous_version();
         let found = if self.path.is_empty() { None } else { previous.entry(self.path).await.map_err(Error::failed)? };
         let entry = found.map(|PreviousEntry { link, kind, attributes }| PreviousVersionEntry {
