@@ -176,9 +176,9 @@ fn a_renamed_folder_keeps_its_patterns_and_holds_those_that_are_omitted() {
         assert_eq!(home.fields(&format!("ls {new}"), &["name"]), ["photo", "script"]);
     }
     assert!(home.run("sync work --exclude photo").expect_code(6).text().contains("a pattern that excludes key"));
-    assert_eq!(home.fields("ls work", &["name"]), ["script"]);
+    assert_eq!(home.fields("ls work", &["name"]), ["photo", "script"]);
     home.text("sync work --confirm");
-    assert_eq!(home.fields("ls work", &["name"]), ["key", "script"]);
+    assert_eq!(home.fields("ls work", &["name"]), ["key", "photo", "script"]);
 }
 
 #[test]

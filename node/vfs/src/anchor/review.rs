@@ -128,9 +128,8 @@ impl Fs {
                     line = successor;
                     *trail = None;
                 }
-                Some(moved) if self.may_be_moving_to(&moved, successor) => {
-                    return Ok(ReviewedAnchor::sleeping(&anchor));
-                }
+                // A rename back to this name publishes the new timeline before it removes the other.
+                Some(moved) if moved.root == successor.current().root => return Ok(ReviewedAnchor::sleeping(&anchor)),
                 _ => return Ok(ReviewedAnchor::ended(&anchor)),
             }
         }
@@ -151,15 +150,6 @@ impl Fs {
             GrantState::Sleeping => ReviewedAnchor::sleeping(&anchor),
             GrantState::Ended => ReviewedAnchor::ended(&anchor),
         })
-    }
-
-    /// Returns whether `target` may be a rename of the folder of `version` in progress. A rename publishes the versions
-    /// under the new name one by one, before it removes the old name.
-    fn may_be_moving_to(&self, version: &Publication, target: &Timeline) -> bool {
-        let shared = self.deps.catalogue.shared(&version.subject());
-        let Some(line) = shared.timeline_of(version) else { return false };
-        let mut versions = line.versions().iter().cloned().chain(self.snapshots(line));
-        versions.any(|own| own.root == target.current().root)
     }
 
     /// Returns the timeline to which an anchor that waits for its name is bound.

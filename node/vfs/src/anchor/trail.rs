@@ -220,9 +220,17 @@ impl Fs {
     async fn predecessors<'a>(&self, anchor: &PathAnchor, trail: &'a mut AnchorTrail) -> &'a HashSet<Cid> {
         if trail.predecessors.is_none() {
             let shared = self.named(trail.version.name.as_deref().unwrap_or_default());
-            let kept = shared.timelines().iter().flat_map(|line| [line.versions().to_vec(), self.snapshots(line)]);
-            let mut earlier =
-                Vec::from_iter(kept.flatten().filter(|old| old.is_content() && old.version < anchor.since));
+            let mut earlier = Vec::new();
+            for line in shared.timelines() {
+                // A rename and its undoing leave the folder's own versions behind in a timeline of their own.
+                let is_own = |moved: Publication| {
+                    moved.name == trail.version.name && origins(&moved).eq(origins(&trail.version))
+                };
+                if line.is_active() || !self.renamed_to(line).await.is_some_and(is_own) {
+                    earlier.extend(line.versions().iter().cloned().chain(self.snapshots(line)));
+                }
+            }
+            earlier.retain(|old| old.is_content() && old.version < anchor.since);
             earlier.sort_unstable_by_key(|old| std::cmp::Reverse(old.version));
             let mut roots = self.past().deleted_roots(&trail.version, &anchor.path, anchor.since).await;
             let mut is_other = false;
