@@ -9,6 +9,7 @@ use p2p_node::{
     api::commands::{
         edit::{MkdirRequest, MvRequest},
         restore::RestoreRequest,
+        rm::RmRequest,
     },
     daemon::identity::scope::LoginScope,
 };
@@ -92,7 +93,8 @@ impl Oracle {
                 "share".to_owned()
             }
             (Some(_), 3..5) => {
-                home.rm(machine, path).await;
+                // A machine whose own folder of this name is in the trash refuses to remove another machine's.
+                client.command::<RmRequest>(json!({ "references": [path] })).await.ok()?;
                 let removed = self.take(path);
                 self.trash.insert(path, removed);
                 "rm".to_owned()
