@@ -99,7 +99,8 @@ impl World {
         let client = self.client(step);
         let Some(listed) = client.ls_if_caught_up().await else { return false };
         let is_listed = listed.iter().any(|line| line.name == step.name);
-        !is_listed || client.library.get(step.name, folder).await.is_ok()
+        // A `get` that skipped something, such as unreachable attributes, has not made a copy.
+        !is_listed || client.library.get(step.name, folder).await.is_ok_and(|got| got.skipped.is_empty())
     }
 
     /// Writes new content to the step's path in `folder`. The write is atomic, so a watcher never sees a partial file.

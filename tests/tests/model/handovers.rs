@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use p2p_node::api::commands::edit::MkdirRequest;
+use p2p_protocol::catalogue::Publication;
 use rand::{SeedableRng as _, rngs::StdRng, seq::SliceRandom as _};
 use tokio::time::advance;
 
@@ -92,7 +93,8 @@ pub async fn outlast_their_versions(world: &mut World, seed: u64) -> Verdict {
     let before = all_versions(world).await?;
     let ledger = &world.two_way;
     let mut owed = BTreeMap::<_, BTreeSet<_>>::new();
-    for (path, content) in before.iter().flatten() {
+    // The trash exempts the files of git repositories, which keep their own history.
+    for (path, content) in before.iter().flatten().filter(|(path, _)| !path.contains(".git")) {
         if ledger.has_ended(content) && !ledger.handovers.drafts.contains(content) {
             owed.entry(content.clone()).or_default().insert(path.clone());
         }
@@ -111,7 +113,8 @@ pub async fn outlast_their_versions(world: &mut World, seed: u64) -> Verdict {
         for path in &paths {
             let listed = client.library.fs().past().path_history(&format!("{NAME}/{path}")).await;
             for listed in listed.map(|(_, versions)| versions).unwrap_or_default() {
-                let read = client.cat(&format!("{NAME}@{}/{path}", listed.version.version)).await;
+                let Publication { publisher, version, .. } = listed.version;
+                let read = client.cat(&format!("{publisher}/{NAME}@{version}/{path}")).await;
                 is_kept |= read.is_ok_and(|read| read == content);
             }
         }

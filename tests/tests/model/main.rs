@@ -202,11 +202,12 @@ fn unhealed_traces_make_progress() {
 }
 
 /// Regression seeds. A machine that had been suspended wrongly treated another machine as silent for minutes, both in
-/// its status and in its list of known peers.
+/// its status and in its list of known peers (1004, 1024). Another machine's version with the same number hid a file in
+/// the trash (116020).
 #[test]
 #[ignore = "run by .ci/run"]
 fn seeds_that_found_a_fault() {
-    for seed in [1004, 1024] {
+    for seed in [1004, 1024, 116_020] {
         if let Err(report) = check(seed, steps::draw_two_way(seed), FinalRemoval::ThroughTrash) {
             panic!("\n{report}");
         }

@@ -93,7 +93,12 @@ impl Past<'_> {
     ) -> Result<()> {
         for batch in self.trash_batches(found).await? {
             let number = batch.name.version;
-            if states.iter().any(|state| state.version.version == number) || !batch.has(path).await? {
+            if !batch.has(path).await? {
+                continue;
+            }
+            let link = batch.view.link(&batch.name.locate(path)).await?;
+            // Machines that were apart use the same numbers, so a number alone does not identify the content.
+            if states.iter().any(|state| state.version.version == number && state.link == link) {
                 continue;
             }
             let version = Publication {
@@ -103,7 +108,6 @@ impl Past<'_> {
                 lineage: Lineage { snapshot_of: Some(number), ..Lineage::default() },
                 ..found.clone()
             };
-            let link = batch.view.link(&batch.name.locate(path)).await?;
             let logs = batch.view.logs_of(&batch.name.locate(path)).await.unwrap_or_default();
             // The current version stays first, whatever its number.
             let at = (1..states.len()).find(|at| states[*at].version.version < number).unwrap_or(states.len());

@@ -147,7 +147,10 @@ impl Past<'_> {
             if asked.machine.is_some_and(|machine| line.by(machine).next().is_none()) {
                 continue;
             }
-            for batch in self.trash_batches(line.current()).await.ok()? {
+            let mut batches = self.trash_batches(line.current()).await.ok()?;
+            // Another machine may have used the same number. Its batch still counts, because it may have adopted it.
+            batches.sort_by_key(|batch| asked.machine != Some(batch.view.tree().head.publisher));
+            for batch in batches {
                 if batch.name.version == asked.version && batch.has(&asked.path).await.ok()? {
                     return Some((line.current().clone(), batch, asked.path));
                 }
