@@ -52,6 +52,7 @@ mod remote;
 mod restart;
 mod rm;
 mod service;
+mod setting_options;
 mod share;
 mod space;
 mod special_file;

@@ -64,7 +64,7 @@ impl HttpsCertificate {
     /// Loads the certificate and starts watching its files, if HTTPS is enabled. The node runs even if there is no
     /// usable certificate.
     pub(crate) async fn start(settings: &Settings, tasks: &TaskGroup) -> Option<Arc<Self>> {
-        let source = match settings.https_files.clone() {
+        let source = match settings.https_cert.clone().zip(settings.https_key.clone()) {
             _ if !settings.https => return None,
             Some((chain, key)) => CertificateSource::Files { chain, key },
             None => {

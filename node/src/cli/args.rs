@@ -309,13 +309,8 @@ When it is ready, the daemon lists the connected machines if it runs in a termin
 standard output:
   ready peer=PEER listen=MULTIADDR[,MULTIADDR...]
 
-Each option can be set by an environment variable: P2P_NODE_LISTEN and \
-P2P_NODE_BOOTSTRAP (comma-separated addresses), P2P_NODE_NO_MDNS, P2P_NODE_RELAY, P2P_NODE_REPLICAS, P2P_NODE_KEEP_GOING, P2P_NODE_EPHEMERAL, P2P_NODE_APPEND_ONLY, \
-P2P_NODE_ROLE, P2P_NODE_ARCHIVE, P2P_NODE_UPLOAD_RATE, P2P_NODE_DOWNLOAD_RATE, P2P_NODE_ON_ALERT, P2P_NODE_ALERT_URL, P2P_NODE_HEARTBEAT_URL, \
-P2P_NODE_DESKTOP_ALERTS, \
-P2P_NODE_CAPACITY, P2P_NODE_REPAIR_DELAY, P2P_NODE_REPAIR_RATE, P2P_NODE_AUDIT_INTERVAL, \
-P2P_NODE_TRASH_PERIOD, P2P_NODE_GC_GRACE, P2P_NODE_SCRUB_PERIOD, P2P_NODE_LABEL, P2P_NODE_HTTP, P2P_NODE_HTTP_ORIGIN, P2P_NODE_HTTPS, P2P_NODE_HTTPS_CERT, P2P_NODE_HTTPS_KEY, P2P_NODE_OUTSIDE_ADDRESS, P2P_NODE_GATEWAY, P2P_NODE_GATEWAY_TIMEOUT, P2P_NODE_METRICS, P2P_NODE_SHARE_LISTEN, P2P_NODE_SHARE_ORIGIN, P2P_NODE_LOG_FORMAT, P2P_NODE_GROUP, P2P_NODE_MOUNT_CHECK, P2P_NODE_CATALOGUE_ENTRIES, P2P_NODE_JOIN, \
-P2P_NODE_JOIN_FILE, P2P_NODE_NETWORK and P2P_NODE_CONFIG. Each option except --config is also a key in the settings file:
+Each option can be set by an environment variable, such as P2P_NODE_GC_GRACE for --gc-grace. Separate several \
+addresses with commas. Each option except --config is also a key in the settings file:
 
   listen = [\"/ip4/0.0.0.0/tcp/4242\"]
   bootstrap = [\"/dns/nas.example.org/tcp/4242\"]

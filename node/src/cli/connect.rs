@@ -13,7 +13,7 @@ use super::output::{CliFailure, Printer, call_for_one};
 pub struct ConnectArgs {
     /// Address of the machine, such as nas.example.org:4242 or /dns/example.org/udp/4242/quic-v1; a trailing
     /// /p2p/PEER is optional
-    #[arg(value_name = "MULTIADDR", value_parser = settings::multiaddr)]
+    #[arg(value_name = "MULTIADDR", value_parser = settings::peer_address)]
     pub address: Multiaddr,
 }
 
@@ -26,7 +26,6 @@ struct ConnectReport {
 
 /// Dials, and prints the peer id.
 pub(super) async fn run(args: &ConnectArgs, client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
-    settings::check_dial(&args.address)?;
     let request = ConnectRequest { address: args.address.to_string() };
     let peer_id: String = call_for_one(client, &request).await?;
     if output.is_json() { output.json(&ConnectReport { peer_id }) } else { output.line(&peer_id) }

@@ -8,8 +8,7 @@ use std::{
     time::Duration,
 };
 
-use clap::{Args, builder::BoolishValueParser};
-use libp2p::Multiaddr;
+use clap::Args;
 use p2p_node_api::{
     log_buffer::LogBuffer,
     routes::ApiState,
@@ -20,11 +19,7 @@ use p2p_node_daemon::{
     identity::{network::SavedNetwork, web::local_address},
     node,
     node::{LocalNode, NodeError, ReadyInfo},
-    settings::{
-        AlertCommand, AlertUrl, HttpOrigin, ListenSetting, LogFormat, MAX_REPLICAS, MachineRole, PartialSettings,
-        SettingChange, Settings, admission, multiaddr, read_join_file,
-        units::{TypedCapacity, TypedRate, parse_duration, parse_period, parse_size},
-    },
+    settings::{SettingChange, Settings},
     system_service,
 };
 use p2p_node_mount::server::MountServer;
@@ -46,6 +41,7 @@ use super::{
     listeners::{self, DaemonListeners, wait_until_bound},
     logging, mount_check,
     output::{self, CliFailure, Printer},
+    setting_options::SettingOptions,
     welcome::{announce_ready, note_other_networks, print_network_notes},
 };
 
@@ -59,212 +55,12 @@ const TASKS_GRACE: Duration = Duration::from_millis(500);
 /// Arguments of `daemon`.
 #[derive(Args, Clone, Debug)]
 pub struct DaemonArgs {
-    /// Address to listen on for other machines, such as /ip4/0.0.0.0/tcp/4242; port 0 picks a free port; may be
-    /// repeated [default: TCP and QUIC on port 4242 of all addresses; if it is in use, a free port, which is
-    /// remembered]
-    #[arg(long, value_name = "MULTIADDR", value_parser = multiaddr)]
-    pub listen: Vec<Multiaddr>,
-    /// Address of a machine to connect to at start, such as /ip4/192.0.2.1/tcp/4242; a trailing /p2p/PEER is optional;
-    /// may be repeated
-    #[arg(long, value_name = "MULTIADDR", value_parser = multiaddr)]
-    pub bootstrap: Vec<Multiaddr>,
-    /// Do not discover machines on the local network (mDNS)
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true, value_parser = BoolishValueParser::new())]
-    pub no_mdns: Option<bool>,
-    /// Relay connections between machines that cannot reach each other [default: on once this machine has been reached
-    /// from outside or over a VPN]
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true, value_parser = BoolishValueParser::new())]
-    pub relay: Option<bool>,
-    /// Hold all files with all their versions, and keep versions that other machines delete for this machine's trash
-    /// period. Remembered until --archive=false, which deletes those versions
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true, value_parser = BoolishValueParser::new())]
-    pub archive: Option<bool>,
-    /// For containers and CI: run as a light machine that leaves the network when it stops, or an hour after it is
-    /// killed
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true, value_parser = BoolishValueParser::new())]
-    pub ephemeral: Option<bool>,
-    /// Number of copies of content added on this machine, 1 to 16 [default: 3]
-    #[arg(long, value_name = "K", value_parser = clap::value_parser!(u8).range(1..=i64::from(MAX_REPLICAS)))]
-    pub replicas: Option<u8>,
-    /// Make every `add` skip unreadable files, as with `add --keep-going`
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true, value_parser = BoolishValueParser::new())]
-    pub keep_going: Option<bool>,
-    /// Prevent restic from deleting anything except its locks; give its clients the password from `p2p-node web
-    /// --password restic`
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true, value_parser = BoolishValueParser::new())]
-    pub append_only: Option<bool>,
-    /// A light machine stores no copies for others: only its pins, unsent writes and a cache, within --capacity
-    /// [default: full]
-    #[arg(long, value_name = "full|light")]
-    pub role: Option<MachineRole>,
-    /// Maximum disk space for stored content, such as 500GiB, or 80% of the disk's size [default: 80 % of the free
-    /// space, adjusted as that changes]
-    #[arg(long, value_name = "SIZE")]
-    pub capacity: Option<TypedCapacity>,
-    /// Total upload limit in bytes per second to machines outside the local network, at least 32KiB [default: 0, no
-    /// limit]
-    #[arg(long, value_name = "SIZE")]
-    pub upload_rate: Option<TypedRate>,
-    /// Total download limit in bytes per second from machines outside the local network, at least 32KiB [default: 0, no
-    /// limit]
-    #[arg(long, value_name = "SIZE")]
-    pub download_rate: Option<TypedRate>,
-    /// Run this program, without a shell, when an alert is raised or cleared; it receives one line of JSON on standard
-    /// input
-    #[arg(long, value_name = "COMMAND")]
-    pub on_alert: Option<AlertCommand>,
-    /// Post alerts as JSON to this address, such as an ntfy topic or a Slack or Discord webhook
-    #[arg(long, value_name = "URL")]
-    pub alert_url: Option<AlertUrl>,
-    /// Request this URL every five minutes while healthy, so that an external monitor can detect an outage
-    #[arg(long, value_name = "URL")]
-    pub heartbeat_url: Option<AlertUrl>,
-    /// Show alerts as notifications, if there is a desktop [default: true]
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true, value_parser = BoolishValueParser::new())]
-    pub desktop_alerts: Option<bool>,
-    /// How long a machine may be offline before its copies are recreated elsewhere [default: 15m; for a laptop 3d,
-    /// while two copies are on running machines]
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
-    pub repair_delay: Option<Duration>,
-    /// Maximum download rate for repairs, in bytes per second [default: 64MiB]
-    #[arg(long, value_name = "SIZE", value_parser = parse_size)]
-    pub repair_rate: Option<u64>,
-    /// How often to check that neighbouring machines hold their copies; doubles up to 6h while nothing changes
-    /// [default: 10m]
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
-    pub audit_interval: Option<Duration>,
-    /// How long removed files and folders stay in the trash, with all their versions [default: 30d]
-    #[arg(long, value_name = "DURATION", value_parser = parse_period)]
-    pub trash_period: Option<Duration>,
-    /// How long unreferenced data is kept before its space is freed [default: 24h]
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
-    pub gc_grace: Option<Duration>,
-    /// How often all local data and synced folders are reread to detect damage; 0 disables this [default: 30d]
-    #[arg(long, value_name = "DURATION", value_parser = parse_period)]
-    pub scrub_period: Option<Duration>,
-    /// Display name of this machine, up to 64 bytes [default: the host name]
-    #[arg(long, value_name = "NAME")]
-    pub label: Option<String>,
-    /// Maximum number of names and versions in the network, of which one machine may use half; set the same value on
-    /// all machines [default: 2097152 in a private network, 65536 in an open one]
-    #[arg(long, value_name = "N")]
-    pub catalogue_entries: Option<usize>,
-    /// Join a private network with the code from `p2p-node network code`; needed only once [default: the remembered
-    /// network, or a new one at the first start]
-    #[arg(long, value_name = "CODE", conflicts_with_all = ["join_file", "network"])]
-    pub join: Option<String>,
-    /// Read the join code from FILE, which keeps it out of the shell's history
-    #[arg(long, value_name = "FILE", conflicts_with = "network", value_hint = clap::ValueHint::FilePath)]
-    pub join_file: Option<PathBuf>,
-    /// Join the open network NAME; anyone who can reach this machine can read its content and store data on it
-    #[arg(long, value_name = "NAME")]
-    pub network: Option<String>,
-    /// Address of the dashboard, WebDAV and restic, or off; log in with the link from `p2p-node web` [default:
-    /// 127.0.0.1:4280, or a free port]
-    #[arg(long, value_name = "ADDR|off")]
-    pub http: Option<ListenSetting>,
-    /// Additional URL of the dashboard, such as `https://nas.example.org` behind a TLS proxy; may be repeated [default:
-    /// this machine's addresses and names]
-    #[arg(long, value_name = "URL")]
-    pub http_origin: Vec<HttpOrigin>,
-    /// Also serve HTTPS at --http, and require it from other machines; without --https-cert, this machine creates a
-    /// certificate, which `p2p-node web --certificate` shows [default: true if other machines can reach --http, unless
-    /// --http-origin names a proxy]
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true, value_parser = BoolishValueParser::new())]
-    pub https: Option<bool>,
-    /// PEM certificate chain for HTTPS, also used at --share-listen; reloaded every minute [default: none]
-    #[arg(long, value_name = "FILE", value_hint = clap::ValueHint::FilePath)]
-    pub https_cert: Option<PathBuf>,
-    /// PEM private key for --https-cert [default: none]
-    #[arg(long, value_name = "FILE", value_hint = clap::ValueHint::FilePath)]
-    pub https_key: Option<PathBuf>,
-    /// Public URL of the dashboard; used in device login codes and share links [default: none]
-    #[arg(long, value_name = "URL", value_parser = HttpOrigin::parse_outside)]
-    pub outside_address: Option<HttpOrigin>,
-    /// Address of an IPFS gateway, or off; anyone who can reach it can read any content whose CID they know [default:
-    /// off]
-    #[arg(long, value_name = "ADDR|off")]
-    pub gateway: Option<ListenSetting>,
-    /// How long the gateway waits for content from other machines [default: 30s]
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
-    pub gateway_timeout: Option<Duration>,
-    /// Address for Prometheus metrics (/metrics), or off; needs no token [default: off]
-    #[arg(long, value_name = "ADDR|off")]
-    pub metrics: Option<ListenSetting>,
-    /// Address that serves only the links from `p2p-node share`, or off; it may be public [default: off]
-    #[arg(long, value_name = "ADDR|off")]
-    pub share_listen: Option<ListenSetting>,
-    /// Public URL of --share-listen, such as `https://share.example.org`; all machines use it in their links [default:
-    /// another machine's setting, or else this machine's address]
-    #[arg(long, value_name = "URL")]
-    pub share_origin: Option<HttpOrigin>,
-    /// Log format: text, or json with one object per line [default: text]
-    #[arg(long, value_name = "text|json")]
-    pub log_format: Option<LogFormat>,
-    /// Let members of this Unix group use the node; `add` and `get` access files with the caller's permissions
-    /// [default: only the daemon's user]
-    #[arg(long, value_name = "GROUP")]
-    pub group: Option<String>,
-    /// Marker file, outside the data directory, created at the first start; if it exists and the data directory has no
-    /// network, the disk is assumed to be unmounted and the daemon does not start [default: none]
-    #[arg(long, value_name = "FILE", value_hint = clap::ValueHint::FilePath)]
-    pub mount_check: Option<PathBuf>,
+    /// An option for each setting.
+    #[command(flatten)]
+    pub settings: SettingOptions,
     /// Read settings from this TOML file [default: config.toml in the data directory]
     #[arg(long, value_name = "FILE", value_hint = clap::ValueHint::FilePath)]
     pub config: Option<PathBuf>,
-}
-
-impl DaemonArgs {
-    /// Returns the settings given on the command line.
-    ///
-    /// # Errors
-    /// The network name or join code is invalid or unreadable.
-    pub fn partial(&self) -> Result<PartialSettings> {
-        let given = |list: &Vec<Multiaddr>| (!list.is_empty()).then(|| list.clone());
-        let code = self.join_file.as_deref().map(read_join_file).transpose().map_err(Error::usage)?;
-        let join = self.join.as_deref().or(code.as_ref().map(|code| code.as_str()));
-        let partial = PartialSettings {
-            listen: given(&self.listen),
-            bootstrap: given(&self.bootstrap),
-            mdns: self.no_mdns.map(|off| !off),
-            relay: self.relay,
-            archive: self.archive,
-            replicas: self.replicas,
-            keep_going: self.keep_going,
-            ephemeral: self.ephemeral,
-            append_only: self.append_only,
-            repair_delay: self.repair_delay,
-            repair_rate: self.repair_rate,
-            audit_interval: self.audit_interval,
-            gc_grace: self.gc_grace,
-            scrub_period: self.scrub_period,
-            trash_period: self.trash_period,
-            catalogue_entries: self.catalogue_entries,
-            network: admission(self.network.as_deref(), join).map_err(Error::usage)?,
-            label: self.label.clone(),
-            http: self.http,
-            http_origin: (!self.http_origin.is_empty()).then(|| self.http_origin.clone()),
-            https: self.https,
-            https_cert: self.https_cert.clone(),
-            https_key: self.https_key.clone(),
-            outside_address: self.outside_address.clone(),
-            gateway: self.gateway,
-            gateway_timeout: self.gateway_timeout,
-            metrics: self.metrics,
-            share_listen: self.share_listen,
-            share_origin: self.share_origin.clone(),
-            log_format: self.log_format,
-            group: self.group.clone(),
-            mount_check: self.mount_check.clone(),
-            role: self.role,
-            on_alert: self.on_alert.clone(),
-            alert_url: self.alert_url.clone(),
-            heartbeat_url: self.heartbeat_url.clone(),
-            desktop_alerts: self.desktop_alerts,
-            ..PartialSettings::default()
-        };
-        Ok(partial.with_amounts(self.capacity, self.upload_rate, self.download_rate))
-    }
 }
 
 /// Output of `daemon --json`: one line when the daemon is ready.
@@ -311,11 +107,12 @@ pub(super) fn run(args: DaemonArgs, global: &GlobalOptions) -> Result<(), CliFai
 }
 
 fn run_in_foreground(args: DaemonArgs, global: &GlobalOptions) -> Result<(), CliFailure> {
-    let data_dir = own_data_dir(global, args.join.is_some())?;
+    let given = &args.settings.0;
+    let data_dir = own_data_dir(global, given.text("join").is_some())?;
     system_service::refuse_root(&data_dir)?;
-    let interactive = listeners::given_interactively([args.http, args.gateway, args.metrics, args.share_listen]);
-    let settings = Settings::load(&data_dir, args.config.as_deref(), args.partial()?, |name| std::env::var_os(name))?;
-    if let Some(code) = &args.join {
+    let interactive = listeners::given_interactively(given);
+    let settings = Settings::load(&data_dir, args.config.as_deref(), given, |name| std::env::var_os(name))?;
+    if let Some(code) = given.text("join") {
         let overridden = ["P2P_NODE_NETWORK", "P2P_NODE_JOIN_FILE"];
         p2p_node_platform::process::move_to_environment("--join", code, "P2P_NODE_JOIN", &overridden);
     }
@@ -633,19 +430,6 @@ mod tests {
             serde_json::to_string(&line).expect("it encodes"),
             r#"{"event":"ready","peer_id":"12D3","listen":["/ip4/127.0.0.1/tcp/1/p2p/12D3"],"data_dir":"/d","network":"home","private":true,"http":"http://127.0.0.1:4280","gateway":null,"metrics":null}"#
         );
-    }
-
-    #[test]
-    fn every_option_appears_in_displayed_settings() {
-        let settings = Settings::resolve(Path::new("/d"), PartialSettings::default()).expect("the defaults are good");
-        let mut shown: Vec<&str> = settings.shown().into_iter().map(|(name, _)| name).collect();
-        // These options are not displayed: the join code is secret, and `config` only locates other settings.
-        shown.extend(["join", "join-file", "config"]);
-        let command = DaemonArgs::augment_args(clap::Command::new("daemon"));
-        let mut options: Vec<&str> = command.get_arguments().filter_map(clap::Arg::get_long).collect();
-        shown.sort_unstable();
-        options.sort_unstable();
-        assert_eq!(shown, options);
     }
 
     #[cfg(unix)]

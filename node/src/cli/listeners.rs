@@ -7,7 +7,7 @@ use p2p_node_daemon::{
     accounts::group_id,
     error::Result,
     identity::{web, web::DashboardAccess},
-    settings::{HttpOrigin, ListenSetting, Settings},
+    settings::{GivenSettings, HttpOrigin, ListenSetting, Settings},
 };
 use p2p_node_web as http;
 use p2p_node_web::{BoundHttpListener, HttpBinding};
@@ -17,9 +17,9 @@ use tokio_util::sync::CancellationToken;
 const NOTIFY_SOCKET_VARIABLE: &str = "NOTIFY_SOCKET";
 
 /// Returns which of the addresses were typed by a user, who can correct an unavailable address.
-pub(super) fn given_interactively(given: [Option<ListenSetting>; 4]) -> [bool; 4] {
+pub(super) fn given_interactively(given: &GivenSettings) -> [bool; 4] {
     let managed = std::env::var_os(NOTIFY_SOCKET_VARIABLE).is_some();
-    given.map(|address| address.is_some() && !managed)
+    ["http", "gateway", "metrics", "share-listen"].map(|key| given.text(key).is_some() && !managed)
 }
 
 /// The listeners of a running daemon.

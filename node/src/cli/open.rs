@@ -16,7 +16,7 @@ use p2p_node_daemon::{
     error::{Kind, Result},
     first_run,
     identity::browser_code::single_use_link,
-    settings::{PartialSettings, Settings},
+    settings::{GivenSettings, Settings},
     system_service,
 };
 use p2p_node_platform::desktop;
@@ -89,7 +89,7 @@ async fn tell_desktop(message: String) {
 }
 
 fn load_settings(directory: &Path) -> Result<Settings> {
-    Settings::load(directory, None, PartialSettings::default(), |name| std::env::var_os(name))
+    Settings::load(directory, None, &GivenSettings::default(), |name| std::env::var_os(name))
 }
 
 async fn prepare(client: &ApiClient, global: &GlobalOptions) -> Result<OpenedPage> {

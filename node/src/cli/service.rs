@@ -15,7 +15,7 @@ use p2p_node_api::{
 };
 use p2p_node_daemon::{
     error::{Error, Result},
-    settings::{CONFIG_FILE, MachineRole, PartialSettings, Settings, save_setting},
+    settings::{CONFIG_FILE, GivenSettings, MachineRole, Settings, save_setting},
     system_service,
 };
 use p2p_node_platform::{consent, service::ServiceManager};
@@ -101,7 +101,7 @@ async fn install(
     mount_check::check(&manager.mount_marker(directory), directory)?;
     make_private(directory)?;
     // Ignore the environment, because the service will not inherit this shell's variables.
-    let saved = Settings::load(directory, None, PartialSettings::default(), |_| None)?;
+    let saved = Settings::load(directory, None, &GivenSettings::default(), |_| None)?;
     let config = directory.join(CONFIG_FILE);
     let client = ApiClient::new(directory);
     let running = status::query(&client).await;

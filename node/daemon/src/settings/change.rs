@@ -25,18 +25,14 @@ pub enum SettingChange {
 pub(crate) fn save_changes(changes: &[SettingChange], settings: &Settings) -> Result<()> {
     let mut lines = Vec::new();
     for change in changes {
-        let (key, file, value) = match change {
-            SettingChange::Role(role) => ("role", &settings.role_file, Some(role.to_string())),
-            SettingChange::Http(address) => ("http", &settings.http_file, Some(address.to_string())),
-            SettingChange::Https(is_on) => ("https", &settings.https_decided_in, Some(is_on.to_string())),
-            SettingChange::OutsideAddress(origin) => {
-                ("outside-address", &settings.outside_address_decided_in, origin.as_ref().map(ToString::to_string))
-            }
-            SettingChange::AlertUrl(url) => {
-                ("alert-url", &settings.alert_url_file, url.as_ref().map(|url| url.0.to_string()))
-            }
+        let (key, value) = match change {
+            SettingChange::Role(role) => ("role", Some(role.to_string())),
+            SettingChange::Http(address) => ("http", Some(address.to_string())),
+            SettingChange::Https(is_on) => ("https", Some(is_on.to_string())),
+            SettingChange::OutsideAddress(origin) => ("outside-address", origin.as_ref().map(ToString::to_string)),
+            SettingChange::AlertUrl(url) => ("alert-url", url.as_ref().map(|url| url.0.to_string())),
         };
-        let Some(file) = file else {
+        let Some(file) = settings.file_for(key) else {
             let variable = key.to_uppercase().replace('-', "_");
             return Err(Error::refused(format!("This setting is fixed by --{key} or P2P_NODE_{variable}"))
                 .hint("start the daemon without that option or variable"));
@@ -53,10 +49,7 @@ impl SettingChange {
             Self::Role(role) => settings.role = role,
             Self::Http(address) => {
                 settings.http = Some(ListenSetting::At(address));
-                if settings.https_follows_address {
-                    let is_converted = p2p_node_store::convert::defaults_to_plain_http(&settings.data_dir);
-                    settings.https = !address.ip().is_loopback() && !is_converted;
-                }
+                settings.follow_address();
             }
             Self::Https(is_on) => {
                 settings.https = is_on;

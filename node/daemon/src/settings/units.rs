@@ -1,6 +1,6 @@
 //! Parses and formats sizes and durations.
 
-use std::{str::FromStr, time::Duration};
+use std::time::Duration;
 
 /// Maximum accepted duration, small enough that sums cannot overflow a clock.
 const MAX_DURATION_MILLISECONDS: u64 = 100 * 366 * 86_400_000;
@@ -121,44 +121,6 @@ pub fn parse_rate(text: &str) -> Result<u64, String> {
     }
 }
 
-/// A transfer rate as entered by the user.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct TypedRate {
-    /// The rate in bytes per second, as parsed by [`parse_rate`].
-    pub bytes: u64,
-    /// Whether the unit ends in a lower-case `b`, which internet providers use for bits.
-    pub may_mean_bits: bool,
-}
-
-impl FromStr for TypedRate {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        Ok(Self { bytes: parse_rate(text)?, may_mean_bits: text.trim().trim_end_matches("/s").ends_with('b') })
-    }
-}
-
-/// A storage capacity as entered by the user.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum TypedCapacity {
-    /// A size in bytes.
-    Bytes(u64),
-    /// A percentage of the disk's size.
-    Percent(u8),
-}
-
-impl FromStr for TypedCapacity {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let Some(number) = text.trim().strip_suffix('%') else { return parse_size(text).map(Self::Bytes) };
-        let percent = number.trim().parse().ok().filter(|percent| *percent <= 100);
-        percent
-            .map(Self::Percent)
-            .ok_or_else(|| format!("\"{}\" is not a percentage from 0% to 100%", text.escape_debug()))
-    }
-}
-
 fn malformed(text: &str) -> String {
     format!("\"{}\" is not a size; examples: 500MiB, 10GiB, 1.5TiB, 2TB", text.escape_debug())
 }
@@ -260,17 +222,17 @@ mod tests {
 
     #[test]
     fn rates_are_bytes_unless_they_say_bits() {
-        for (text, bytes, may_mean_bits) in [
-            ("10Mbit", 1_250_000, false),
-            ("10 Mbit/s", 1_250_000, false),
-            ("10mbps", 1_250_000, false),
-            ("1.5Gbits/s", 187_500_000, false),
-            ("8Mibit", 1 << 20, false),
-            ("10MBps", 10_000_000, false),
-            ("10MB/s", 10_000_000, false),
-            ("10Mb/s", 10_000_000, true),
+        for (text, bytes) in [
+            ("10Mbit", 1_250_000),
+            ("10 Mbit/s", 1_250_000),
+            ("10mbps", 1_250_000),
+            ("1.5Gbits/s", 187_500_000),
+            ("8Mibit", 1 << 20),
+            ("10MBps", 10_000_000),
+            ("10MB/s", 10_000_000),
+            ("10Mb/s", 10_000_000),
         ] {
-            assert_eq!(text.parse(), Ok(TypedRate { bytes, may_mean_bits }), "{text}");
+            assert_eq!(parse_rate(text), Ok(bytes), "{text}");
         }
         assert!(["bit", "10 rabbits"].iter().all(|text| parse_rate(text).is_err()));
     }

@@ -1,7 +1,7 @@
 //! Tests of the grammar: every option, the position of global options, and invalid input.
 
 use clap::{CommandFactory as _, Parser as _, error::ErrorKind};
-use p2p_node_daemon::{error::Kind, report::ChunkerChoice};
+use p2p_node_daemon::{error::Kind, report::ChunkerChoice, settings::Settings};
 use p2p_protocol::admission::Admission;
 
 use super::*;
@@ -83,16 +83,11 @@ fn every_option_of_the_other_commands_is_read() {
     else {
         panic!("it is daemon")
     };
-    let partial = daemon.partial().expect("a good name");
-    assert_eq!(partial.listen.map(|l| l.len()), Some(2));
-    assert_eq!(partial.bootstrap.map(|l| l.len()), Some(1));
-    assert_eq!((partial.mdns, partial.replicas, partial.capacity_bytes), (Some(false), Some(2), Some(10 << 30)));
-    assert_eq!(partial.relay, Some(true));
-    assert_eq!((partial.network, daemon.config.is_some()), (Some(Admission::Open("lab".to_owned())), true));
-    let CliCommand::Daemon(daemon) = parsed("daemon").command else { panic!("it is daemon") };
-    assert_eq!(daemon.partial().ok(), Some(p2p_node_daemon::settings::PartialSettings::default()));
-    let CliCommand::Daemon(daemon) = parsed("daemon --join p2p1qq").command else { panic!("it is daemon") };
-    assert!(daemon.partial().is_err_and(|error| error.kind == Kind::Usage && !error.message.contains("p2p1qq")));
+    let settings = Settings::load("/d".as_ref(), None, &daemon.settings.0, |_| None).expect("they are valid");
+    assert_eq!((settings.listen.len(), settings.bootstrap.len()), (2, 1));
+    assert_eq!((settings.mdns, settings.replicas, settings.capacity_bytes), (false, 2, Some(10 << 30)));
+    assert_eq!(settings.relay, Some(true));
+    assert_eq!((settings.network, daemon.config.is_some()), (Some(Admission::Open("lab".to_owned())), true));
 
     let CliCommand::Get(get) = parsed("get name/x -o out --force").command else { panic!("it is get") };
     assert!(get.output.is_some() && get.force);
@@ -114,8 +109,6 @@ fn every_option_of_the_other_commands_is_read() {
     assert!(matches!(parsed("gc").command, CliCommand::Gc(_)));
     let CliCommand::Drain(drain) = parsed("drain --cancel").command else { panic!("it is drain") };
     assert!(drain.cancel);
-    let CliCommand::Daemon(daemon) = parsed("daemon --label nas").command else { panic!("it is daemon") };
-    assert_eq!(daemon.partial().ok().and_then(|partial| partial.label).as_deref(), Some("nas"));
     assert!(matches!(parsed("connect /ip4/1.2.3.4/tcp/1").command, CliCommand::Connect(_)));
     for shell in ["bash", "zsh", "fish", "elvish", "powershell"] {
         assert!(matches!(parsed(&format!("completions {shell}")).command, CliCommand::Completions(_)));
@@ -158,10 +151,7 @@ fn invalid_arguments_exit_with_code_2() {
         "stat --no-placement",
         "stat --local --no-placement",
         "connect nas",
-        "daemon --capacity lots",
-        "daemon --audit-interval often",
-        "daemon --listen localhost",
-        "daemon --no-mdns=perhaps",
+        "daemon --join a --join-file b",
         "daemon x",
         "completions tcsh",
         "status --repair-delay 1s",

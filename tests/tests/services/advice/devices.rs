@@ -99,7 +99,8 @@ async fn files_are_read_every_minute_and_taken_when_they_match() {
     let key = home.write(NAS, "key.pem", &old.key_pair.serialize_pem());
     home.machines.settings(NAS).https = true;
     let chain = home.write(NAS, "chain.pem", &old.cert.pem());
-    home.machines.settings(NAS).https_files = Some((chain, key.clone()));
+    home.machines.settings(NAS).https_cert = Some(chain);
+    home.machines.settings(NAS).https_key = Some(key.clone());
     home.restart_with(NAS, |_| {}).await;
     let https = home.on(NAS).library.https().expect("it is on").clone();
     home.write(NAS, "chain.pem", &new.cert.pem());
