@@ -205,6 +205,13 @@ fn imports_in_the_cluster_crate_run_one_way() {
 }
 
 #[test]
+fn imports_in_the_backup_crate_run_one_way() {
+    assert_none(&upward_imports("node/backup/src", &["service", "operations", "repository", "storage", "bridge"]));
+    let kinds = matching_lines("node/backup/src", |code| code.contains("BackupTarget::"));
+    assert_none(&Vec::from_iter(kinds.into_iter().filter(|line| !line.starts_with("node/backup/src/storage"))));
+}
+
+#[test]
 fn health_is_separate_from_setup_and_settings() {
     const SOURCES: &str = "node/daemon/src";
     for below in ["settings", "identity", "https", "first_run", "system_service", "report", "messages"] {

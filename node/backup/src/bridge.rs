@@ -17,7 +17,7 @@ use p2p_node_util::worker::TaskGroup;
 use tokio::{runtime::Handle, sync::oneshot, time::timeout};
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
-use crate::{BackupError, Result};
+use crate::error::{BackupError, Result};
 
 /// How long a stopping node waits for a job to remove its repository lock. All services together have two seconds to
 /// stop.

@@ -103,3 +103,5 @@ impl BackupError {
         )
     }
 }
+
+pub(crate) type Result<T, E = BackupError> = std::result::Result<T, E>;

@@ -1,6 +1,7 @@
 //! Manages the backups that this machine writes, and implements the commands that operate on them.
 
 mod add;
+mod own_backup;
 mod schedule;
 mod standing;
 
@@ -13,23 +14,25 @@ use std::{
 use p2p_node_platform::if_found;
 use p2p_node_util::{boxed, io_reason::reason, lock, plain_text::composed, progress::JobProgress};
 use tokio::sync::watch::Sender;
-use tokio_util::sync::CancellationToken;
 use zeroize::Zeroizing;
 
+use self::own_backup::OwnBackup;
 pub use self::{
     add::{AddedBackup, NewBackup},
     standing::BackupStanding,
 };
 use crate::{
-    BackupDeps, BackupError, BackupRestoreOptions, CheckOutcome, PruneMode, PruneOutcome, RestoredName, Result,
-    RunOutcome,
     bridge::run_job,
-    check,
-    faults::FileFaults,
-    job::BackupJob,
-    now, prune,
-    record::{ALL_BACKUPS, BackupLedger, BackupSettings, ONE_BACKUP, SETTINGS_FILE, STATE_FILE, record_error},
-    restore,
+    error::{BackupError, Result},
+    operations::{
+        check::{self, CheckOutcome},
+        deps::BackupDeps,
+        job::ConfiguredBackup,
+        local_files::{ALL_BACKUPS, BackupLedger, BackupSettings, ONE_BACKUP, SETTINGS_FILE, STATE_FILE, record_error},
+        prune::{self, PruneMode, PruneOutcome},
+        restore::{self, context::BackupRestoreOptions, outcome::RestoredName},
+        run::RunOutcome,
+    },
 };
 
 /// Handle to the backups of this machine. Cheap to clone.
@@ -42,20 +45,6 @@ pub struct BackupService {
     /// Held while a backup is added or removed.
     changing: Arc<tokio::sync::Mutex<()>>,
     restoring: Arc<tokio::sync::Mutex<()>>,
-}
-
-pub(crate) struct OwnBackup {
-    pub(crate) deps: Arc<BackupDeps>,
-    pub(crate) name: String,
-    pub(crate) settings: Arc<BackupSettings>,
-    pub(crate) ledger: Mutex<BackupLedger>,
-    /// Serialises jobs. A job's thread holds it until the thread ends, even after a cancellation.
-    turn: Arc<tokio::sync::Mutex<()>>,
-    pub(crate) progress: Sender<JobProgress>,
-    /// The error that ended the last run, if it failed.
-    failure: Mutex<Option<BackupError>>,
-    /// Cancelled when the backup is removed or reconfigured.
-    ended: CancellationToken,
 }
 
 impl BackupService {
@@ -118,15 +107,12 @@ impl BackupService {
     }
 
     fn insert(&self, name: String, settings: BackupSettings, ledger: BackupLedger) {
-        let backup = Arc::new(OwnBackup {
+        let backup = OwnBackup::new(ConfiguredBackup {
             deps: self.deps.clone(),
             name: name.clone(),
             settings: Arc::new(settings),
             ledger: Mutex::new(ledger),
-            turn: Arc::default(),
             progress: Sender::default(),
-            failure: Mutex::default(),
-            ended: CancellationToken::new(),
         });
         lock(&self.backups).insert(name, Ok(backup.clone()));
         schedule::start(backup);
@@ -196,45 +182,5 @@ impl BackupService {
             restore::restore(&deps, &bridge, &options, &progress)
         };
         run_job(&self.deps.tasks, work).await
-    }
-}
-
-impl OwnBackup {
-    /// Runs `work` as a job once all earlier jobs have ended. Dropping the future cancels the job.
-    async fn job<T: Send + 'static>(
-        self: &Arc<Self>,
-        work: impl FnOnce(&BackupJob) -> Result<T> + Send + 'static,
-    ) -> Result<T> {
-        let run = async {
-            let turn = self.turn.clone().lock_owned().await;
-            self.progress.send_replace(JobProgress::default());
-            let backup = self.clone();
-            let began = now();
-            let unsaved = (self.deps.unsaved)();
-            let work = move |bridge| {
-                let _turn = turn;
-                work(&BackupJob { backup, bridge, faults: FileFaults::default(), began, unsaved })
-            };
-            run_job(&self.deps.tasks, work).await
-        };
-        self.ended.run_until_cancelled(run).await.unwrap_or(Err(BackupError::Stopped))
-    }
-
-    /// Waits for `work`, and meanwhile forwards the progress of whichever job is running.
-    async fn showing<T>(&self, progress: &Sender<JobProgress>, work: impl Future<Output = T>) -> T {
-        let mut changes = self.progress.subscribe();
-        let mut work = std::pin::pin!(work);
-        loop {
-            tokio::select! {
-                done = &mut work => return done,
-                Ok(()) = changes.changed() => drop(progress.send_replace(changes.borrow_and_update().clone())),
-            }
-        }
-    }
-
-    /// Cancels the backup's schedule and jobs, and waits until no thread is working on it.
-    async fn end(&self) {
-        self.ended.cancel();
-        drop(self.turn.lock().await);
     }
 }

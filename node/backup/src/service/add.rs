@@ -7,15 +7,20 @@ use p2p_node_util::{boxed, lock, plain_text::composed};
 use rustic_core::repofile::MasterKey;
 use zeroize::Zeroizing;
 
-use super::{BackupService, OwnBackup};
+use super::{
+    BackupService,
+    own_backup::{OwnBackup, now},
+};
 use crate::{
-    BackupDeps, BackupError, BackupTarget, Result,
     bridge::{RuntimeBridge, run_job},
-    keys::make_password,
-    now,
-    record::{BackupLedger, BackupSettings, CACHE_DIRECTORY, SETTINGS_FILE, STATE_FILE, record_error},
-    spares::SPARES_DIRECTORY,
-    storage::RepositoryPart,
+    error::{BackupError, Result},
+    operations::{
+        deps::BackupDeps,
+        local_files::{BackupLedger, BackupSettings, CACHE_DIRECTORY, SETTINGS_FILE, STATE_FILE, record_error},
+        spares::SPARES_DIRECTORY,
+    },
+    repository::keys::make_password,
+    storage::{files::RepositoryPart, target::BackupTarget},
 };
 
 /// Maximum number of backups per machine. It is bounded because the machine's status report lists all of them.

@@ -12,9 +12,11 @@ use tokio::{
     time::{Interval, MissedTickBehavior, interval},
 };
 
-use super::OwnBackup;
+use super::own_backup::{OwnBackup, now};
 use crate::{
-    BackupError, Result, RunOutcome, check, now, record::BackupLedger, storage::RepositoryPart, update::update,
+    error::{BackupError, Result},
+    operations::{check, local_files::BackupLedger, run::RunOutcome, update::update},
+    storage::files::RepositoryPart,
 };
 
 /// How often the schedule reads the wall clock (which also advances during suspend) and looks for the backup disk. The

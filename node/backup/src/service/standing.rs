@@ -4,8 +4,14 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use p2p_node_util::{lock, progress::JobProgress};
 
-use super::{BackupService, OwnBackup};
-use crate::{BackupError, Result, now, retention::DAY_SECONDS};
+use super::{
+    BackupService,
+    own_backup::{OwnBackup, now},
+};
+use crate::{
+    error::{BackupError, Result},
+    operations::retention::DAY_SECONDS,
+};
 
 /// How long a disk in a rotation may stay unplugged while another one receives the backups.
 const MAX_TURN_SECONDS: u64 = 31 * DAY_SECONDS;

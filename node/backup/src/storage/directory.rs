@@ -12,8 +12,8 @@ use p2p_node_platform::{self as platform, sync_directory};
 use p2p_node_util::io_reason::reason;
 use rustic_core::Id;
 
-use super::{RepositoryFile, RepositoryPart, RepositoryStorage, probe};
-use crate::{BackupError, Result};
+use super::files::{RepositoryFile, RepositoryPart, RepositoryStorage, probe};
+use crate::error::{BackupError, Result};
 
 /// The entries, other than hidden ones, that the root of an otherwise empty disk may contain.
 const SYSTEM_ENTRIES: [&str; 4] = ["lost+found", "System Volume Information", "$RECYCLE.BIN", "@eaDir"];

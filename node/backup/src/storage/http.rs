@@ -29,8 +29,8 @@ use p2p_node_util::lock;
 use percent_encoding::percent_decode_str;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::{rclone::RcloneProcess, trust::trusting};
-use crate::{BackupError, BackupTarget, Result};
+use super::{rclone::RcloneProcess, target::BackupTarget, trust::trusting};
+use crate::error::{BackupError, Result};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a request may make no progress, the same as in restic. A server may forward a whole pack before it

@@ -21,7 +21,7 @@ use tokio::{
 use tokio_util::task::AbortOnDropHandle;
 
 use super::http::PacedRequestBody;
-use crate::{BackupError, Result};
+use crate::error::{BackupError, Result};
 
 const MAX_LINE_BYTES: u64 = 4096;
 /// Where Homebrew and MacPorts install rclone. The `PATH` of a macOS service includes none of these directories.

@@ -9,11 +9,14 @@ use serde::Deserialize;
 use tokio::time::sleep;
 
 use super::{
-    RepositoryFile, RepositoryPart, RepositoryStorage,
+    files::{RepositoryFile, RepositoryPart, RepositoryStorage, probe},
     http::{RestAnswer, RestClient, RestRequest},
-    probe,
+    target::BackupTarget,
 };
-use crate::{BackupError, BackupTarget, Result, bridge::RuntimeBridge};
+use crate::{
+    bridge::RuntimeBridge,
+    error::{BackupError, Result},
+};
 
 /// The delays between the retries of a request. They cover a dropped connection; after a longer outage, the schedule
 /// retries the whole run.

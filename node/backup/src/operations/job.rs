@@ -1,0 +1,113 @@
+//! Defines the context of one job (a run, check or prune) on a backup of this machine. Each job has its own thread.
+
+use std::{
+    path::PathBuf,
+    sync::{Arc, Mutex},
+};
+
+use p2p_node_util::{lock, progress::JobProgress};
+use p2p_node_vfs::Fs;
+use tokio::sync::watch::Sender;
+
+use super::{
+    deps::BackupDeps,
+    local_files::{BackupLedger, BackupSettings, CACHE_DIRECTORY, STATE_FILE},
+};
+use crate::{
+    bridge::RuntimeBridge,
+    error::{BackupError, Result},
+    repository::{connection::TargetConnection, faults::FileFaults, session::RepositorySession},
+};
+
+/// A backup of this machine, as all its jobs share it.
+pub(crate) struct ConfiguredBackup {
+    pub(crate) deps: Arc<BackupDeps>,
+    pub(crate) name: String,
+    pub(crate) settings: Arc<BackupSettings>,
+    pub(crate) ledger: Mutex<BackupLedger>,
+    pub(crate) progress: Sender<JobProgress>,
+}
+
+#[derive(derive_more::Deref)]
+pub(crate) struct BackupJob {
+    #[deref]
+    pub(crate) backup: Arc<ConfiguredBackup>,
+    pub(crate) bridge: RuntimeBridge,
+    pub(crate) faults: FileFaults,
+    /// The job's start time, in Unix seconds.
+    pub(crate) began: u64,
+    /// The result of [`BackupDeps::unsaved`](super::deps::BackupDeps::unsaved) at the start of the job.
+    pub(crate) unsaved: Vec<(String, u64)>,
+}
+
+impl BackupJob {
+    pub(crate) fn fs(&self) -> &Fs {
+        &self.deps.fs
+    }
+
+    pub(crate) fn path(&self, file: &str) -> PathBuf {
+        self.deps.directory().join(&self.name).join(file)
+    }
+
+    pub(crate) fn connect(&self) -> Result<TargetConnection> {
+        self.deps.check_place(&self.settings.target)?;
+        let BackupSettings { target, certificates, .. } = &*self.settings;
+        let connection = self.deps.connect(target, certificates.as_deref(), &self.name, self.bridge.clone())?;
+        Ok(TargetConnection { faults: self.faults.clone(), ..connection })
+    }
+
+    /// Opens the repository with the stored key and the cache.
+    pub(crate) fn open(&self) -> Result<RepositorySession> {
+        self.open_with(&self.connect()?, self.path(CACHE_DIRECTORY))
+    }
+
+    pub(crate) fn open_with(&self, connection: &TargetConnection, cache: PathBuf) -> Result<RepositorySession> {
+        let session = connection.open(&self.settings.key, Some(cache))?;
+        session.backend.set_hidden(self.ledger().set_aside);
+        Ok(session)
+    }
+
+    /// Empties the cache, which would hide damage and repairs.
+    pub(crate) fn clear_cache(&self) {
+        let _never_made = std::fs::remove_dir_all(self.path(CACHE_DIRECTORY));
+    }
+
+    pub(crate) fn ledger(&self) -> BackupLedger {
+        lock(&self.ledger).clone()
+    }
+
+    /// Applies `change` to the backup's persistent state and saves it. A failed save is only logged, because a backup
+    /// matters most when this machine's disk is failing.
+    pub(crate) fn note(&self, change: impl FnOnce(&mut BackupLedger)) {
+        change(&mut lock(&self.ledger));
+        if let Err(error) = self.deps.save(&self.name, &STATE_FILE, &self.ledger()) {
+            tracing::warn!(%error, "cannot save the state of the backup {}", self.name);
+        }
+    }
+
+    /// Drops the faults that no repair can fix, so that they do not block other work.
+    pub(crate) fn forget_known_faults(&self) {
+        let ledger = self.ledger();
+        self.faults.retain(|file| !ledger.is_foreign(file) && !ledger.unmendable.contains(file));
+    }
+
+    /// Saves the faulty files as suspects for the next run, and records any damage that `outcome` reports. Returns
+    /// whether any suspect is new.
+    pub(crate) fn note_damage<T>(&self, outcome: &Result<T>) -> bool {
+        self.forget_known_faults();
+        let files = self.faults.files();
+        self.faults.retain(|_| false);
+        let is_new = !files.is_subset(&self.ledger().suspects);
+        if is_new {
+            self.note(|ledger| ledger.suspects.extend(files));
+        }
+        if let Err(BackupError::Damaged(what)) = outcome {
+            self.note(|ledger| {
+                let damage = ledger.damage.get_or_insert_default();
+                damage.what.clone_from(what);
+                damage.is_repair_due = true;
+            });
+        }
+        is_new
+    }
+}
