@@ -4,7 +4,7 @@ pub mod sync;
 
 /// Returns the tables and state files of this crate.
 pub fn stored_formats() -> Vec<&'static dyn p2p_node_store::StoredFormat> {
-    use sync::{known, long_patterns, memory_file, record, two_way::settings, verify};
+    use sync::{known, long_patterns, memory_file, record, two_way::folder::settings, verify};
     [record::FORMATS, known::FORMATS, long_patterns::FORMATS, memory_file::FORMATS, settings::FORMATS, verify::FORMATS]
         .concat()
 }

@@ -517,7 +517,7 @@ impl SyncService {
     #[boxed]
     pub async fn is_of_other_network(&self, path: &Path) -> bool {
         let path = path.to_owned();
-        let mark = tokio::task::spawn_blocking(move || two_way::settings::network_of(&path)).await;
+        let mark = tokio::task::spawn_blocking(move || two_way::folder::settings::network_of(&path)).await;
         mark.ok().flatten().is_some_and(|mark| mark != network_mark::mark_of(&self.deps))
     }
 
@@ -746,7 +746,7 @@ impl SyncService {
         if let Some(folder) = lock(&self.folders).get(path).filter(is_running) {
             return Ok((folder.requests.clone(), folder.view.clone(), None));
         }
-        let carried = two_way::settings::options_of(path, command.two_way).await?;
+        let carried = two_way::folder::settings::options_of(path, command.two_way).await?;
         let _changing = self.changing.lock().await;
         let records = self.records();
         if let Some(other) = records.iter().find(|other| (other.path() == path) != (other.name == name)) {

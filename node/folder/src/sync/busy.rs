@@ -52,7 +52,7 @@ pub(super) fn may_be_copying(modified: i64) -> bool {
 /// The files that programs were found to be copying into a folder, each with its descriptor and with the end of its
 /// wait. A file waits only once for each opening, because it may be a program's redirected output, which stays open.
 #[derive(Default, Debug)]
-pub(super) struct RunningCopies(Mutex<HashMap<TreePath, (PathBuf, Instant)>>);
+pub(crate) struct RunningCopies(Mutex<HashMap<TreePath, (PathBuf, Instant)>>);
 
 impl RunningCopies {
     /// Returns whether a changed file must wait for the program that is copying it. Blocks.

@@ -32,7 +32,7 @@ const DATABASE_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The parts of a folder that may have changed, as a set of paths. Each path includes everything below it.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub(super) struct ChangedPaths(BTreeSet<TreePath>);
+pub(crate) struct ChangedPaths(BTreeSet<TreePath>);
 
 impl ChangedPaths {
     pub(super) fn everything() -> Self {
@@ -209,7 +209,7 @@ impl DatabasePoller {
 
 /// The watches of one folder.
 #[derive(Debug)]
-pub(super) struct FolderWatcher {
+pub(crate) struct FolderWatcher {
     /// The canonical path.
     pub(super) root: PathBuf,
     /// The inodes of the files that have a watch.

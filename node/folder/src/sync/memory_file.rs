@@ -22,7 +22,7 @@ pub(crate) const FORMATS: StoredFormats = &[&FILES];
 
 /// The file with one folder's held patterns. Every method blocks.
 #[derive(Debug)]
-pub(super) struct PatternMemoryFile {
+pub(crate) struct PatternMemoryFile {
     /// `None` on an in-memory node.
     path: Option<PathBuf>,
     store: Store,

@@ -31,7 +31,7 @@ const MAX_UNPACED_BYTES: u64 = 256 << 20;
 const REREAD_BYTES_PER_SECOND: u64 = 4 << 20;
 
 #[derive(Default, Debug)]
-pub(super) struct OpenWriters {
+pub(crate) struct OpenWriters {
     /// The files that the running round has found open for writing, or has not read again yet.
     unread: Mutex<BTreeSet<TreePath>>,
     /// The large files that the running round reads again, with their sizes.

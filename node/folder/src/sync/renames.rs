@@ -27,7 +27,7 @@ const MAX_PATHS: usize = 4;
 /// The renames that the watches have reported since a round last checked, as a map from new path to old path. They
 /// reveal files that were changed and renamed before any round had postponed them.
 #[derive(Clone, Default, Debug)]
-pub(super) struct ReportedRenames(HashMap<TreePath, TreePath>);
+pub(crate) struct ReportedRenames(HashMap<TreePath, TreePath>);
 
 impl ReportedRenames {
     pub(super) fn add(&mut self, from: &[String], to: &[String]) {
@@ -111,7 +111,7 @@ pub(super) struct TrackedFile {
 
 /// Tracks, by inode, the files that have a saved version and an unsaved change. Clones share the same state.
 #[derive(Clone, Default, Debug)]
-pub(super) struct RenameTracker(Arc<Mutex<HashMap<u64, TrackedFile>>>);
+pub(crate) struct RenameTracker(Arc<Mutex<HashMap<u64, TrackedFile>>>);
 
 impl RenameTracker {
     /// Returns what an earlier round recorded about a file, if the file has been renamed. Blocks.

@@ -72,7 +72,7 @@ struct WatchedRound {
 
 /// Tracks one folder's unsaved changes, and whether its rounds make progress. Its lock is never held during disk I/O.
 #[derive(Default, Debug)]
-pub(super) struct SaveWatch {
+pub(crate) struct SaveWatch {
     round: Option<WatchedRound>,
     changes: BTreeMap<TreePath, UnsavedChange>,
     /// The next files to be received, each with the time at which it became known.

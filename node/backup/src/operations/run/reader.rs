@@ -8,7 +8,7 @@ use std::{
 };
 
 use bytes::{Buf as _, Bytes};
-use futures::{TryStreamExt as _};
+use futures::TryStreamExt as _;
 use p2p_node_util::lock;
 
 use super::source::{PassContext, STATE_PATH};

@@ -11,7 +11,7 @@ use std::{
 
 use p2p_node_vfs::tree::TreePath;
 
-use super::{RoundFindings, child_path, record::TwoWayRecord, scan::FolderScan};
+use super::{disk::child_path, folder::RoundFindings, listing::FolderScan, record::TwoWayRecord};
 use crate::sync::changes::ChangedPaths;
 
 /// The number of files per version. Each takes 4 KiB of memory until it is committed.
@@ -30,7 +30,7 @@ impl BatchLimit {
         self.0.get_or_init(|| files);
     }
 
-    pub(super) fn among(&self, changed_files: usize) -> usize {
+    pub(crate) fn among(&self, changed_files: usize) -> usize {
         self.0.get().copied().unwrap_or(BATCH_FILES).max(changed_files.div_ceil(MAX_BATCHES))
     }
 }
@@ -43,7 +43,7 @@ struct BacklogFile {
 }
 
 #[derive(Default, Debug)]
-pub(super) struct SendBacklog {
+pub(crate) struct SendBacklog {
     directories: Vec<TreePath>,
     files: VecDeque<BacklogFile>,
     /// The paths that the scan found to be missing. Each round checks them too, or it would not recognise files that
@@ -57,15 +57,15 @@ pub(super) struct SendBacklog {
 
 /// The part of a backlog that one round processes.
 #[derive(Debug)]
-pub(super) struct BacklogBatch {
-    pub(super) paths: ChangedPaths,
-    pub(super) later_files: u64,
-    pub(super) later_bytes: u64,
+pub(crate) struct BacklogBatch {
+    pub(crate) paths: ChangedPaths,
+    pub(crate) later_files: u64,
+    pub(crate) later_bytes: u64,
 }
 
 impl SendBacklog {
     /// Creates a backlog from the `changed` files of a scan that did not fit into the scan's own round.
-    pub(super) fn new(
+    pub(crate) fn new(
         record: &TwoWayRecord,
         scan: &FolderScan,
         changed: Vec<(usize, String)>,
@@ -90,17 +90,17 @@ impl SendBacklog {
         Self { directories: directories.collect(), files: files.collect(), vanished, batch_files, is_complete }
     }
 
-    pub(super) fn is_given_up(&self) -> bool {
+    pub(crate) fn is_given_up(&self) -> bool {
         self.batch_files == 0
     }
 
     /// Records that the folder may have unsent changes that are not in the backlog.
-    pub(super) fn mark_incomplete(&mut self) {
+    pub(crate) fn mark_incomplete(&mut self) {
         self.is_complete = false;
     }
 
     /// Updates the backlog at the end of a round with these `findings`.
-    pub(super) fn end_round(&mut self, findings: &RoundFindings) {
+    pub(crate) fn end_round(&mut self, findings: &RoundFindings) {
         self.is_complete &= findings.unsent == self.files.len() as u64 && findings.revisit.is_empty();
         if self.files.is_empty() {
             *self = Self::default();
@@ -108,7 +108,7 @@ impl SendBacklog {
     }
 
     /// Returns the next batch, with the paths that were `reported` meanwhile, unless an ordinary round is due.
-    pub(super) fn next_batch(&mut self, reported: &ChangedPaths) -> Option<BacklogBatch> {
+    pub(crate) fn next_batch(&mut self, reported: &ChangedPaths) -> Option<BacklogBatch> {
         self.is_complete &= reported.is_empty();
         let is_last = self.files.len() <= self.batch_files;
         if self.files.is_empty() || is_last && !self.is_complete || reported.is_everything() {

@@ -1,99 +1,35 @@
 //! Turns commands and file changes into rounds of two-way sync, and reports the outcome of each round to the worker.
 
-use std::{
-    collections::{BTreeMap, HashMap, HashSet},
-    mem,
-    sync::Arc,
-    time::Duration,
-};
+pub(crate) mod commands;
+pub(crate) mod opening;
+pub(crate) mod options;
+
+use std::{collections::HashSet, mem, time::Duration};
 
 use futures::{FutureExt as _, future::BoxFuture};
-use p2p_node_content::scanner::HoldCause;
-use p2p_node_util::{
-    io_reason::{SkipCause, SkippedList},
-    lock,
-    progress::JobProgress,
-    wording::first_few,
-};
-use p2p_node_vfs::{FsError, PublishError, tree::TreePath, two_way::TwoWayName};
-use p2p_protocol::two_way::Dot;
+use p2p_node_util::{io_reason::SkippedList, lock, progress::JobProgress};
+use p2p_node_vfs::{FsError, PublishError};
 use tokio::{sync::watch, time::Instant};
 
 use super::{
-    TwoWayRecord, TwoWayWorker, WithheldEntries,
     backlog::{BacklogBatch, SendBacklog},
-    disk::DiskAbilities,
-    displaced::MIN_STAY,
-    metadata::mode_warnings,
-    round::{TwoWayOrder, TwoWayOutcome, TwoWayRound, UserAnswer},
-    send::MIN_READ_TIME,
+    context::{TwoWayRound, TwoWayRounds, TwoWayWorker},
+    order::TwoWayOrder,
+    plan::modes::mode_warnings,
+    round::TwoWayOutcome,
+    scan::displaced::MIN_STAY,
 };
 use crate::sync::{
-    FolderCondition, FolderSyncError, Result, RoundReport, SyncCommand, SyncDecision,
+    FolderCondition, FolderSyncError, Result, RoundReport, SyncCommand,
     changes::ChangedPaths,
     network_mark::mark_of,
     schedule::{RoundPace, WorkLeft},
     worker::{DueChanges, RoundCause, RoundEnd, SyncDirection},
 };
 
-/// How many times a command repeats its round while the folder or its stored name keeps changing concurrently.
-const MAX_REPEATS: usize = 3;
 /// When the name has grown by this many chunks, the next commit is prepared in the background. Less growth delays a
 /// save by under a second.
 const WARM_UP_CHUNKS: u64 = 20_000;
-
-#[derive(Debug)]
-pub(in crate::sync) struct TwoWayRounds {
-    pub(super) name: TwoWayName,
-    /// The record from the folder's own disk, cached between rounds. `None` if it must be read again.
-    pub(super) loaded: Option<(TwoWayRecord, DiskAbilities)>,
-    /// See [`OpenFolder::must_scan`](super::OpenFolder::must_scan).
-    pub(super) must_scan: bool,
-    /// Whether any round since the worker started has reached the step of storing files.
-    pub(super) has_tried_to_save: bool,
-    /// What the last scan could not read, and the number of changes that it left unsent.
-    pub(super) unread: BTreeMap<TreePath, (SkipCause, String)>,
-    unsent: u64,
-    /// The files that are identical to stored files, but could not adopt their dots, and so must be stored.
-    pub(super) must_store: HashSet<TreePath>,
-    /// The entries whose download failed, with the reasons. They are not fetched again until the next retry.
-    pub(super) failed: HashMap<Dot, String>,
-    /// The entries that, in the last full scan, were excluded only by patterns that the folder no longer has.
-    pub(super) withheld: Option<WithheldEntries>,
-    /// The number of online-only cloud placeholders that the last full scan found.
-    pub(super) placeholders: u64,
-    pub(super) read_time: Duration,
-    pub(super) backlog: SendBacklog,
-    /// The name's chunk count when a commit was last prepared in the background.
-    warm_chunks: u64,
-    /// See [`FolderDisk::turn`](super::disk::FolderDisk::turn).
-    pub(super) turn: Arc<tokio::sync::Mutex<()>>,
-    /// Whether the user has confirmed moving the folder from another network. It stays set until the folder is tagged
-    /// with this network.
-    pub(super) takes_over: bool,
-}
-
-impl TwoWayRounds {
-    pub(in crate::sync) fn new(name: TwoWayName) -> Self {
-        Self {
-            name,
-            loaded: None,
-            must_scan: true,
-            has_tried_to_save: false,
-            unread: BTreeMap::new(),
-            unsent: 0,
-            must_store: HashSet::new(),
-            failed: HashMap::new(),
-            withheld: None,
-            placeholders: 0,
-            read_time: MIN_READ_TIME,
-            backlog: SendBacklog::default(),
-            warm_chunks: 0,
-            turn: Arc::default(),
-            takes_over: false,
-        }
-    }
-}
 
 impl SyncDirection for TwoWayRounds {
     /// The quiet period is longer than a program takes to save a file in several steps.
@@ -152,160 +88,8 @@ impl TwoWayWorker {
         TwoWayOrder { batch, ..due.into() }
     }
 
-    /// Runs rounds for a command until the folder is in sync, or no further progress is possible.
-    async fn answer(&mut self, command: SyncCommand, progress: watch::Sender<JobProgress>) -> Result<RoundReport> {
-        // Interpret the command before applying its options. A confirmation answers the question that the user saw, and
-        // new options may raise a different one.
-        let mut order = TwoWayOrder { progress, ..self.order_of(&command) };
-        self.direction.takes_over = self.is_takeover(&command);
-        // Discard the backlog, because the command's options may change what a scan finds.
-        self.direction.backlog = SendBacklog::default();
-        let notes = self.set_options(command.options.clone()).await?;
-        let has_stranded = !notes.is_empty();
-        let mut report = RoundReport { notes, ..RoundReport::default() };
-        self.record.is_paused = command.paused.unwrap_or(self.record.is_paused);
-        if self.record.is_saved() {
-            self.save().await?;
-        }
-        if self.record.is_paused {
-            return Ok(report);
-        }
-        if self.record.version.is_none() {
-            // The stored folder may have patterns or a key that this machine has not heard of.
-            self.deps.fs.check_joined().await?;
-        }
-        self.deps.fs.refresh(std::slice::from_ref(&self.record.name)).await;
-        let is_unknown = self.deps.fs.named(&self.record.name).active().next().is_none();
-        if self.record.version.is_none() && is_unknown {
-            report.notes.push(format!("created {}; no connected machine had it", self.record.name));
-            report.warnings.extend(self.namesake_warning());
-        }
-        // If the name already exists with other files, the folder instead goes on to ask whether to merge the two.
-        if self.direction.takes_over && is_unknown {
-            order.wishes.founds = true;
-            order.answer = Some(UserAnswer::GoOn);
-        }
-        self.losses_checked = None;
-        let mut repeats = 0;
-        loop {
-            self.direction.failed.clear();
-            let (due, batch) = self.take_changes_and_batch();
-            order.closed = due.closed;
-            order.batch = batch;
-            let outcome = self.run_round(&mut order).await;
-            // The user's consent to send withheld files does not cover patterns that arrive later.
-            order.answer.take_if(|answer| matches!(answer, UserAnswer::Send(_)));
-            let is_overtaken = match &outcome {
-                Ok(outcome) => !self.revisit.is_empty() && !outcome.is_ahead && !self.record.deletions_wait,
-                Err(why) => is_concurrent_change(why),
-            };
-            let has_more = outcome.as_ref().is_ok_and(|outcome| outcome.has_more);
-            report.receipt = outcome.as_ref().ok().and_then(|outcome| outcome.receipt.clone()).or(report.receipt);
-            repeats += usize::from(!has_more);
-            if !has_more && (!is_overtaken || repeats > MAX_REPEATS) {
-                if !self.record.deletions_wait {
-                    report.notes.extend(self.missing_choices().await);
-                }
-                report.withheld = self.inbox.filter.withheld_repositories();
-                match self.direction.placeholders {
-                    0 => {}
-                    1 => report.notes.push("not included: 1 online-only item".to_owned()),
-                    count => report.notes.push(format!("not included: {count} online-only items")),
-                }
-                // If the report names unsent files that are now excluded, return it even on failure. An error would
-                // lose those names, and the folder's status shows the failure anyway.
-                return if has_stranded { Ok(report) } else { outcome.map(|_| report) };
-            }
-        }
-    }
-
-    /// Returns whether a command confirms moving the folder from another network. For a new folder, that is the only
-    /// thing a confirmation can mean.
-    fn is_takeover(&self, command: &SyncCommand) -> bool {
-        let is_foreign =
-            matches!(self.view.borrow().condition, FolderCondition::Failed(FolderSyncError::OtherNetwork(_)));
-        command.decision == SyncDecision::Confirm && (is_foreign || !self.record.is_saved())
-    }
-
-    /// Returns a warning if a name is created while some machines are offline, because they may have created the same
-    /// name.
-    fn namesake_warning(&self) -> Option<String> {
-        /// Maximum number of machines that the warning lists.
-        const MAX_NAMED: usize = 3;
-        let fs = &self.deps.fs;
-        let absent = fs.absent_members();
-        let away = match absent.len() {
-            0 if fs.is_all_connected() => return None,
-            0 => "Some machines".to_owned(),
-            _ => first_few(absent.iter().map(|peer| fs.machine_name(peer)), MAX_NAMED),
-        };
-        Some(format!(
-            "{away} could not be reached. If a different folder is synced as {} there, the two will be merged when \
-             the machines connect. To keep them separate, stop syncing this one now and sync it under another name.",
-            self.record.name
-        ))
-    }
-
-    /// Returns the round parameters for a command. A confirmation applies only to the question that the folder's status
-    /// currently shows.
-    fn order_of(&self, command: &SyncCommand) -> TwoWayOrder {
-        let mut order = TwoWayOrder {
-            changed: ChangedPaths::everything(),
-            may_begin: !self.record.is_saved(),
-            has_consent: command.yes,
-            answer: (command.decision == SyncDecision::Undo).then_some(UserAnswer::Undo),
-            ..TwoWayOrder::default()
-        };
-        // An earlier `--confirm` raised the question that `--yes` now answers, so its permission to begin still
-        // applies.
-        order.may_begin |=
-            matches!(self.view.borrow().condition, FolderCondition::Failed(FolderSyncError::Differs { .. }))
-                && command.yes;
-        let condition = self.view.borrow().two_way_condition(&self.deps.fs);
-        if self.is_takeover(command) {
-            return order;
-        }
-        if command.decision == SyncDecision::Confirm || command.yes && matches!(condition, FolderCondition::BegunAnew) {
-            match condition {
-                FolderCondition::Removed | FolderCondition::BegunAnew => {
-                    order.wishes.founds = self.deps.fs.two_way_versions(&self.record.name).is_none();
-                    order.answer = Some(UserAnswer::GoOn);
-                }
-                FolderCondition::Failed(
-                    FolderSyncError::Missing(_)
-                    | FolderSyncError::NoRecord(_)
-                    | FolderSyncError::DamagedRecord(_)
-                    | FolderSyncError::Differs { .. },
-                ) => order.may_begin = true,
-                FolderCondition::Failed(FolderSyncError::Lost(_)) => {
-                    order.wishes.replaces_heads = true;
-                    order.answer = Some(UserAnswer::GoOn);
-                }
-                FolderCondition::Ahead => order.answer = Some(UserAnswer::GoOn),
-                FolderCondition::Withholds(withheld) => order.answer = Some(UserAnswer::Send(withheld.cause)),
-                FolderCondition::InStep if self.view.borrow().obeys_syncthing => {
-                    order.answer = Some(UserAnswer::Send(HoldCause::Syncthing));
-                }
-                FolderCondition::Unmerged(..) => order.wishes.replaces_heads = true,
-                _ => order.answer = Some(UserAnswer::Delete),
-            }
-        }
-        order
-    }
-
-    /// Returns a note for each `--only` path that exists neither on disk nor in the store.
-    async fn missing_choices(&self) -> Vec<String> {
-        let mut notes = Vec::new();
-        for path in self.record.options.only.iter().map(|path| path.join("/")) {
-            if !tokio::fs::try_exists(self.record.path().join(&path)).await.unwrap_or(true) {
-                notes.push(format!("{} does not contain {path} yet", self.record.name));
-            }
-        }
-        notes
-    }
-
     /// Runs a round, updates the folder's status, and schedules the next round.
-    pub(super) async fn run_round(&mut self, order: &mut TwoWayOrder) -> Result<TwoWayOutcome> {
+    pub(crate) async fn run_round(&mut self, order: &mut TwoWayOrder) -> Result<TwoWayOutcome> {
         let began = Instant::now();
         tracing::debug!(name = self.record.name, scans_all = order.changed.is_everything(), "a round begins");
         lock(&self.save_watch).follow(&order.progress);

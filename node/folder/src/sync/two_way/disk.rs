@@ -3,9 +3,14 @@
 //!
 //! No handle stays open between rounds, so the disk can be unmounted.
 
+pub(crate) mod checkpoint;
+pub(crate) mod entry;
+pub(crate) mod metadata;
+pub(crate) mod repository;
+
 use std::{
     ffi::OsStr,
-    io,
+    io::{self},
     path::{Path, PathBuf},
     sync::Arc,
     thread,
@@ -14,48 +19,49 @@ use std::{
 
 use p2p_node_content::{
     export::NameRules,
-    scanner::{TWO_WAY_DIRECTORY, is_two_way_directory},
+    scanner::{TWO_WAY_DIRECTORY, is_staged_name, is_two_way_directory},
 };
 use p2p_node_platform::{self as platform, Dir, FileHandle, FileId, FileKind, FileStatus};
+use p2p_node_vfs::tree::TreePath;
 
-use super::{dates::ROUNDING_SECONDS, metadata::Inheritance};
+use self::metadata::Inheritance;
 
-pub(super) const RESERVED: &str = "that name is reserved for p2p-node's own data";
+pub(crate) const RESERVED: &str = "that name is reserved for p2p-node's own data";
 const MOUNTED: &str = "another disk is mounted there; sync it as a separate folder";
 
 /// What a file system can store.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct DiskAbilities {
-    pub(super) names: NameRules,
+pub(crate) struct DiskAbilities {
+    pub(crate) names: NameRules,
     /// Whether the file system stores permission bits. One that does not reports the same mode for all files, and
     /// usually has no stable inode numbers either.
-    pub(super) keeps_modes: bool,
+    pub(crate) keeps_modes: bool,
     /// Whether a file can be given a modification time.
-    pub(super) keeps_times: bool,
+    pub(crate) keeps_times: bool,
 }
 
 /// An open folder. Every method blocks.
 #[derive(Debug)]
-pub(super) struct FolderDisk {
-    pub(super) root: Dir,
+pub(crate) struct FolderDisk {
+    pub(crate) root: Dir,
     /// The folder's `.p2p-sync` directory, which contains the record, incoming files and replaced files.
-    pub(super) private: Dir,
-    pub(super) abilities: DiskAbilities,
+    pub(crate) private: Dir,
+    pub(crate) abilities: DiskAbilities,
     /// The directories that are never synced: the private directory, the daemon's data directory, and the synced
     /// folders that are mounted inside this one. They are listed by identity, because a file system may accept several
     /// names for them.
-    pub(super) reserved: Vec<FileId>,
+    pub(crate) reserved: Vec<FileId>,
     /// The folder's owner, if the daemon has the privilege to change the owner of files.
-    pub(super) owner: Option<(u32, u32)>,
+    pub(crate) owner: Option<(u32, u32)>,
     /// What files inherit when they are created in the private directory.
-    pub(super) staging: Inheritance,
+    pub(crate) staging: Inheritance,
     /// Makes the next round wait for the blocking threads of an interrupted round, which still hold the folder's lock.
-    pub(super) turn: Option<tokio::sync::OwnedMutexGuard<()>>,
+    pub(crate) turn: Option<tokio::sync::OwnedMutexGuard<()>>,
 }
 
 impl FolderDisk {
     /// Makes the folder and its private directory, unless they exist.
-    pub(super) fn create(path: &Path) -> io::Result<()> {
+    pub(crate) fn create(path: &Path) -> io::Result<()> {
         if !path.exists() {
             path.parent().map_or(Ok(()), std::fs::create_dir_all)?;
             // Create the folder as private: versions do not store the top directory's mode, and that may be all that
@@ -73,7 +79,7 @@ impl FolderDisk {
     }
 
     /// Opens and locks a folder. Its private directory must exist.
-    pub(super) fn open(path: &Path, data_dir: Option<&Path>, known: Option<DiskAbilities>) -> io::Result<Self> {
+    pub(crate) fn open(path: &Path, data_dir: Option<&Path>, known: Option<DiskAbilities>) -> io::Result<Self> {
         let root = Dir::open(path)?;
         let private = root.open_directory(TWO_WAY_DIRECTORY)?;
         claim(&private)?;
@@ -87,14 +93,14 @@ impl FolderDisk {
 
     /// Undoes [`create`](Self::create) for a folder whose sync never started, unless the private directory has other
     /// content.
-    pub(super) fn remove_private(&self) {
+    pub(crate) fn remove_private(&self) {
         if self.private.names().is_ok_and(|names| names == [".gitignore"]) {
             let _stays = remove_all(&self.root, TWO_WAY_DIRECTORY.as_ref());
         }
     }
 
     /// Opens the directory at `path`. Fails with `NotFound` if the directory there does not have the given `identity`.
-    pub(super) fn open_path(&self, path: &[String], identity: Option<u64>) -> io::Result<Dir> {
+    pub(crate) fn open_path(&self, path: &[String], identity: Option<u64>) -> io::Result<Dir> {
         let top = self.root.open_directory(".")?;
         let found = path.iter().try_fold(top, |above, name| self.enter(&above, name))?;
         let is_other = !path.is_empty() && identity.is_some() && self.identity(&found) != identity;
@@ -102,7 +108,7 @@ impl FolderDisk {
     }
 
     /// Opens a subdirectory that may be synced. Fails with `NotFound` if `name` is not a directory.
-    pub(super) fn enter(&self, above: &Dir, name: &str) -> io::Result<Dir> {
+    pub(crate) fn enter(&self, above: &Dir, name: &str) -> io::Result<Dir> {
         let directory = match above.open_directory(name) {
             Err(why) if platform::is_other_kind(&why) => return Err(io::ErrorKind::NotFound.into()),
             opened => opened?,
@@ -116,7 +122,7 @@ impl FolderDisk {
 
     /// Returns an identifier that a directory keeps when it is moved, if the file system provides one. The inode number
     /// alone is not enough, because it is reused at once.
-    pub(super) fn identity(&self, directory: &Dir) -> Option<u64> {
+    pub(crate) fn identity(&self, directory: &Dir) -> Option<u64> {
         if let Some(id) = directory.unique_id() {
             return Some(id);
         }
@@ -125,19 +131,26 @@ impl FolderDisk {
     }
 
     /// Returns the permission bits, or `None` for a symbolic link or a file system without modes.
-    pub(super) fn mode(&self, status: &FileStatus) -> Option<u32> {
+    pub(crate) fn mode(&self, status: &FileStatus) -> Option<u32> {
         (self.abilities.keeps_modes && status.kind != FileKind::Symlink).then_some(status.mode & 0o777)
+    }
+
+    /// Returns the directory and the name of the entry that was displaced by the swap with this `slot`.
+    pub(crate) fn find_displaced(&self, slot: u64) -> (&Dir, String) {
+        let name = displaced_name(slot);
+        let outside = name_outside(&name);
+        if self.root.status_of(&outside).is_ok() { (&self.root, outside) } else { (&self.private, name) }
     }
 }
 
 /// Keeps a directory open for consecutive files in it, because opening it costs seven system calls per level of its
 /// path.
 #[derive(Default)]
-pub(super) struct DirectoryCursor(Option<(PathBuf, FileId, Arc<Dir>)>);
+pub(crate) struct DirectoryCursor(Option<(PathBuf, FileId, Arc<Dir>)>);
 
 impl DirectoryCursor {
     /// As [`FolderDisk::open_path`]. A path must have the same `identity` in all calls.
-    pub(super) fn open(&mut self, disk: &FolderDisk, path: &[String], identity: Option<u64>) -> io::Result<Arc<Dir>> {
+    pub(crate) fn open(&mut self, disk: &FolderDisk, path: &[String], identity: Option<u64>) -> io::Result<Arc<Dir>> {
         let joined = PathBuf::from_iter(path);
         // Check that the cached directory has not been moved. Otherwise files would follow it into the desktop's trash,
         // and count as deleted by a user who never saw them.
@@ -166,7 +179,7 @@ fn claim(private: &Dir) -> io::Result<()> {
     Err(io::Error::other("another daemon syncs it"))
 }
 
-pub(super) fn probe(private: &Dir) -> io::Result<DiskAbilities> {
+pub(crate) fn probe(private: &Dir) -> io::Result<DiskAbilities> {
     const NAME: &str = ".p2p-mode";
     /// A Unix time in 2001, which is in the range of every file system.
     const SECONDS: i64 = 1_000_000_000;
@@ -182,14 +195,14 @@ pub(super) fn probe(private: &Dir) -> io::Result<DiskAbilities> {
     Ok(DiskAbilities { names: NameRules::probe(private)?, keeps_modes, keeps_times })
 }
 
-pub(super) fn short_hash(numbers: &[u64]) -> u64 {
+pub(crate) fn short_hash(numbers: &[u64]) -> u64 {
     let mut hasher = blake3::Hasher::new();
     numbers.iter().for_each(|number| _ = hasher.update(&number.to_le_bytes()));
     hasher.finalize().as_bytes().first_chunk().copied().map_or(0, u64::from_le_bytes)
 }
 
 /// Returns the status of an entry, or `None` if there is none.
-pub(super) fn status_in(directory: &Dir, name: &str) -> io::Result<Option<FileStatus>> {
+pub(crate) fn status_in(directory: &Dir, name: &str) -> io::Result<Option<FileStatus>> {
     match directory.status_of(name) {
         Err(why) if matches!(why.kind(), io::ErrorKind::NotFound | io::ErrorKind::InvalidFilename) => Ok(None),
         status => status.map(Some),
@@ -197,11 +210,34 @@ pub(super) fn status_in(directory: &Dir, name: &str) -> io::Result<Option<FileSt
 }
 
 /// Removes an entry recursively. Use it only for the daemon's own files.
-pub(super) fn remove_all(directory: &Dir, name: &OsStr) -> io::Result<()> {
+pub(crate) fn remove_all(directory: &Dir, name: &OsStr) -> io::Result<()> {
     if directory.status_of(name)?.kind != FileKind::Directory {
         return directory.remove_file(name);
     }
     let inner = directory.open_directory(name)?;
     inner.names()?.iter().try_for_each(|name| remove_all(&inner, name))?;
     directory.remove_directory(name)
+}
+
+pub(crate) fn child_path(directory: &[String], name: &str) -> TreePath {
+    directory.iter().map(String::as_str).chain([name]).map(str::to_owned).collect()
+}
+
+/// The granularity of modification times on FAT.
+pub(crate) const ROUNDING_SECONDS: i64 = 2;
+
+pub(crate) const DISPLACED_ENDING: &str = ".old";
+
+pub(crate) fn displaced_name(slot: u64) -> String {
+    format!("{slot}{DISPLACED_ENDING}")
+}
+
+/// Returns the name under which an entry of the private directory is kept outside that directory.
+pub(crate) fn name_outside(name: &str) -> String {
+    format!("{TWO_WAY_DIRECTORY}-{name}")
+}
+
+/// Returns whether an entry of the folder is an unfinished copy that a crash has left.
+pub(crate) fn is_leftover(name: &str) -> bool {
+    is_staged_name(name) && !name.contains(DISPLACED_ENDING)
 }

@@ -1,17 +1,17 @@
 //! Finds the scanned files that differ from the folder's record, and reads them into chunks.
 
 use std::{
-    cell::LazyCell,
-    collections::{HashMap, HashSet, VecDeque},
+    collections::{HashMap, VecDeque},
     fs::File,
-    io,
+    io, mem,
     path::PathBuf,
-    sync::Arc,
+    sync::{Arc, Mutex},
     time::Instant,
 };
 
+use futures::{FutureExt as _, future::BoxFuture};
 use p2p_node_content::{
-    ingest::{FedFile, FileFeed, capture_database, is_database},
+    ingest::{FedFile, FileFeed, SentCopies, capture_database, is_database, scratch},
     scanner::{check_git_file, may_be_database},
 };
 use p2p_node_platform::{Dir, FileKind};
@@ -19,41 +19,26 @@ use p2p_node_util::lock;
 use p2p_node_vfs::tree::TreePath;
 use p2p_protocol::{
     Chunk,
+    chunker::ChunkerKind,
     dag::{ChildLink, DagLink, DagProfile, DirectoryEditor, FileAnnotation, FileMetadata, symlink_with_profile},
-    two_way::{ContentId, DatabaseLog, EntryContent, StateKind, StateLayout, group_id},
+    two_way::{ContentId, DatabaseLog, EntryContent, StateKind, group_id},
 };
 use tokio::sync::watch;
 
 use super::{
-    FolderDisk, OpenFolder, checkpoint, child_path,
-    dates::TouchedFile,
-    disk::DirectoryCursor,
-    entry::{DiskEntry, EntryDigest, locate_member},
-    record::{DirectoryKey, FileNote, RecordChange},
-    repository::{self, StoredObjects},
-    scan::{DirectoryOnDisk, FolderScan, ScannedFile},
-    send::FoundChanges,
-    swap::displaced_name,
+    context::TwoWayRound,
+    disk::{
+        DirectoryCursor, FolderDisk, checkpoint, child_path, displaced_name,
+        entry::{DiskEntry, EntryDigest, locate_member},
+        repository::{self, StoredObjects},
+    },
+    listing::{FolderScan, ReadEntry},
 };
-use crate::sync::{changes::ChangeInbox, open_writers::OpenWriters, view::WorkerView};
-
-/// The result of reading an entry from disk.
-#[derive(Clone, Debug)]
-pub(super) struct ReadEntry {
-    /// The entry's content, with the mode that it has on disk.
-    pub(super) content: EntryContent,
-    /// The id that other frontends derive from the entry's root, which depends on the chunk boundaries actually used.
-    /// The id in `content` uses the standard boundaries, on which all releases agree.
-    pub(super) id_as_cut: ContentId,
-    pub(super) digest: EntryDigest,
-    pub(super) stamp: Option<u64>,
-    /// Whether the entry's chunks were stored, as opposed to only hashed.
-    pub(super) is_stored: bool,
-}
+use crate::sync::{Result, changes::ChangeInbox, view::WorkerView};
 
 /// Where an entry is read from.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum ReadPlace {
+pub(crate) enum ReadPlace {
     /// The directory with this index in the scan.
     Scanned(usize),
     /// This slot of the private directory.
@@ -61,11 +46,11 @@ pub(super) enum ReadPlace {
 }
 
 #[derive(Debug)]
-pub(super) struct EntryToRead {
-    pub(super) place: ReadPlace,
-    pub(super) name: String,
+pub(crate) struct EntryToRead {
+    pub(crate) place: ReadPlace,
+    pub(crate) name: String,
     /// For a repository, the git objects that are already stored.
-    pub(super) objects: StoredObjects,
+    pub(crate) objects: StoredObjects,
     /// Whether to look for database logs next to the file. Skipping the lookup is safe for two reasons. A log that the
     /// scan missed raises its own file system event. And if the file turns out to be a database, `capture_database`
     /// looks for its logs regardless of this flag.
@@ -73,7 +58,7 @@ pub(super) struct EntryToRead {
 }
 
 impl EntryToRead {
-    pub(super) fn scanned(scan: &FolderScan, (index, name): &(usize, String)) -> Self {
+    pub(crate) fn scanned(scan: &FolderScan, (index, name): &(usize, String)) -> Self {
         let may_have_companions = scan.directories[*index].files[name].has_companions;
         Self {
             place: ReadPlace::Scanned(*index),
@@ -83,7 +68,7 @@ impl EntryToRead {
         }
     }
 
-    pub(super) fn displaced(slot: u64) -> Self {
+    pub(crate) fn displaced(slot: u64) -> Self {
         Self {
             place: ReadPlace::Displaced(slot),
             name: displaced_name(slot),
@@ -93,124 +78,27 @@ impl EntryToRead {
     }
 }
 
-impl OpenFolder {
-    /// Finds the files whose content, mode or time may differ from the record. The `closed` files may have been written
-    /// through a memory map, which does not change their stamps.
-    pub(super) fn find_changed_files(
-        &mut self,
-        FoundChanges { scan, changed, touched, .. }: &mut FoundChanges,
-        closed: &HashSet<TreePath>,
-        writers: &OpenWriters,
-        layout: &StateLayout,
-    ) {
-        for (index, scanned) in scan.directories.iter().enumerate().filter(|(_, scanned)| !scanned.files.is_empty()) {
-            self.renew_unstored(scanned, layout);
-            for (name, file) in &scanned.files {
-                let path = || child_path(&scanned.path, name);
-                let is_distrusted =
-                    !closed.is_empty() && closed.contains(&path()) && writers.may_reread(path(), file.size);
-                let (Some(key), Some(digest)) = (scanned.key, self.digest_if_unchanged(scanned, name, is_distrusted))
-                else {
-                    self.findings.has_changed_link |= file.has_other_names && !scan.is_whole;
-                    changed.push((index, name.clone()));
-                    continue;
-                };
-                let note = &self.record.files(key)[name];
-                let has_date = self.disk.abilities.keeps_times && file.kind == StateKind::File && !note.is_hidden;
-                if note.stamp != file.stamp
-                    && has_date
-                    && let Some(stored) = note.stored_entry(name, layout)
-                {
-                    touched.push(TouchedFile { index, name: name.clone(), digest, root: stored.content.node });
-                } else if note.stamp != file.stamp || note.disk_mode != file.mode || note.is_hidden {
-                    self.note_as_scanned(key, name, file, digest);
-                }
-            }
-        }
-    }
-
-    /// Updates a file's size, stamp, mode and digest in the record, and keeps its dots.
-    pub(super) fn note_as_scanned(&mut self, key: DirectoryKey, name: &str, file: &ScannedFile, digest: EntryDigest) {
-        let Some(old) = self.record.file(key, name).cloned() else { return };
-        let note = FileNote {
-            size: file.size,
-            stamp: file.stamp,
-            disk_mode: file.mode,
-            digest: Some(digest),
-            is_hidden: false,
-            ..old
-        };
-        self.record.change(RecordChange::File(key, name.to_owned(), Some(note)));
-    }
-
-    /// Returns the digest of a scanned file if its content and mode match the record.
-    pub(super) fn digest_if_unchanged(
-        &self,
-        scanned: &DirectoryOnDisk,
-        name: &str,
-        is_distrusted: bool,
-    ) -> Option<EntryDigest> {
-        let file = &scanned.files[name];
-        let note = self.record.file(scanned.key?, name)?;
-        let noted = note.digest?;
-        if note.kind != file.kind || note.size != file.size || !note.has_mode(file.mode) {
-            return None;
-        }
-        if file.stamp.is_some() && note.stamp == file.stamp && !is_distrusted {
-            return Some(noted);
-        }
-        let directory = self.disk.open_path(&scanned.path, scanned.identity).ok()?;
-        let entry = DiskEntry::at(&directory, name).ok()??;
-        lock(&self.save_watch).step();
-        // Upgrade a digest in the format of release 0.2. The new digest is computed before the check, so that it cannot
-        // include a change made after the check.
-        let is_outdated = entry.kind == StateKind::Repository && !repository::is_marked(&noted);
-        let digest = if is_outdated { entry.digest(&directory, name).ok()? } else { noted };
-        entry.has_digest(&directory, name, Some(noted)).ok()?.then_some(digest)
-    }
-
-    /// Marks files as new if they were deleted from the store while this machine excluded them. The deletion may only
-    /// have been meant to free space, and this disk may have the last copy.
-    fn renew_unstored(&mut self, scanned: &DirectoryOnDisk, layout: &StateLayout) {
-        let Some(key) = scanned.key else { return };
-        let noted = self.record.directory(key);
-        let stored =
-            LazyCell::new(|| layout.number_of(noted.note.id()).map(|number| layout.files(number)).unwrap_or_default());
-        let mut changes = Vec::new();
-        // Skip notes without a digest. They describe the version that the folder came from, and such files follow the
-        // changes in the store.
-        for (name, note) in self.record.files(key).iter().filter(|(_, note)| note.is_hidden && note.digest.is_some()) {
-            if scanned.files.contains_key(name) && !stored.contains_key(note.name(name)) {
-                changes.push(RecordChange::File(key, name.clone(), Some(note.as_new())));
-            }
-        }
-        for change in changes {
-            self.record.change(change);
-        }
-    }
-}
-
 /// Feeds the files of a list of entries to the ingest service, one entry at a time.
-pub(super) struct EntryFeed {
-    pub(super) disk: Arc<FolderDisk>,
-    pub(super) inbox: Arc<ChangeInbox>,
+pub(crate) struct EntryFeed {
+    pub(crate) disk: Arc<FolderDisk>,
+    pub(crate) inbox: Arc<ChangeInbox>,
     /// The path and identity of each scanned directory.
-    pub(super) directories: Vec<(TreePath, Option<u64>)>,
-    pub(super) cursor: DirectoryCursor,
-    pub(super) profile: DagProfile,
-    pub(super) scratch: PathBuf,
-    pub(super) is_stored: bool,
+    pub(crate) directories: Vec<(TreePath, Option<u64>)>,
+    pub(crate) cursor: DirectoryCursor,
+    pub(crate) profile: DagProfile,
+    pub(crate) scratch: PathBuf,
+    pub(crate) is_stored: bool,
     /// The time after which no further entry is started.
-    pub(super) deadline: Option<Instant>,
+    pub(crate) deadline: Option<Instant>,
     /// The worker's status, which shows how many entries are left.
-    pub(super) view: watch::Sender<WorkerView>,
-    pub(super) waiting: VecDeque<EntryToRead>,
-    pub(super) open: Option<(EntryToRead, EntryInReading)>,
+    pub(crate) view: watch::Sender<WorkerView>,
+    pub(crate) waiting: VecDeque<EntryToRead>,
+    pub(crate) open: Option<(EntryToRead, EntryInReading)>,
     /// The finished entries. A `NotFound` error means that the entry changed or disappeared while it was read.
-    pub(super) done: Vec<(EntryToRead, io::Result<Box<ReadEntry>>)>,
+    pub(crate) done: Vec<(EntryToRead, io::Result<Box<ReadEntry>>)>,
 }
 
-pub(super) struct EntryInReading {
+pub(crate) struct EntryInReading {
     directory: Arc<Dir>,
     entry: DiskEntry,
     stamp: Option<u64>,
@@ -436,3 +324,52 @@ impl EntryFeed {
         close(open.remove(""), reading.entry.status())
     }
 }
+
+impl TwoWayRound<'_> {
+    pub(crate) fn cuts(&self) -> ChunkerKind {
+        ChunkerKind::for_versions(self.snapshot.reader.key().is_some())
+    }
+
+    pub(crate) fn read(
+        &self,
+        scan: &FolderScan,
+        jobs: Vec<EntryToRead>,
+        is_stored: bool,
+        cuts: ChunkerKind,
+    ) -> BoxFuture<'static, Result<ReadResults>> {
+        if jobs.is_empty() {
+            return std::future::ready(Ok((Vec::new(), None))).boxed();
+        }
+        let ingest = self.worker.deps.ingest.clone();
+        let profile = match self.snapshot.reader.key() {
+            Some(key) => DagProfile::STANDARD.with_key(key),
+            None => DagProfile::STANDARD,
+        };
+        let feed = Arc::new(Mutex::new(EntryFeed {
+            disk: lock(&self.folder.0).disk.clone(),
+            directories: scan.directories.iter().map(|scanned| (scanned.path.clone(), scanned.identity)).collect(),
+            inbox: self.worker.inbox.clone(),
+            cursor: DirectoryCursor::default(),
+            profile: profile.clone(),
+            scratch: scratch(ingest.data_dir()),
+            is_stored,
+            deadline: is_stored.then(|| std::time::Instant::now() + self.worker.direction.read_time),
+            view: self.worker.view.clone(),
+            waiting: jobs.into(),
+            open: None,
+            done: Vec::new(),
+        }));
+        let replication = is_stored.then(|| self.order.wishes.wait.replication(self.snapshot.replicas));
+        let name = self.worker.record.name.clone();
+        let pace = self.pace.clone();
+        let progress = self.order.progress.clone();
+        async move {
+            let sent = ingest.stage_files(feed.clone(), &name, (profile, cuts), replication, pace, &progress).await?;
+            Ok((mem::take(&mut lock(&feed).done), sent))
+        }
+        .boxed()
+    }
+}
+
+/// The entries that one `read` call has processed, and the copies made if all their chunks were sent.
+pub(crate) type ReadResults = (Vec<(EntryToRead, io::Result<Box<ReadEntry>>)>, Option<SentCopies>);

@@ -6,6 +6,7 @@
 mod file;
 mod old_log;
 mod rows;
+pub(crate) mod stored_names;
 #[cfg(test)]
 mod tests;
 
@@ -14,73 +15,74 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-use p2p_node_content::scanner::{FolderFilter, PATTERN_FILE};
+use p2p_node_content::scanner::PATTERN_FILE;
 use p2p_node_vfs::tree::TreePath;
 use p2p_protocol::two_way::{
-    ContentId, DirectoryHead, Dot, ShownDirectory, ShownFile, StateFile, StateKind, StateLayout, VersionVector,
+    ContentId, DatabaseLog, DirectoryHead, Dot, ShownDirectory, ShownFile, StateFile, StateKind, StateLayout,
+    VersionVector,
 };
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::rows::MIN_REUSED_BYTES;
 use self::rows::{DISPLACED, INTENT, RecordStorage, numbered};
-pub(super) use self::{file::RecordFile, rows::MIN_REUSED_BYTES};
-use super::{entry::EntryDigest, git_fetches::RepositoryBase, scan::DirectoryOnDisk, swap::FileSwap};
+use super::disk::entry::EntryDigest;
 
 /// Identifies a directory in the record. The key does not change when the directory moves, so a move does not touch the
 /// entries inside it.
-pub(super) type DirectoryKey = u64;
-pub(super) const TOP: DirectoryKey = 0;
+pub(crate) type DirectoryKey = u64;
+pub(crate) const TOP: DirectoryKey = 0;
 
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
-pub(super) struct DirectoryNote {
-    pub(super) parent: DirectoryKey,
-    pub(super) disk_name: String,
+pub(crate) struct DirectoryNote {
+    pub(crate) parent: DirectoryKey,
+    pub(crate) disk_name: String,
     /// The directory's name in the synced state, which may differ from `disk_name`.
-    pub(super) name: String,
-    /// See [`FolderDisk::identity`](super::FolderDisk::identity).
-    pub(super) identity: Option<u64>,
-    pub(super) disk_mode: Option<u32>,
+    pub(crate) name: String,
+    /// See [`FolderDisk::identity`](super::disk::FolderDisk::identity).
+    pub(crate) identity: Option<u64>,
+    pub(crate) disk_mode: Option<u32>,
     /// The directories of the state that this directory on disk represents.
-    pub(super) heads: Vec<DirectoryHead>,
+    pub(crate) heads: Vec<DirectoryHead>,
     /// Whether the entry was excluded or unreadable at the last scan. If so, its absence does not count as a deletion.
-    pub(super) is_hidden: bool,
+    pub(crate) is_hidden: bool,
 }
 
 impl DirectoryNote {
-    pub(super) fn id(&self) -> Dot {
+    pub(crate) fn id(&self) -> Dot {
         self.heads.first().map_or(Dot::TOP, |first| first.id)
     }
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(super) struct FileNote {
+pub(crate) struct FileNote {
     /// The file's name on other machines, if it has a different name on this disk.
-    pub(super) stands_for: Option<String>,
+    pub(crate) stands_for: Option<String>,
     /// The directory id and the [dots](StateFile::dots) of each entry of the state that this file represents.
-    pub(super) dots: Vec<(Dot, Dot)>,
-    pub(super) kind: StateKind,
-    pub(super) id: ContentId,
-    pub(super) size: u64,
+    pub(crate) dots: Vec<(Dot, Dot)>,
+    pub(crate) kind: StateKind,
+    pub(crate) id: ContentId,
+    pub(crate) size: u64,
     /// The mode in the synced state. `disk_mode` is the mode that was read back from the disk.
-    pub(super) mode: Option<u32>,
-    pub(super) disk_mode: Option<u32>,
+    pub(crate) mode: Option<u32>,
+    pub(crate) disk_mode: Option<u32>,
     /// `None` until the file has been read.
-    pub(super) digest: Option<EntryDigest>,
+    pub(crate) digest: Option<EntryDigest>,
     /// A hash of the file's size, times and inode. `None` if only the digest can show whether the file has changed.
-    pub(super) stamp: Option<u64>,
+    pub(crate) stamp: Option<u64>,
     /// As [`DirectoryNote::is_hidden`].
-    pub(super) is_hidden: bool,
-    /// The earliest [modification time](super::dates) with which these bytes have been synced, in Unix seconds, if it
+    pub(crate) is_hidden: bool,
+    /// The earliest [modification time](super::scan::dates) with which these bytes have been synced, in Unix seconds, if it
     /// is known. It is saved after the note in the file's row.
     #[serde(skip)]
-    pub(super) earliest_date: Option<i64>,
+    pub(crate) earliest_date: Option<i64>,
     /// Set for a repository, if it is known. It is saved after `earliest_date`.
     #[serde(skip)]
-    pub(super) base: Option<Box<RepositoryBase>>,
+    pub(crate) base: Option<Box<RepositoryBase>>,
 }
 
 impl FileNote {
     /// Returns the note of a file that is not on the disk yet.
-    pub(super) fn of(file: &ShownFile, name: &str, disk_name: &str) -> Self {
+    pub(crate) fn of(file: &ShownFile, name: &str, disk_name: &str) -> Self {
         let content = file.content();
         Self {
             stands_for: (name != disk_name).then(|| name.to_owned()),
@@ -99,23 +101,23 @@ impl FileNote {
     }
 
     /// Returns a copy of the note that makes the file count as new. The file's name on other machines is kept.
-    pub(super) fn as_new(&self) -> Self {
+    pub(crate) fn as_new(&self) -> Self {
         Self { dots: Vec::new(), id: [0; 32], digest: None, stamp: None, is_hidden: true, ..self.clone() }
     }
 
-    pub(super) fn name<'a>(&'a self, disk_name: &'a str) -> &'a str {
+    pub(crate) fn name<'a>(&'a self, disk_name: &'a str) -> &'a str {
         self.stands_for.as_deref().unwrap_or(disk_name)
     }
 
     /// Returns the file's entry in the state, unless another machine has replaced or deleted it. Returns `None` for a
     /// conflict copy, which is stored under another name, since sending it would resolve the conflict.
-    pub(super) fn stored_entry(&self, disk_name: &str, layout: &StateLayout) -> Option<Arc<StateFile>> {
+    pub(crate) fn stored_entry(&self, disk_name: &str, layout: &StateLayout) -> Option<Arc<StateFile>> {
         self.stored_entries(disk_name, layout).next()
     }
 
     /// Like [`stored_entry`](Self::stored_entry), but returns all entries. They include other machines' minor changes
     /// to the file.
-    pub(super) fn stored_entries(&self, disk_name: &str, layout: &StateLayout) -> impl Iterator<Item = Arc<StateFile>> {
+    pub(crate) fn stored_entries(&self, disk_name: &str, layout: &StateLayout) -> impl Iterator<Item = Arc<StateFile>> {
         self.dots.iter().flat_map(move |(directory, dot)| {
             let namesakes = layout.state.directories.get(directory).map(|stored| stored.named(self.name(disk_name)));
             namesakes.into_iter().flatten().filter(move |file| file.real_write() == *dot)
@@ -123,13 +125,13 @@ impl FileNote {
     }
 
     /// Returns whether `disk_mode` matches the recorded mode on disk. An unknown mode counts as a match.
-    pub(super) fn has_mode(&self, disk_mode: Option<u32>) -> bool {
+    pub(crate) fn has_mode(&self, disk_mode: Option<u32>) -> bool {
         self.disk_mode.zip(disk_mode).is_none_or(|(noted, found)| noted == found)
     }
 
     /// Returns whether the recorded file has the same content as `file`. A shared dot proves that even after the
     /// encryption key has changed.
-    pub(super) fn has_bytes_of(&self, file: &ShownFile) -> bool {
+    pub(crate) fn has_bytes_of(&self, file: &ShownFile) -> bool {
         let is_same = self.id == file.content().id && self.kind == file.content().kind;
         let has_seen = |entry: &StateFile, dot| self.dots.contains(&(entry.directory, dot));
         if self.kind == StateKind::Repository {
@@ -140,11 +142,11 @@ impl FileNote {
     }
 }
 
-pub(super) fn dots_of(file: &ShownFile) -> Vec<(Dot, Dot)> {
+pub(crate) fn dots_of(file: &ShownFile) -> Vec<(Dot, Dot)> {
     dots_of_entries(file.entries())
 }
 
-pub(super) fn dots_of_entries(entries: &[Arc<StateFile>]) -> Vec<(Dot, Dot)> {
+pub(crate) fn dots_of_entries(entries: &[Arc<StateFile>]) -> Vec<(Dot, Dot)> {
     let mut dots = Vec::new();
     for place in entries.iter().flat_map(|entry| entry.dots().map(|dot| (entry.directory, dot))) {
         // Concurrent minor changes name the same write.
@@ -158,19 +160,41 @@ pub(super) fn dots_of_entries(entries: &[Arc<StateFile>]) -> Vec<(Dot, Dot)> {
 /// A user's file that was replaced and moved into the private directory. It is kept until no program can write to it
 /// any more.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(super) struct DisplacedFile {
+pub(crate) struct DisplacedFile {
     /// The directory that contained the file, followed by its ancestors.
-    pub(super) heads: Vec<DirectoryHead>,
-    pub(super) name: String,
-    pub(super) note: FileNote,
+    pub(crate) heads: Vec<DirectoryHead>,
+    pub(crate) name: String,
+    pub(crate) note: FileNote,
     /// When the file was displaced, in Unix milliseconds.
-    pub(super) since: u64,
+    pub(crate) since: u64,
+}
+
+/// The creation, replacement or deletion of one file on disk. The record describes the file that is there beforehand.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct FileSwap {
+    pub(crate) slot: u64,
+    pub(crate) directory: DirectoryKey,
+    pub(crate) disk_name: String,
+    /// The new file that is staged in the slot, or `None` for a deletion. `logs` lists its database logs.
+    pub(crate) new: Option<FileNote>,
+    pub(crate) logs: Vec<DatabaseLog>,
+}
+
+/// A repository as it last arrived or was last sent as a real write, and so without this machine's later fetches.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct RepositoryBase {
+    /// The CID of the stored repository, in binary form.
+    pub(crate) root: Vec<u8>,
+    pub(crate) bytes: u64,
+    pub(crate) digest: EntryDigest,
+    /// The digest after the fetches of the replaced repository were added, if there were any.
+    pub(crate) with_fetched: Option<EntryDigest>,
 }
 
 /// A write-ahead intent: a step that is recorded before it is performed. After a crash, the state or the disk shows
 /// whether it took place.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) enum RecordIntent {
+pub(crate) enum RecordIntent {
     /// A commit. The changes apply to the record once the state includes the writes in the version vector.
     Commit(VersionVector, Vec<RecordChange>),
     /// A move of a directory to the location in the note.
@@ -181,7 +205,7 @@ pub(super) enum RecordIntent {
 /// One change to the record. These are serialised in intents and in the log of release 0.2, so new variants must be
 /// added at the end.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) enum RecordChange {
+pub(crate) enum RecordChange {
     Name(String),
     /// The folder's first sync with its name is complete.
     Joined,
@@ -196,7 +220,7 @@ pub(super) enum RecordChange {
     Committed,
 }
 
-pub(super) type NotedFiles = BTreeMap<String, Box<FileNote>>;
+pub(crate) type NotedFiles = BTreeMap<String, Box<FileNote>>;
 
 /// A summary of a directory's files, so that rounds need not load the notes of all files.
 #[derive(Clone, Copy, Default, Debug, Serialize, Deserialize)]
@@ -207,55 +231,55 @@ struct NotedCounts {
 }
 
 #[derive(Default, Debug)]
-pub(super) struct NotedDirectory {
-    pub(super) note: DirectoryNote,
+pub(crate) struct NotedDirectory {
+    pub(crate) note: DirectoryNote,
     files: OnceLock<NotedFiles>,
     counts: NotedCounts,
     /// The subdirectories, by their names on disk.
-    pub(super) children: BTreeMap<String, DirectoryKey>,
+    pub(crate) children: BTreeMap<String, DirectoryKey>,
     /// The directory of the state whose files are known to be written to this directory. This field and the next three
     /// are not persisted.
-    pub(super) applied: Option<ShownDirectory>,
-    pub(super) conflicts: u64,
+    pub(crate) applied: Option<ShownDirectory>,
+    pub(crate) conflicts: u64,
     /// The names of the files whose modes could not be restricted. An empty name stands for the directory itself.
-    pub(super) refused_modes: Vec<String>,
-    /// See [`OpenFolder::lost_groups`](super::OpenFolder::lost_groups).
-    pub(super) lost_groups: Vec<String>,
+    pub(crate) refused_modes: Vec<String>,
+    /// See [`OpenFolder::lost_groups`](super::folder::OpenFolder::lost_groups).
+    pub(crate) lost_groups: Vec<String>,
 }
 
 impl NotedDirectory {
-    pub(super) fn has_files(&self) -> bool {
+    pub(crate) fn has_files(&self) -> bool {
         self.counts.all > 0
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.counts.all == 0 && self.children.is_empty()
     }
 }
 
 #[derive(Default, Debug)]
-pub(super) struct TwoWayRecord {
-    pub(super) name: String,
-    pub(super) is_joined: bool,
+pub(crate) struct TwoWayRecord {
+    pub(crate) name: String,
+    pub(crate) is_joined: bool,
     /// A version vector that covers all dots in the record.
-    pub(super) seen: VersionVector,
+    pub(crate) seen: VersionVector,
     /// All recorded directories. The map always contains the top directory, and the parent and children of each entry.
     /// The values are boxed because the map's nodes stay half empty.
-    pub(super) directories: BTreeMap<DirectoryKey, Box<NotedDirectory>>,
+    pub(crate) directories: BTreeMap<DirectoryKey, Box<NotedDirectory>>,
     /// The displaced files, by their slot numbers in the private directory.
-    pub(super) displaced: BTreeMap<u64, DisplacedFile>,
-    pub(super) intent: Option<RecordIntent>,
+    pub(crate) displaced: BTreeMap<u64, DisplacedFile>,
+    pub(crate) intent: Option<RecordIntent>,
     storage: RecordStorage,
 }
 
 impl TwoWayRecord {
     /// Returns an empty record that has no backing file.
-    pub(super) fn in_memory() -> Self {
+    pub(crate) fn in_memory() -> Self {
         Self { directories: [(TOP, Box::default())].into(), ..Self::default() }
     }
 
     /// Applies a change in memory. The next [`flush`](Self::flush) saves all pending changes atomically.
-    pub(super) fn change(&mut self, change: RecordChange) {
+    pub(crate) fn change(&mut self, change: RecordChange) {
         self.storage.has_changes = true;
         match change {
             RecordChange::Name(name) => self.name = name,
@@ -293,7 +317,7 @@ impl TwoWayRecord {
         }
     }
 
-    pub(super) fn forget_files(&mut self, key: DirectoryKey) {
+    pub(crate) fn forget_files(&mut self, key: DirectoryKey) {
         for name in Vec::from_iter(self.files(key).keys().cloned()) {
             self.change(RecordChange::File(key, name, None));
         }
@@ -332,39 +356,39 @@ impl TwoWayRecord {
     }
 
     /// Returns the directory with this `key`, which must have come from this record.
-    pub(super) fn directory(&self, key: DirectoryKey) -> &NotedDirectory {
+    pub(crate) fn directory(&self, key: DirectoryKey) -> &NotedDirectory {
         &self.directories[&key]
     }
 
-    pub(super) fn file(&self, key: DirectoryKey, disk_name: &str) -> Option<&FileNote> {
+    pub(crate) fn file(&self, key: DirectoryKey, disk_name: &str) -> Option<&FileNote> {
         self.directories.get(&key)?;
         Some(self.files(key).get(disk_name)?)
     }
 
     /// Returns the note of a directory's pattern file. Unlike [`file`](Self::file), it is cheap enough to call for
     /// every directory.
-    pub(super) fn pattern_file(&self, key: DirectoryKey) -> Option<&FileNote> {
+    pub(crate) fn pattern_file(&self, key: DirectoryKey) -> Option<&FileNote> {
         if self.directory(key).counts.has_patterns { self.file(key, PATTERN_FILE) } else { None }
     }
 
     /// Returns the files of a directory that are not hidden. If all are hidden, as in an excluded directory, nothing is
     /// read from disk.
-    pub(super) fn visible_files(&self, key: DirectoryKey) -> impl Iterator<Item = (&String, &FileNote)> {
+    pub(crate) fn visible_files(&self, key: DirectoryKey) -> impl Iterator<Item = (&String, &FileNote)> {
         let files = (self.directory(key).counts.visible > 0).then(|| self.files(key));
         files.into_iter().flatten().map(|(name, note)| (name, &**note)).filter(|(_, note)| !note.is_hidden)
     }
 
-    pub(super) fn free_key(&self) -> DirectoryKey {
+    pub(crate) fn free_key(&self) -> DirectoryKey {
         self.directories.keys().next_back().map_or(1, |last| last + 1)
     }
 
     /// Returns a directory and its ancestors, except for the top directory.
-    pub(super) fn upwards(&self, key: DirectoryKey) -> impl Iterator<Item = &DirectoryNote> {
+    pub(crate) fn upwards(&self, key: DirectoryKey) -> impl Iterator<Item = &DirectoryNote> {
         let note = |key| (key != TOP).then(|| &self.directory(key).note);
         std::iter::successors(note(key), move |below| note(below.parent))
     }
 
-    pub(super) fn path(&self, key: DirectoryKey) -> TreePath {
+    pub(crate) fn path(&self, key: DirectoryKey) -> TreePath {
         let mut path: TreePath = self.upwards(key).map(|note| note.disk_name.clone()).collect();
         path.reverse();
         path
@@ -372,7 +396,7 @@ impl TwoWayRecord {
 
     /// Returns a directory and its descendants, each after its parent. Only subdirectories for which `enters` returns
     /// `true` are visited.
-    pub(super) fn below(&self, key: DirectoryKey, enters: impl Fn(DirectoryKey) -> bool) -> Vec<DirectoryKey> {
+    pub(crate) fn below(&self, key: DirectoryKey, enters: impl Fn(DirectoryKey) -> bool) -> Vec<DirectoryKey> {
         let mut keys = vec![key];
         let mut next = 0;
         while let Some(key) = keys.get(next).copied() {
@@ -383,21 +407,21 @@ impl TwoWayRecord {
     }
 
     /// Returns a map from the ids of the state's directories to the recorded directories that represent them.
-    pub(super) fn by_id(&self) -> HashMap<Dot, DirectoryKey> {
+    pub(crate) fn by_id(&self) -> HashMap<Dot, DirectoryKey> {
         self.directories.iter().flat_map(|(key, of)| of.note.heads.iter().map(move |head| (head.id, *key))).collect()
     }
 
-    pub(super) fn has_identity(&self, identity: Option<u64>) -> bool {
+    pub(crate) fn has_identity(&self, identity: Option<u64>) -> bool {
         identity.is_some() && self.directories.values().any(|directory| directory.note.identity == identity)
     }
 
-    pub(super) fn file_count(&self) -> u64 {
+    pub(crate) fn file_count(&self) -> u64 {
         self.directories.values().map(|directory| directory.counts.all).sum()
     }
 
     /// Marks the entry `name` of a directory, and everything below it, as hidden, so that its absence does not count as
     /// a deletion.
-    pub(super) fn hide(&mut self, above: DirectoryKey, name: &str) {
+    pub(crate) fn hide(&mut self, above: DirectoryKey, name: &str) {
         if let Some(note) = self.file(above, name).filter(|note| !note.is_hidden).cloned() {
             self.change(RecordChange::File(above, name.to_owned(), Some(FileNote { is_hidden: true, ..note })));
         }
@@ -413,21 +437,9 @@ impl TwoWayRecord {
         }
     }
 
-    /// Marks the entries of a `scanned` directory that `filter` excludes as hidden.
-    pub(super) fn hide_excluded(&mut self, key: DirectoryKey, scanned: &DirectoryOnDisk, filter: &FolderFilter) {
-        let files = if scanned.has_recorded_files { None } else { Some(self.visible_files(key)) };
-        let files = files.into_iter().flatten().map(|(name, note)| (name, note.kind == StateKind::Repository));
-        let children = self.directory(key).children.iter().filter(|(_, child)| !self.directory(**child).note.is_hidden);
-        let entries = files.chain(children.map(|(name, _)| (name, true)));
-        let excluded = entries.filter(|(name, is_directory)| filter.excludes(&scanned.path, name, *is_directory));
-        for name in excluded.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
-            self.hide(key, &name);
-        }
-    }
-
     /// Marks every entry whose dots are not covered by `seen` as new, because the versions that contained them are
     /// lost.
-    pub(super) fn forget_unknown(&mut self, seen: &VersionVector) {
+    pub(crate) fn forget_unknown(&mut self, seen: &VersionVector) {
         // If the name was recreated with unrelated content, treat this as a first sync, in which an outdated local file
         // does not take a stored file's name.
         if seen.is_unrelated_to(&self.seen) {

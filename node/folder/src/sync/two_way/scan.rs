@@ -1,520 +1,126 @@
-//! Scans the changed parts of a two-way folder, and matches each directory on disk to a directory in the record.
+//! The first phase of a round: finds the local changes.
 
-use std::{
-    collections::{BTreeMap, BTreeSet, HashMap, HashSet},
-    io,
-    sync::Arc,
-    time::Duration,
-};
+pub(crate) mod compare;
+pub(crate) mod dates;
+pub(crate) mod displaced;
+pub(crate) mod found;
+pub(crate) mod patterns;
+pub(crate) mod saved_content;
+pub(crate) mod side_effects;
+pub(crate) mod walk;
 
-use p2p_node_content::{
-    inspect::MAX_PATH_BYTES,
-    scanner::{
-        DATABASE_INDEX, DirectoryListing, EntryScanner, EntryVerdict, REPOSITORY_ENTRIES, WithheldPaths,
-        companion_endings, companions, database_of, is_two_way_directory, may_be_database,
-    },
-};
-use p2p_node_platform::{Dir, FileHandle as _, FileKind};
-use p2p_node_util::{io_reason::reason, lock, plain_text::composed};
-use p2p_node_vfs::tree::{TreePath, composed_path};
-use p2p_protocol::two_way::{StateFile, StateKind, StateLayout, is_repository_name};
+use std::mem;
 
+use p2p_node_util::lock;
+use p2p_node_vfs::folder_base;
+use tokio::time::Instant;
+
+use self::{found::FoundChanges, walk::ScanScope};
 use super::{
-    OpenFolder, child_path,
-    cross_device::is_leftover,
-    disk::remove_all,
-    entry::DiskEntry,
-    read::ReadEntry,
-    record::{DirectoryKey, FileNote, NotedFiles, TOP, TwoWayRecord},
+    context::TwoWayRound,
+    disk::child_path,
+    listing::{FolderScan, WithheldEntries},
 };
-use crate::sync::changes::ChangedPaths;
+use crate::sync::Result;
 
-/// A file whose modification time is this close to the current time counts as being written.
-const BUSY: Duration = Duration::from_millis(400);
-
-#[derive(Debug)]
-pub(super) struct ScannedFile {
-    pub(super) kind: StateKind,
-    pub(super) size: u64,
-    pub(super) inode: u64,
-    pub(super) mode: Option<u32>,
-    /// The modification time, in Unix seconds.
-    pub(super) modified: i64,
-    /// Whether the only change is that the file's [modification time](super::dates) was set back.
-    pub(super) is_backdated: bool,
-    /// A hash of the file's size, times and inode. `None` if the file was written too recently for that to be reliable.
-    pub(super) stamp: Option<u64>,
-    pub(super) is_busy: bool,
-    /// Whether the file has more than one hard link.
-    pub(super) has_other_names: bool,
-    /// Whether a sibling file is named like a database log of this file.
-    pub(super) has_companions: bool,
-    /// The file's content, if it differs from the record and has been read.
-    pub(super) read: Option<Box<ReadEntry>>,
-}
-
-#[derive(Default, Debug)]
-pub(super) struct DirectoryOnDisk {
-    /// The index of the parent directory in the scan.
-    pub(super) parent: usize,
-    /// The path, with the names as they are spelled on disk.
-    pub(super) path: TreePath,
-    pub(super) identity: Option<u64>,
-    pub(super) mode: Option<u32>,
-    /// The matching directory in the record, if there is one.
-    pub(super) key: Option<DirectoryKey>,
-    /// The names to which the scan of this directory was restricted. `None` if it covered all names.
-    only: Option<BTreeSet<String>>,
-    pub(super) files: BTreeMap<String, ScannedFile>,
-    /// Whether all files in the directory match the record. They are then omitted from `files`, so that a scan needs
-    /// little memory.
-    pub(super) has_recorded_files: bool,
-    pub(super) children: BTreeSet<String>,
-    /// The entries that are excluded or unreadable.
-    hidden: BTreeSet<String>,
-    /// The paths of the hidden entries that are outside `--only`.
-    pub(super) unchosen: Vec<TreePath>,
-    /// The number of hidden entries that are online-only cloud placeholders.
-    pub(super) placeholders: u64,
-    /// The entries that changed while they were being scanned.
-    unsteady: BTreeSet<String>,
-    /// Whether the directory has no entries at all, not even excluded ones.
-    pub(super) is_empty: bool,
-}
-
-impl DirectoryOnDisk {
-    pub(super) fn disk_name(&self) -> &str {
-        self.path.last().map_or("", String::as_str)
-    }
-
-    /// Returns whether the stamps prove that the directory contains exactly the `noted` files, unchanged.
-    fn matches(&self, noted: &NotedFiles) -> bool {
-        let is_same = |(file, note): (&ScannedFile, &FileNote)| {
-            let is_proven = !note.is_hidden && note.digest.is_some() && note.stamp.is_some();
-            is_proven
-                && (file.kind, file.size, file.mode, file.stamp) == (note.kind, note.size, note.disk_mode, note.stamp)
-        };
-        self.files.keys().eq(noted.keys()) && self.files.values().zip(noted.values().map(Box::as_ref)).all(is_same)
-    }
-
-    /// Returns the stored entries that have the same path as this directory's entry `name`.
-    pub(super) fn stored_namesakes(&self, name: &str, layout: &StateLayout) -> Vec<Arc<StateFile>> {
-        let Some(number) = layout.find(&composed_path(&self.path)) else { return Vec::new() };
-        layout.directories[number].parts.iter().flat_map(|part| part.named(&composed(name))).collect()
-    }
-
-    /// Returns whether the scan would have found an entry of this name.
-    pub(super) fn covers(&self, name: &str) -> bool {
-        !self.hidden.contains(name)
-            && !self.unsteady.contains(name)
-            && self.only.as_ref().is_none_or(|only| only.contains(name))
-    }
-}
-
-/// What a scan looks at.
-pub(super) struct ScanScope {
-    pub(super) changed: ChangedPaths,
-    /// Whether the scan skips the contents of a moved directory, so that the move is sent at once however large the
-    /// directory is.
-    pub(super) is_quick: bool,
-    /// The files that are included in the result even if their stamps match the record.
-    pub(super) distrusted: ChangedPaths,
-    pub(super) layout: Arc<StateLayout>,
-}
-
-impl ScanScope {
-    pub(super) fn whole(layout: Arc<StateLayout>) -> Self {
-        Self { changed: ChangedPaths::everything(), is_quick: false, distrusted: ChangedPaths::default(), layout }
-    }
-}
-
-/// The result of a scan: the listed directories, with the top first and each after its parent.
-#[derive(Default, Debug)]
-pub(super) struct FolderScan {
-    pub(super) directories: Vec<DirectoryOnDisk>,
-    /// The directories that have moved, and whose content is left for the next scan.
-    pub(super) unlisted: Vec<TreePath>,
-    /// The directories that could not be listed.
-    pub(super) unreadable: Vec<TreePath>,
-    pub(super) is_whole: bool,
-    /// The entries that are excluded only by held patterns. Set only by a full scan.
-    pub(super) withheld: WithheldPaths,
-}
-
-impl FolderScan {
-    pub(super) fn keys(&self) -> HashSet<DirectoryKey> {
-        self.directories.iter().filter_map(|directory| directory.key).collect()
-    }
-
-    /// Returns the paths of the files that have been read.
-    pub(super) fn read_paths(&self) -> Vec<TreePath> {
-        let mut paths = Vec::new();
-        for scanned in &self.directories {
-            let read = scanned.files.iter().filter(|(_, file)| file.read.is_some());
-            paths.extend(read.map(|(name, _)| child_path(&scanned.path, name)));
+impl TwoWayRound<'_> {
+    /// Scans the folder, and finds the entries that must be read.
+    pub(crate) async fn find_changes(&mut self) -> Result<FoundChanges> {
+        self.update_patterns().await?;
+        let began = Instant::now();
+        let mut found = FoundChanges { scan: self.scan().await?, ..FoundChanges::default() };
+        if let Some(batch) = &self.order.batch {
+            found.waiting = batch.later_files;
+            found.has_more = batch.later_files > 0;
+            found.must_yield_later = found.has_more;
         }
-        paths
-    }
-
-    /// Returns the recorded directories that the scan looked for and found nowhere, without their descendants.
-    pub(super) fn gone_directories(&self, record: &TwoWayRecord) -> Vec<DirectoryKey> {
-        let found = self.keys();
-        let mut gone = Vec::new();
-        for (scanned, key) in self.recorded() {
-            let children = record.directory(key).children.iter();
-            gone.extend(
-                children.filter(|(name, key)| scanned.covers(name) && !found.contains(key)).map(|(_, key)| *key),
-            );
+        if found.scan.is_whole {
+            self.worker.direction.withheld = WithheldEntries::of(&found.scan.withheld);
+            self.worker.direction.placeholders =
+                found.scan.directories.iter().map(|scanned| scanned.placeholders).sum();
         }
-        gone
-    }
-
-    /// Returns the recorded files that are missing from the listed directories.
-    pub(super) fn gone_files<'a>(
-        &'a self,
-        record: &'a TwoWayRecord,
-    ) -> impl Iterator<Item = (DirectoryKey, &'a String)> {
-        self.recorded().filter(|(scanned, _)| !scanned.has_recorded_files).flat_map(|(scanned, key)| {
-            let names = record.files(key).keys();
-            names.filter(|name| scanned.covers(name) && !scanned.files.contains_key(*name)).map(move |name| (key, name))
-        })
-    }
-
-    fn recorded(&self) -> impl Iterator<Item = (&DirectoryOnDisk, DirectoryKey)> {
-        self.directories.iter().filter_map(|scanned| Some((scanned, scanned.key?)))
-    }
-
-    /// Matches the directories that were not recognised by identity to recorded directories: first by path, and
-    /// otherwise to a directory in `gone` that had the same entries.
-    fn recognise(&mut self, record: &TwoWayRecord, gone: Vec<DirectoryKey>) {
-        let entries_of = |key: DirectoryKey| {
-            let files = record.files(key).iter().map(|(name, note)| (name.clone(), note.size));
-            (files.chain(record.directory(key).children.keys().map(|name| (name.clone(), 0))).collect::<Vec<_>>(), key)
-        };
-        let visible = gone.into_iter().filter(|key| !record.directory(*key).note.is_hidden);
-        let gone: HashMap<_, _> = visible.map(entries_of).filter(|(entries, _)| !entries.is_empty()).collect();
-        let mut taken = self.keys();
-        for index in 1..self.directories.len() {
-            let scanned = &self.directories[index];
-            let above = self.directories[scanned.parent].key.map(|key| record.directory(key));
-            let by_path = || above?.children.get(scanned.disk_name()).filter(|key| !taken.contains(key));
-            let by_entries = || {
-                let files = scanned.files.iter().map(|(name, file)| (name.clone(), file.size));
-                gone.get(&files.chain(scanned.children.iter().map(|name| (name.clone(), 0))).collect::<Vec<_>>())
-            };
-            if scanned.key.is_none() {
-                self.directories[index].key = by_path().or_else(by_entries).copied().filter(|key| taken.insert(*key));
+        self.worker.check_for_damage().await;
+        let differences = lock(&self.worker.view.borrow().differences).clone();
+        let closed = self.order.closed.clone();
+        let layout = self.snapshot.layout.clone();
+        let is_background = self.order.is_background;
+        let is_batch = self.order.batch.is_some();
+        let renames = lock(&self.worker.intake).renames.clone();
+        let reported = mem::take(&mut *lock(&self.worker.inbox.renames));
+        let inbox = self.worker.inbox.clone();
+        let compared = self.folder.with(move |folder| {
+            folder.track_renames(reported, &renames);
+            folder.find_changed_files(&mut found, &closed, &inbox.writers, &layout);
+            folder.keep_saved_content(&mut found, &differences, &layout);
+            if is_background {
+                found.unfinished = folder.unfinished_files(&found, &renames, &inbox.copies);
             }
-        }
-    }
-}
-
-/// A directory that is being listed, with what the record and the merged state have at its location.
-#[derive(Clone, Copy)]
-struct DirectoryAsKnown<'a> {
-    directory: &'a Dir,
-    listing: &'a DirectoryListing,
-    key: Option<DirectoryKey>,
-    /// The directory's index in `layout`.
-    stored: Option<usize>,
-    layout: &'a StateLayout,
-}
-
-impl OpenFolder {
-    pub(super) fn scan(&mut self, scope: &ScanScope) -> io::Result<FolderScan> {
-        let changed = &scope.changed;
-        let mut identities: HashMap<_, _> =
-            self.record.directories.iter().filter_map(|(key, noted)| Some((noted.note.identity?, *key))).collect();
-        let mut scan = FolderScan { is_whole: changed.is_everything(), ..FolderScan::default() };
-        if scan.is_whole {
-            self.filter.begin_whole_scan();
-        }
-        // The directories still to list. Each item is the parent's index, the path, and the recorded directory at that
-        // path.
-        let mut open = vec![(0, TreePath::new(), Some(TOP))];
-        while let Some((parent, path, expected)) = open.pop() {
-            lock(&self.save_watch).step();
-            let mut scanned = DirectoryOnDisk { parent, path, ..DirectoryOnDisk::default() };
-            let listed = self.disk.open_path(&scanned.path, None).and_then(|directory| {
-                scanned.mode = self.disk.mode(&directory.status()?);
-                scanned.identity = self.disk.identity(&directory).filter(|_| expected != Some(TOP));
-                scanned.key =
-                    scanned.identity.and_then(|id| identities.remove(&id)).or(expected.filter(|key| *key == TOP));
-                if scope.is_quick && scanned.key.is_some() && scanned.key != expected {
-                    scanned.only = Some(BTreeSet::new());
-                    scan.unlisted.push(scanned.path.clone());
-                    return Ok(());
-                }
-                let is_known = expected.is_some_and(|key| self.record.directory(key).note.identity == scanned.identity);
-                let is_partial = is_known && scan.directories.get(parent).is_none_or(|above| above.only.is_some());
-                scanned.only = changed.names_in(&scanned.path).filter(|_| is_partial).map(with_companions);
-                if expected.and_then(|key| self.linked_patterns(key)).is_some_and(|name| scanned.covers(&name)) {
-                    scanned.only = None;
-                }
-                if scanned.only.is_none() {
-                    self.watcher.watch(&scanned.path.iter().map(String::as_str).collect::<Vec<_>>());
-                }
-                self.list(&directory, &mut scanned, expected, &scope.layout)
-            });
-            if let Err(why) = listed {
-                let Some(above) = scan.directories.get_mut(parent) else { return Err(why) };
-                self.note_failure(above, scanned.disk_name(), &why);
-                scan.unreadable.push(scanned.path);
-                continue;
-            }
-            let noted = scanned.key.or(expected).map(|key| &self.record.directory(key).children);
-            for name in &scanned.children {
-                let expected = noted.and_then(|children| children.get(name)).copied();
-                open.push((scan.directories.len(), child_path(&scanned.path, name), expected));
-            }
-            if let Some(key) = scanned.key
-                && !scope.distrusted.touch(&Vec::from_iter(scanned.path.iter().map(String::as_str)))
-                && scanned.only.is_none()
-                && scanned.matches(self.record.files(key))
-            {
-                scanned.has_recorded_files = true;
-                scanned.files.clear();
-                self.record.unload(key);
-            }
-            scan.directories.push(scanned);
-        }
-        scan.recognise(&self.record, Vec::new());
-        scan.recognise(&self.record, scan.gone_directories(&self.record));
-        for (scanned, key) in scan.recorded() {
-            scanned.hidden.iter().for_each(|name| self.record.hide(key, name));
-            if scanned.only.is_none() {
-                self.record.hide_excluded(key, scanned, &self.filter);
-                // The directory's patterns may have changed, so its wanted files must be determined again.
-                self.record.directories.entry(key).and_modify(|noted| noted.applied = None);
-            }
-            if scanned.has_recorded_files {
-                self.record.unload(key);
-            }
-        }
-        self.note_patterns(&mut scan);
-        Ok(scan)
-    }
-
-    fn note_failure(&mut self, above: &mut DirectoryOnDisk, name: &str, why: &io::Error) {
-        if why.kind() == io::ErrorKind::NotFound {
-            above.unsteady.insert(name.to_owned());
-            self.findings.look_again(&above.path, name);
-        } else {
-            above.hidden.insert(name.to_owned());
-            self.findings.skip(&above.path, name, reason(why));
-        }
-    }
-
-    fn list(
-        &mut self,
-        directory: &Dir,
-        scanned: &mut DirectoryOnDisk,
-        expected: Option<DirectoryKey>,
-        layout: &StateLayout,
-    ) -> io::Result<()> {
-        let listing = DirectoryListing::read(directory)?;
-        scanned.is_empty = listing.entries().is_empty();
-        if scanned.only.is_none() {
-            let stored = self.stored_patterns(&scanned.path, scanned.key.or(expected))?;
-            self.scanner(directory, &scanned.path).read_patterns(&listing, &self.watcher.root, stored)?;
-        }
-        let stored = scanned.key.and_then(|key| layout.number_of(self.record.directory(key).note.id()));
-        let stored = stored.or_else(|| layout.find(&composed_path(&scanned.path)));
-        let known = DirectoryAsKnown { directory, listing: &listing, key: scanned.key.or(expected), stored, layout };
-        let mut taken = HashSet::new();
-        #[cfg(feature = "simulated")]
-        scanned.unsteady.extend(crate::sync::blind_spots::overlooked_in(&self.watcher.root, &scanned.path));
-        for listed in listing.entries() {
-            let name = &*listed.raw.to_string_lossy();
-            if is_leftover(name) {
-                let _tried_again_by_the_next_scan = remove_all(directory, &listed.raw);
-            }
-            if !scanned.covers(name) || taken.contains(name) || is_two_way_directory(name) {
-                continue;
-            }
-            let added = match self.scanner(directory, &scanned.path).look_at(listed) {
-                Ok(EntryVerdict::Read(kind)) => self.add_entry(scanned, name, kind, known),
-                Ok(verdict) => self.leave_out(scanned, name, verdict).map(|()| None),
-                Err(why) => Err(why),
-            };
-            match added {
-                Ok(entry) => taken.extend(entry.iter().flat_map(DiskEntry::companions).map(|end| [name, end].concat())),
-                Err(why) => {
-                    // A database's logs must not be synced without the database.
-                    scanned.unsteady.extend(companions(name));
-                    self.note_failure(scanned, name, &why);
-                }
-            }
-        }
-        Ok(())
-    }
-
-    fn scanner<'a>(&'a self, directory: &'a Dir, path: &'a [String]) -> EntryScanner<'a> {
-        EntryScanner::new(directory, path, &self.filter, &self.disk.reserved)
-    }
-
-    /// Returns whether the directory `name` is a git repository that is synced as one entry. A repository that is
-    /// already synced file by file stays that way, because the stored folder has it in that form. Release 0.2 stored
-    /// every bare repository so.
-    fn is_repository(&self, name: &str, known: DirectoryAsKnown<'_>) -> io::Result<bool> {
-        if is_repository_name(name) {
-            return Ok(true);
-        }
-        // An empty recorded directory can still become a repository, because it may have been created for a `git init`.
-        let recorded = known.key.and_then(|key| self.record.directory(key).children.get(name));
-        if recorded.is_some_and(|key| !self.record.directory(*key).is_empty()) {
-            return Ok(false);
-        }
-        let directory = self.disk.enter(known.directory, name)?;
-        let has = |entry: &&str| directory.status_of(entry).is_ok();
-        let note = known.key.and_then(|key| self.record.file(key, name));
-        if note.is_some_and(|note| note.kind == StateKind::Repository) {
-            // A partly deleted repository remains one entry, so that the deletion guard judges it as a whole.
-            return Ok(REPOSITORY_ENTRIES.iter().any(has));
-        }
-        let stored = known.stored.and_then(|above| known.layout.directories[above].children.get(&*composed(name)));
-        let is_stored_apart = stored.map(|number| &known.layout.directories[*number]).is_some_and(|stored| {
-            recorded.is_none() || !stored.children.is_empty() || stored.parts.iter().any(|part| part.file_count() > 0)
+            found.changed_slots = folder.examine_displaced(0);
+            found.yields |= found.changed_slots.iter().any(|slot| folder.has_changed_silently(*slot));
+            let gone = found.scan.gone_files(&folder.record).count();
+            // Defer deletions in a batch round: without watches, only an ordinary round can tell where a missing entry
+            // has moved.
+            found.has_more |= is_batch && (gone > 0 || !found.scan.gone_directories(&folder.record).is_empty());
+            folder.findings.unsent = (found.changed.len() + found.changed_slots.len() + gone) as u64;
+            Ok(found)
         });
-        let has_moved = || recorded.is_none() && self.record.has_identity(self.disk.identity(&directory));
-        Ok(!is_stored_apart && REPOSITORY_ENTRIES.iter().all(has) && !has_moved())
+        let found = self.find_corrected_dates(compared.await?).await?;
+        self.search_time = self.search_time.max(began.elapsed());
+        let found = self.settle_side_effects(found).await?;
+        // A regular scan covers everything that earlier rounds left unsaved, so it replaces the list of unsaved paths.
+        if self.order.overtakes.is_none() && !found.scan.directories.is_empty() {
+            let paths =
+                found.changed.iter().map(|(index, name)| child_path(&found.scan.directories[*index].path, name));
+            lock(&self.worker.save_watch).set_unsaved(paths);
+        }
+        tracing::debug!(directories = found.scan.directories.len(), changed = found.changed.len(), "scanned");
+        Ok(found)
     }
 
-    /// Marks an entry that is not synced as hidden. Fails if the user should be told about the entry.
-    fn leave_out(&self, scanned: &mut DirectoryOnDisk, name: &str, verdict: EntryVerdict) -> io::Result<()> {
-        match verdict {
-            EntryVerdict::Special(FileKind::Junction) => {
-                return Err(io::Error::other("it is a junction or link; sync its target as a separate folder"));
+    /// Initialises a new record from the version that the folder came from, and returns whether there is such a
+    /// version.
+    pub(crate) async fn recall_base(&self) -> bool {
+        if !lock(&self.folder.0).record.is_new() {
+            return false;
+        }
+        let Some(id) = folder_base::identify_async(&self.worker.record.path()).await else { return false };
+        let base = self.worker.direction.name.base_of(&id, &self.snapshot).await;
+        base.inspect(|base| lock(&self.folder.0).record.begin_at(base, &self.snapshot.layout)).is_some()
+    }
+
+    pub(crate) async fn scan(&self) -> Result<FolderScan> {
+        let mut scope = ScanScope::whole(self.snapshot.layout.clone());
+        scope.distrusted.extend(self.order.closed.iter().cloned());
+        let changed = self.order.changed.clone();
+        let batch = self.order.batch.as_ref().map(|batch| batch.paths.clone());
+        let inbox = self.worker.inbox.clone();
+        let scanned = self.folder.with(move |folder| {
+            if let Some(batch) = batch {
+                scope.changed = batch;
+            } else if !folder.must_scan {
+                scope.changed = changed;
             }
-            EntryVerdict::Special(_) if scanned.key.is_some_and(|key| self.record.file(key, name).is_some()) => {
-                return Err(io::Error::other("it was replaced by a pipe, socket or device"));
+            if scope.changed.is_empty() {
+                return Ok(FolderScan::default());
             }
-            EntryVerdict::CloudStub => return Err(io::Error::other("it is in iCloud only; download it in Finder")),
-            EntryVerdict::Placeholder => scanned.placeholders += 1,
-            EntryVerdict::Excluded(kind) => {
-                let path = child_path(&scanned.path, name);
-                if !self.filter.has_chosen(&path, kind == FileKind::Directory) {
-                    scanned.unchosen.push(path);
-                }
+            scope.is_quick = !scope.changed.is_everything();
+            let mut scan = folder.scan(&scope)?;
+            scope.is_quick = false;
+            if scan.is_whole && folder.end_idle_patterns(&scan) {
+                scan = folder.scan(&scope)?;
             }
-            _ => {}
-        }
-        scanned.hidden.insert(name.to_owned());
-        Ok(())
-    }
-
-    /// Fails if an entry has an excluded member, because an entry can only be sent as a whole.
-    fn check_members(&self, scanned: &DirectoryOnDisk, name: &str, entry: &DiskEntry) -> io::Result<()> {
-        // The log of a real database is part of its content, so patterns do not apply to the log.
-        if entry.size() > 0 && may_be_database(entry.status()) || !self.filter.has_patterns() {
-            return Ok(());
-        }
-        for (member, status) in &entry.members[1..] {
-            let is_directory = status.kind == FileKind::Directory;
-            let is_inside = entry.kind == StateKind::Repository;
-            let shown = [name, member].join(if is_inside { "/" } else { "" });
-            let path: TreePath = scanned.path.iter().cloned().chain(shown.split('/').map(str::to_owned)).collect();
-            let is_excluded = match is_inside {
-                true => self.filter.excludes_member(&path, scanned.path.len() + 1, is_directory),
-                false => self.filter.excludes(&scanned.path, &shown, false),
-            };
-            if is_excluded {
-                self.filter.note_excluded(&path[..path.len() - 1], &path[path.len() - 1], is_directory);
-                let why = format!(
-                    "it can be synced only together with {shown}, which is excluded; move the excluded item \
-                     elsewhere, or exclude both"
-                );
-                return Err(io::Error::other(why));
+            // A missing entry may have moved to a directory that was not listed, or was listed before the move. If so,
+            // scan again.
+            let meanwhile = lock(&inbox.pending).paths.clone();
+            let misses =
+                scan.gone_files(&folder.record).next().is_some() || !scan.gone_directories(&folder.record).is_empty();
+            if misses && !(meanwhile.is_empty() && scan.unlisted.is_empty()) {
+                scope.changed.merge(meanwhile);
+                scan = folder.scan(&scope)?;
             }
-        }
-        Ok(())
+            folder.findings.revisit.extend(scan.unlisted.clone());
+            Ok(scan)
+        });
+        Ok(scanned.await?)
     }
-
-    /// Prevents the [index and empty logs](p2p_node_vfs::two_way::database_scraps) of a `database` from counting as new
-    /// or deleted. The record can contain such a file if it arrived before its database, or under an earlier release.
-    fn hide_scraps(&self, scanned: &mut DirectoryOnDisk, database: &str, known: DirectoryAsKnown<'_>) {
-        for name in companions(database) {
-            let is_index = name.ends_with(DATABASE_INDEX);
-            let note = known.key.and_then(|key| self.record.file(key, &name));
-            let is_noted = note.is_some_and(|note| note.kind == StateKind::File && (is_index || note.size == 0));
-            let is_scrap = match known.listing.has(&name).then(|| known.directory.status_of(&name)) {
-                Some(Ok(found)) => found.kind == FileKind::File && (is_index || is_noted && found.size == 0),
-                _ => is_noted,
-            };
-            if is_scrap {
-                scanned.hidden.insert(name);
-            }
-        }
-    }
-
-    /// Adds an entry to `scanned`, and returns it unless it is a directory.
-    fn add_entry(
-        &self,
-        scanned: &mut DirectoryOnDisk,
-        name: &str,
-        kind: FileKind,
-        known: DirectoryAsKnown<'_>,
-    ) -> io::Result<Option<DiskEntry>> {
-        check_length(&self.record.name, &scanned.path, name)?;
-        if composed(name) != name && known.listing.has(&composed(name)) {
-            return Err(io::Error::other("another file has this name in another Unicode form; rename one"));
-        }
-        if kind == FileKind::Directory && !self.is_repository(name, known)? {
-            scanned.children.insert(name.to_owned());
-            return Ok(None);
-        }
-        if kind == FileKind::Directory && self.filter.excludes_repository(&child_path(&scanned.path, name)) {
-            self.filter.note_excluded(&child_path(&scanned.path, name), "HEAD", false);
-            scanned.hidden.insert(name.to_owned());
-            return Ok(None);
-        }
-        let entry = DiskEntry::inspect(known.directory, name, &|other| known.listing.has(other))?;
-        let entry = entry.filter(|entry| entry.status().kind == kind).ok_or(io::ErrorKind::NotFound)?;
-        self.check_members(scanned, name, &entry)?;
-        if may_be_database(entry.status()) {
-            self.hide_scraps(scanned, name, known);
-        }
-        let own_path = || scanned.path.iter().map(String::as_str).chain([name]);
-        let inside = entry.members.iter().filter(|(_, status)| status.kind == FileKind::Directory);
-        for (path, _) in inside.filter(|(path, _)| !path.starts_with("objects/")) {
-            self.watcher.watch(&Vec::from_iter(own_path().chain(path.split_terminator('/'))));
-        }
-        let has_other_names = kind == FileKind::File && entry.status().links > 1;
-        if has_other_names {
-            self.watcher.watch_file(&Vec::from_iter(own_path()), entry.status().id.inode, scanned.only.is_some());
-        }
-        let file = ScannedFile {
-            has_other_names,
-            has_companions: entry.companions().next().is_some(),
-            kind: entry.kind,
-            size: entry.size(),
-            inode: entry.status().id.inode,
-            mode: self.disk.mode(entry.status()),
-            modified: entry.status().modified.0,
-            is_backdated: false,
-            stamp: entry.settled_stamp(&self.disk),
-            is_busy: entry.was_written_within(BUSY),
-            read: None,
-        };
-        scanned.files.insert(name.to_owned(), file);
-        Ok(Some(entry))
-    }
-}
-
-/// Fails if the full path, including the stored name `top`, would exceed `MAX_PATH_BYTES`.
-pub(super) fn check_length(top: &str, directory: &[String], name: &str) -> io::Result<()> {
-    match top.len() + directory.iter().map(|name| name.len() + 1).sum::<usize>() + name.len() < MAX_PATH_BYTES {
-        true => Ok(()),
-        false => Err(io::Error::other(format!("its path is over {MAX_PATH_BYTES} bytes long"))),
-    }
-}
-
-/// Adds the names that belong to the same entry as any of `names`: a database and its companion files.
-fn with_companions(mut names: BTreeSet<String>) -> BTreeSet<String> {
-    for name in names.clone() {
-        for base in database_of(&name).into_iter().chain([&*name]) {
-            names.extend(companion_endings().chain([""]).map(|ending| [base, ending].concat()));
-        }
-    }
-    names
 }

@@ -17,7 +17,7 @@ use redb::{
     StorageBackend, TableDefinition,
 };
 
-pub(super) const FILE: &str = "record";
+pub(crate) const FILE: &str = "record";
 const NEW_FILE: &str = "record.new";
 const TABLE: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("rows 1");
 /// The size of redb's cache: enough for the inner B-tree pages of a million files. The operating system caches the
@@ -25,7 +25,7 @@ const TABLE: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("rows 1");
 const CACHE_BYTES: usize = 4 << 20;
 
 /// New values by key. `None` removes a row.
-pub(super) type RowChanges = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
+pub(crate) type RowChanges = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
 
 /// A redb backend that, unlike the default one, takes no file locks, which on Windows would prevent backup programs
 /// from reading the file. The lock on the private directory keeps other daemons out.
@@ -62,17 +62,17 @@ enum RecordDatabase {
 
 /// The `redb` file of a record. Every method blocks, and reports corruption as an error of kind `InvalidData`.
 #[derive(derive_more::Debug)]
-pub(in crate::sync::two_way) struct RecordFile {
-    pub(super) private: Dir,
+pub(crate) struct RecordFile {
+    pub(crate) private: Dir,
     #[debug(skip)]
     database: Mutex<RecordDatabase>,
 }
 
-pub(super) fn damaged() -> io::Error {
+pub(crate) fn damaged() -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, "its record is damaged")
 }
 
-pub(super) fn replaced() -> io::Error {
+pub(crate) fn replaced() -> io::Error {
     io::Error::other("another program has changed its record")
 }
 
@@ -107,13 +107,13 @@ fn commit(database: &Database, changes: &RowChanges) -> Result<(), redb::Error> 
 }
 
 impl RecordFile {
-    pub(in crate::sync::two_way) fn in_directory(private: &Dir) -> io::Result<Self> {
+    pub(crate) fn in_directory(private: &Dir) -> io::Result<Self> {
         Ok(Self { private: private.open_directory(".")?, database: Mutex::new(RecordDatabase::Closed) })
     }
 
     /// Verifies the whole file, and recovers from a commit that a crash has interrupted. The caller must hold the
     /// directory's lock.
-    pub(super) fn verify(&self) -> io::Result<()> {
+    pub(crate) fn verify(&self) -> io::Result<()> {
         let database = &mut *lock(&self.database);
         *database = RecordDatabase::Closed;
         let mut builder = builder();
@@ -134,7 +134,7 @@ impl RecordFile {
     }
 
     /// Returns the rows whose keys begin with `prefix`, in key order and with the prefix removed.
-    pub(super) fn rows(&self, prefix: &[u8]) -> io::Result<Vec<(Vec<u8>, Vec<u8>)>> {
+    pub(crate) fn rows(&self, prefix: &[u8]) -> io::Result<Vec<(Vec<u8>, Vec<u8>)>> {
         let database = &mut *lock(&self.database);
         guarded(|| {
             let transaction = match database {
@@ -159,7 +159,7 @@ impl RecordFile {
     }
 
     /// Opens the file for [`write`](Self::write). Returns `false` if it was already open for writing.
-    pub(super) fn begin_writing(&self) -> io::Result<bool> {
+    pub(crate) fn begin_writing(&self) -> io::Result<bool> {
         let database = &mut *lock(&self.database);
         if matches!(database, RecordDatabase::Writing(..)) {
             return Ok(false);
@@ -169,7 +169,7 @@ impl RecordFile {
     }
 
     /// Writes all `changes` atomically and durably.
-    pub(super) fn write(&self, changes: &RowChanges) -> io::Result<()> {
+    pub(crate) fn write(&self, changes: &RowChanges) -> io::Result<()> {
         match &*lock(&self.database) {
             RecordDatabase::Writing(open, id) if self.status()?.id == *id => guarded(|| commit(open, changes)),
             _ => Err(replaced()),
@@ -178,7 +178,7 @@ impl RecordFile {
 
     /// Replaces any existing file with a new one that has these `rows`. A crash before the final rename leaves the old
     /// file intact.
-    pub(super) fn create(&self, rows: &RowChanges) -> io::Result<()> {
+    pub(crate) fn create(&self, rows: &RowChanges) -> io::Result<()> {
         let database = &mut *lock(&self.database);
         *database = RecordDatabase::Closed;
         let _absent = self.private.remove_file(NEW_FILE);
@@ -195,7 +195,7 @@ impl RecordFile {
         self.private.sync()
     }
 
-    pub(super) fn close(&self) -> io::Result<()> {
+    pub(crate) fn close(&self) -> io::Result<()> {
         let database = &mut *lock(&self.database);
         match std::mem::replace(database, RecordDatabase::Closed) {
             RecordDatabase::Writing(open, _) => guarded(|| Ok(open.close()?)),
@@ -203,7 +203,7 @@ impl RecordFile {
         }
     }
 
-    pub(super) fn status(&self) -> io::Result<FileStatus> {
+    pub(crate) fn status(&self) -> io::Result<FileStatus> {
         self.private.status_of(FILE)
     }
 }

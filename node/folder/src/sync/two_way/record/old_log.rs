@@ -9,23 +9,23 @@ use super::{
     file::{FILE, damaged},
 };
 
-pub(super) const MAGIC: &[u8; 16] = b"p2p-node sync 1\n";
+pub(crate) const MAGIC: &[u8; 16] = b"p2p-node sync 1\n";
 /// The size of a frame header, which consists of the frame's length and a prefix of its hash.
 const HEADER_BYTES: usize = 16;
 
-pub(super) fn header(changes: &[u8]) -> Vec<u8> {
+pub(crate) fn header(changes: &[u8]) -> Vec<u8> {
     [&(changes.len() as u64).to_le_bytes(), &blake3::hash(changes).as_bytes()[..8]].concat()
 }
 
 /// Returns whether the record has this format. Blocks.
-pub(super) fn is_in(private: &Dir) -> io::Result<bool> {
+pub(crate) fn is_in(private: &Dir) -> io::Result<bool> {
     let mut start = Vec::new();
     private.open_file(FILE)?.take(MAGIC.len() as u64).read_to_end(&mut start)?;
     Ok(start == MAGIC)
 }
 
 /// Calls `apply` for each change. Fails if any frame other than the last is damaged. Blocks.
-pub(super) fn read(private: &Dir, mut apply: impl FnMut(RecordChange)) -> io::Result<()> {
+pub(crate) fn read(private: &Dir, mut apply: impl FnMut(RecordChange)) -> io::Result<()> {
     let file = private.open_file(FILE)?;
     let size = file.status()?.size;
     let mut file = BufReader::new(file);

@@ -22,12 +22,12 @@ const DIRECTORY: u8 = b'd';
 const EQUAL_FILE: u8 = b'e';
 const FILE: u8 = b'f';
 const HEAD: u8 = b'h';
-pub(super) const INTENT: u8 = b'i';
-pub(super) const DISPLACED: u8 = b'x';
+pub(crate) const INTENT: u8 = b'i';
+pub(crate) const DISPLACED: u8 = b'x';
 
 /// Files of at least this size are indexed by content, so that they can be copied locally. A smaller file is fetched
 /// about as fast as it is copied.
-pub(in crate::sync::two_way) const MIN_REUSED_BYTES: u64 = 64 << 10;
+pub(crate) const MIN_REUSED_BYTES: u64 = 64 << 10;
 
 #[derive(Serialize, Deserialize)]
 struct RecordHead {
@@ -41,7 +41,7 @@ struct RecordHead {
 
 /// The persistence state of a record: its file and its unsaved changes.
 #[derive(Default, Debug)]
-pub(super) struct RecordStorage {
+pub(crate) struct RecordStorage {
     /// The record's file. It is set only during a round.
     file: Option<Arc<RecordFile>>,
     /// The `mark` of the saved `RecordHead`, or `None` if the record has never been saved.
@@ -50,13 +50,13 @@ pub(super) struct RecordStorage {
     status: Option<FileStatus>,
     /// The first error in reading or writing rows. Once it is set, every flush fails.
     fault: OnceLock<String>,
-    pub(super) has_changes: bool,
+    pub(crate) has_changes: bool,
     unsaved: RowChanges,
     /// The directories that have changed, or whose files have changed. Their files stay in memory until they are saved.
-    pub(super) unsaved_directories: BTreeSet<DirectoryKey>,
+    pub(crate) unsaved_directories: BTreeSet<DirectoryKey>,
 }
 
-pub(super) fn numbered(kind: u8, number: u64) -> Vec<u8> {
+pub(crate) fn numbered(kind: u8, number: u64) -> Vec<u8> {
     [&[kind][..], &number.to_be_bytes()].concat()
 }
 
@@ -91,12 +91,12 @@ fn head_of(file: &RecordFile) -> io::Result<RecordHead> {
 }
 
 impl RecordStorage {
-    pub(super) fn set_row(&mut self, key: Vec<u8>, value: Option<&impl Serialize>) {
+    pub(crate) fn set_row(&mut self, key: Vec<u8>, value: Option<&impl Serialize>) {
         let encode = |value| postcard::to_allocvec(value).expect("only a sequence of unknown length fails");
         self.unsaved.insert(key, value.map(encode));
     }
 
-    pub(super) fn set_file(&mut self, key: DirectoryKey, name: &str, old: Option<&FileNote>, new: Option<&FileNote>) {
+    pub(crate) fn set_file(&mut self, key: DirectoryKey, name: &str, old: Option<&FileNote>, new: Option<&FileNote>) {
         let place = [&key.to_be_bytes(), name.as_bytes()].concat();
         let index_key = |note: &FileNote| {
             (note.size >= MIN_REUSED_BYTES).then(|| [equal_files(&note.id).as_slice(), &place].concat())
@@ -137,7 +137,7 @@ impl RecordStorage {
 /// Every method may block.
 impl TwoWayRecord {
     /// Returns an empty record, which replaces `file` when it is first flushed.
-    pub(in crate::sync::two_way) fn new(name: &str, file: Arc<RecordFile>) -> Self {
+    pub(crate) fn new(name: &str, file: Arc<RecordFile>) -> Self {
         let mut record = Self::in_memory();
         record.name = name.to_owned();
         record.storage.file = Some(file);
@@ -146,7 +146,7 @@ impl TwoWayRecord {
 
     /// Verifies and loads a record, converting it if it is in the format of release 0.2. The caller must hold the
     /// directory's lock.
-    pub(in crate::sync::two_way) fn load(file: Arc<RecordFile>) -> io::Result<Self> {
+    pub(crate) fn load(file: Arc<RecordFile>) -> io::Result<Self> {
         if !old_log::is_in(&file.private)? {
             file.verify()?;
         }
@@ -156,7 +156,7 @@ impl TwoWayRecord {
     }
 
     /// Loads a record without writing anything.
-    pub(in crate::sync::two_way) fn peek(file: Arc<RecordFile>) -> io::Result<Self> {
+    pub(crate) fn peek(file: Arc<RecordFile>) -> io::Result<Self> {
         let mut record = Self::new("", file.clone());
         if old_log::is_in(&file.private)? {
             old_log::read(&file.private, |change| record.change(change))?;
@@ -186,7 +186,7 @@ impl TwoWayRecord {
 
     /// Reopens a record after [`close`](Self::close). Returns `None` if the file has changed in the meantime, for
     /// example because it was restored from a backup.
-    pub(in crate::sync::two_way) fn reopen(mut self, file: Arc<RecordFile>) -> Option<Self> {
+    pub(crate) fn reopen(mut self, file: Arc<RecordFile>) -> Option<Self> {
         if !self.storage.status?.has_same_content(&file.status().ok()?)
             || self.storage.mark? != head_of(&file).ok()?.mark
         {
@@ -197,7 +197,7 @@ impl TwoWayRecord {
     }
 
     /// Saves the changes, closes the record's file, and drops the notes of all files from memory.
-    pub(in crate::sync::two_way) fn close(&mut self) -> io::Result<()> {
+    pub(crate) fn close(&mut self) -> io::Result<()> {
         self.flush()?;
         for directory in self.directories.values_mut() {
             directory.files.take();
@@ -210,12 +210,12 @@ impl TwoWayRecord {
     }
 
     /// Returns whether the record has never been saved.
-    pub(in crate::sync::two_way) fn is_new(&self) -> bool {
+    pub(crate) fn is_new(&self) -> bool {
         self.storage.mark.is_none()
     }
 
     /// Makes the changes durable. The changes on disk that they describe must already be durable.
-    pub(in crate::sync::two_way) fn flush(&mut self) -> io::Result<()> {
+    pub(crate) fn flush(&mut self) -> io::Result<()> {
         let storage = &mut self.storage;
         if let Some(why) = storage.fault.get() {
             return Err(io::Error::other(why.clone()));
@@ -243,7 +243,7 @@ impl TwoWayRecord {
     }
 
     /// Returns the files of a directory by their names on the disk.
-    pub(in crate::sync::two_way) fn files(&self, key: DirectoryKey) -> &NotedFiles {
+    pub(crate) fn files(&self, key: DirectoryKey) -> &NotedFiles {
         let directory = self.directory(key);
         directory.files.get_or_init(|| {
             if directory.counts.all == 0 {
@@ -261,12 +261,12 @@ impl TwoWayRecord {
 
     /// Like [`files`](Self::files), but for a record from [`peek`](Self::peek), whose saved rows a round may be
     /// changing concurrently.
-    pub(in crate::sync::two_way) fn saved_files(&self, key: DirectoryKey) -> io::Result<NotedFiles> {
+    pub(crate) fn saved_files(&self, key: DirectoryKey) -> io::Result<NotedFiles> {
         if self.is_new() { Ok(self.files(key).clone()) } else { self.storage.read_files(key) }
     }
 
     /// Frees the memory of a directory's files, unless they have unsaved changes.
-    pub(in crate::sync::two_way) fn unload(&mut self, key: DirectoryKey) {
+    pub(crate) fn unload(&mut self, key: DirectoryKey) {
         if !self.storage.unsaved_directories.contains(&key)
             && let Some(directory) = self.directories.get_mut(&key)
         {
@@ -275,7 +275,7 @@ impl TwoWayRecord {
     }
 
     /// Finds a file of at least [`MIN_REUSED_BYTES`] that was saved with this content.
-    pub(in crate::sync::two_way) fn find_content(&self, id: &ContentId) -> Option<(DirectoryKey, String, &FileNote)> {
+    pub(crate) fn find_content(&self, id: &ContentId) -> Option<(DirectoryKey, String, &FileNote)> {
         self.storage.file().ok()?.rows(&equal_files(id)).ok()?.iter().find_map(|(place, _)| {
             let (key, name) = split_key(place).ok()?;
             Some((key, name.to_owned(), self.file(key, name).filter(|note| note.id == *id)?))

@@ -5,6 +5,7 @@ use std::{fs, io, path::PathBuf, sync::Arc};
 use p2p_node_platform::Dir;
 
 use super::{
+    file::RecordFile,
     old_log::{MAGIC, header},
     *,
 };
