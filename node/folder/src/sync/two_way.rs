@@ -1,9 +1,12 @@
 //! Two-way sync: keeps a local folder and a two-way name identical (`docs/dev/folders.md`).
 //!
-//! A [`round`] first [`send`]s: a [`scan`] compares the [`disk`] with the [`record`] of what was last synced, changed
-//! files are [`read`], and a pure [`plan`] turns them into a commit. The round then [`receive`]s: it creates, moves and
-//! removes [`directories`], [`fetch`]es the [`wanted`] files, and puts each in place with a [`swap`]. Rounds for small
-//! files can [`overtake`] a long transfer.
+//! [`round::run`] shows the whole sequence. Each module uses only those before it in this list:
+//!
+//! 1. The data: the [`disk`], the [`record`] of what was last synced, a scan's [`listing`], and the open [`folder`].
+//! 2. A round's [`order`] and [`context`], and how it [`read`]s files.
+//! 3. The phases: [`scan`], [`select`], [`send`], [`commit`], [`plan`], [`fetch`] and [`apply`].
+//! 4. The small rounds that [`overtake`] a long transfer, and the regular [`round`].
+//! 5. The [`direction`], which turns commands and changes into rounds.
 
 mod apply;
 mod backlog;
@@ -18,7 +21,6 @@ mod order;
 mod overtake;
 mod plan;
 mod read;
-mod receive;
 mod record;
 mod round;
 mod scan;

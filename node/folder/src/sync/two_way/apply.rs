@@ -7,49 +7,38 @@ pub(crate) mod swap;
 
 use std::io;
 
-use p2p_node_util::{io_reason::reason, lock};
+use self::swap::{remove_staged, swap_all};
+use super::{
+    context::RoundContext,
+    fetch::{FetchedBatch, StagedStep, fail},
+};
 
-use super::{context::TwoWayRound, fetch::StagedStep, plan::wanted::WantedFile};
-
-impl TwoWayRound<'_> {
-    /// Swaps the `staged` files of a batch of `count` steps into place, and returns whether any swap succeeded.
-    pub(crate) async fn put_in_place(
-        &mut self,
-        staged: &[StagedStep],
-        count: usize,
-        are_synced: bool,
-    ) -> io::Result<bool> {
-        let swaps: Vec<_> = staged.iter().map(StagedStep::swap).collect();
-        let swapped = self.folder.with(move |folder| {
-            // Delete the files of failed steps first. They may have filled the disk, and the record must still be
-            // written.
-            if swaps.len() < count {
-                folder.remove_staged(&swaps)?;
-            }
-            if are_synced {
-                folder.disk.private.sync()?
-            } else {
-                folder.disk.private.sync_tree()?
-            }
-            let outcomes = folder.swap_all(&swaps)?;
-            if outcomes.iter().any(io::Result::is_err) {
-                folder.remove_staged(&[])?;
-            }
-            Ok(outcomes)
-        });
-        let outcomes = swapped.await?;
-        for (staged, outcome) in staged.iter().zip(&outcomes) {
-            if let Err(why) = outcome {
-                self.fail(&staged.step, why);
-            }
+/// Swaps the files of a batch into place, and returns whether any swap succeeded.
+pub(crate) async fn apply(round: &mut RoundContext<'_>, batch: FetchedBatch) -> io::Result<bool> {
+    let FetchedBatch { staged, has_failures, are_synced } = batch;
+    let swaps: Vec<_> = staged.iter().map(StagedStep::swap).collect();
+    let swapped = round.folder.with(move |folder| {
+        // Delete the files of failed steps first. They may have filled the disk, and the record must still be
+        // written.
+        if has_failures {
+            remove_staged(folder, &swaps)?;
         }
-        Ok(outcomes.iter().any(io::Result::is_ok))
-    }
-
-    pub(crate) fn fail(&mut self, step: &WantedFile, why: &io::Error) {
-        lock(&self.folder.0).note_failed(step, why);
-        if !matches!(why.kind(), io::ErrorKind::NotFound | io::ErrorKind::AlreadyExists) {
-            self.worker.direction.failed.extend(step.entry().map(|entry| (entry.dot, reason(why))));
+        if are_synced {
+            folder.disk.private.sync()?
+        } else {
+            folder.disk.private.sync_tree()?
+        }
+        let outcomes = swap_all(folder, &swaps)?;
+        if outcomes.iter().any(io::Result::is_err) {
+            remove_staged(folder, &[])?;
+        }
+        Ok(outcomes)
+    });
+    let outcomes = swapped.await?;
+    for (staged, outcome) in staged.iter().zip(&outcomes) {
+        if let Err(why) = outcome {
+            fail(round, &staged.step, why);
         }
     }
+    Ok(outcomes.iter().any(io::Result::is_ok))
 }

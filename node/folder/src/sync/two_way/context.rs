@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
-    sync::Arc,
+    sync::{Arc, MutexGuard},
     time::Duration,
 };
 
@@ -17,7 +17,7 @@ use p2p_protocol::two_way::Dot;
 use super::{
     backlog::SendBacklog,
     disk::DiskAbilities,
-    folder::SharedFolder,
+    folder::{OpenFolder, SharedFolder},
     listing::WithheldEntries,
     order::{TwoWayOrder, UserAnswer},
     record::{RecordChange, RecordIntent, TwoWayRecord},
@@ -83,7 +83,8 @@ pub(crate) type TwoWayWorker = FolderWorker<TwoWayRounds>;
 /// Every committed part survives a restart.
 pub(crate) const MIN_READ_TIME: Duration = Duration::from_secs(30);
 
-pub(crate) struct TwoWayRound<'a> {
+/// What every phase of one round works with.
+pub(crate) struct RoundContext<'a> {
     pub(crate) worker: &'a mut TwoWayWorker,
     pub(crate) folder: &'a SharedFolder,
     pub(crate) order: &'a TwoWayOrder,
@@ -93,7 +94,7 @@ pub(crate) struct TwoWayRound<'a> {
     pub(crate) search_time: Duration,
 }
 
-impl<'a> TwoWayRound<'a> {
+impl<'a> RoundContext<'a> {
     pub(crate) fn new(
         worker: &'a mut TwoWayWorker,
         folder: &'a SharedFolder,
@@ -103,20 +104,32 @@ impl<'a> TwoWayRound<'a> {
         Self { worker, folder, order, snapshot, pace: Arc::default(), search_time: Duration::ZERO }
     }
 
+    pub(crate) fn locked(&self) -> MutexGuard<'a, OpenFolder> {
+        lock(&self.folder.0)
+    }
+
+    /// Ends the sending half of a round. A failure discards the backlog, whose batch may not have been saved.
+    pub(crate) fn end_sending(&mut self, has_failed: bool) {
+        if has_failed {
+            self.worker.direction.backlog = SendBacklog::default();
+        }
+        self.worker.direction.unread = self.locked().findings.skipped.clone();
+    }
+
     /// Returns whether the name contains none of the writes that the folder has seen, and the user has not consented to
     /// a merge. The name may then belong to other people, who should not see the folder's files.
     pub(crate) fn is_unrelated(&self) -> bool {
         let must_ask = !self.order.has_consent && self.snapshot.is_published;
-        must_ask && self.snapshot.layout.state.seen.is_unrelated_to(&lock(&self.folder.0).record.seen)
+        must_ask && self.snapshot.layout.state.seen.is_unrelated_to(&self.locked().record.seen)
     }
 
     /// Reconciles the record with the merged state, and resolves a commit that was left pending. Returns `false` while
     /// the record includes writes that the state lacks, because their files would look deleted.
     pub(crate) async fn meet_state(&mut self) -> Result<bool> {
-        if lock(&self.folder.0).record.intent.is_some() {
+        if self.locked().record.intent.is_some() {
             self.snapshot = self.worker.direction.name.snapshot(&self.order.wishes).await?;
         }
-        let is_ahead = !self.snapshot.layout.state.seen.covers(&lock(&self.folder.0).record.seen);
+        let is_ahead = !self.snapshot.layout.state.seen.covers(&self.locked().record.seen);
         let mut gives_up = self.order.answer == Some(UserAnswer::GoOn);
         // A machine that has lost its data does not know that other machines exist until it connects to one.
         let may_be_lost = !self.snapshot.is_published && self.worker.deps.locate.connected().is_empty();

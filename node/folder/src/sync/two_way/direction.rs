@@ -13,10 +13,10 @@ use tokio::{sync::watch, time::Instant};
 
 use super::{
     backlog::{BacklogBatch, SendBacklog},
-    context::{TwoWayRound, TwoWayRounds, TwoWayWorker},
+    context::{RoundContext, TwoWayRounds, TwoWayWorker},
     order::TwoWayOrder,
     plan::modes::mode_warnings,
-    round::TwoWayOutcome,
+    round::{self, FinishedRound, RoundRemainder, TwoWayOutcome},
     scan::displaced::MIN_STAY,
 };
 use crate::sync::{
@@ -64,6 +64,15 @@ fn is_concurrent_change(why: &FolderSyncError) -> bool {
     matches!(why, FolderSyncError::Tree(FsError::Changed(_) | FsError::Publish(PublishError::Outdated(_))))
 }
 
+fn finished(outcome: &Result<TwoWayOutcome>) -> Option<&FinishedRound> {
+    if let Ok(TwoWayOutcome::Finished(finished)) = outcome { Some(finished) } else { None }
+}
+
+/// Returns whether a round has deferred files to the next one.
+fn has_more(outcome: &Result<TwoWayOutcome>) -> bool {
+    finished(outcome).is_some_and(|finished| finished.remainder == RoundRemainder::Files)
+}
+
 impl TwoWayWorker {
     /// Takes all due changes, and the next batch of the backlog. The batch includes the new changes, so that a new save
     /// does not wait for the whole backlog.
@@ -100,30 +109,32 @@ impl TwoWayWorker {
         order.wishes.replicas = self.record.copies_to_ask_for(!is_two_way);
         let outcome = match is_two_way || order.wishes.founds {
             true => self.round(order).await,
-            false => Ok(TwoWayOutcome { is_ahead: true, ..TwoWayOutcome::default() }),
+            false => Ok(TwoWayOutcome::Ahead),
         };
 
+        let finished = finished(&outcome);
         // Discard the backlog, because the batch that this round took from it may not have been saved.
-        if !outcome.as_ref().is_ok_and(|outcome| !outcome.is_ahead) {
+        if finished.is_none() {
             self.direction.backlog = SendBacklog::default();
         }
-        let is_done = outcome.as_ref().is_ok_and(|outcome| !outcome.is_ahead && !outcome.has_more);
+        let remainder = finished.map(|finished| finished.remainder);
+        let is_done = matches!(remainder, Some(RoundRemainder::Nothing | RoundRemainder::Versions));
         if !is_done {
             self.revisit.merge(order.changed.clone());
         }
         let has_displaced = self.direction.loaded.as_ref().is_some_and(|(record, _)| !record.displaced.is_empty());
         let pending = self.view.borrow().pending;
-        let is_calm = is_done && !has_displaced && pending == 0 && self.revisit.is_empty();
-        let left = match &outcome {
-            Ok(outcome) if outcome.has_more => WorkLeft::More,
-            Ok(outcome) if is_calm && !outcome.is_partial => WorkLeft::Nothing,
+        let is_calm = !has_displaced && pending == 0 && self.revisit.is_empty();
+        let left = match remainder {
+            Some(RoundRemainder::Files) => WorkLeft::More,
+            Some(RoundRemainder::Nothing) if is_calm => WorkLeft::Nothing,
             _ => WorkLeft::Retry,
         };
         let mut condition = match &outcome {
             Err(why) if is_concurrent_change(why) => FolderCondition::Saving,
             Err(why) => FolderCondition::Failed(why.clone()),
-            Ok(outcome) if outcome.is_unrelated => FolderCondition::BegunAnew,
-            Ok(outcome) if outcome.is_ahead => FolderCondition::Ahead,
+            Ok(TwoWayOutcome::Unrelated) => FolderCondition::BegunAnew,
+            Ok(TwoWayOutcome::Ahead) => FolderCondition::Ahead,
             Ok(_) if self.record.deletions_wait && self.vanished.count > 0 => {
                 FolderCondition::DeletionsWait(self.vanished.clone())
             }
@@ -135,13 +146,12 @@ impl TwoWayWorker {
         {
             condition = FolderCondition::Withholds(withheld.clone());
         }
-        let has_version = outcome.as_ref().is_ok_and(|outcome| outcome.receipt.is_some());
         self.end_round(RoundEnd {
             began,
             has_scanned_all: order.changed.is_everything() && order.batch.is_none(),
-            has_version,
+            has_version: finished.is_some_and(|finished| finished.receipt.is_some()),
             has_failed: outcome.is_err(),
-            has_received: outcome.as_ref().is_ok_and(|outcome| outcome.has_received),
+            has_received: finished.is_some_and(|finished| finished.has_received),
             left,
             condition,
         });
@@ -168,8 +178,8 @@ impl TwoWayWorker {
         if order.changed.is_empty() && !lock(&folder.0).must_scan {
             lock(&folder.0).findings.skipped = self.direction.unread.clone();
         }
-        let outcome = TwoWayRound::new(self, &folder, order, snapshot).run().await;
-        if self.record.is_stranger && outcome.as_ref().is_ok_and(|outcome| !outcome.is_ahead) {
+        let outcome = round::run(&mut RoundContext::new(self, &folder, order, snapshot)).await;
+        if self.record.is_stranger && finished(&outcome).is_some() {
             self.record.is_stranger = false;
             lock(&folder.0).settings.now.network = Some(mark_of(&self.deps));
         }
@@ -220,11 +230,12 @@ impl TwoWayWorker {
         self.direction.must_scan = must_scan;
         self.direction.loaded = record.map(|record| (record, abilities));
 
+        let has_more = has_more(&outcome);
         let outcome = outcome.map_err(|why| self.deps.explain(why))?;
         if let Some(versions) = self.deps.fs.two_way_versions(&self.record.name) {
             self.record.version = Some(versions.current().version);
             self.record.time_milliseconds = versions.current().time_milliseconds;
-            if !outcome.has_more && versions.current().chunks.abs_diff(self.direction.warm_chunks) >= WARM_UP_CHUNKS {
+            if !has_more && versions.current().chunks.abs_diff(self.direction.warm_chunks) >= WARM_UP_CHUNKS {
                 self.direction.warm_chunks = versions.current().chunks;
                 self.direction.name.warm_up();
             }

@@ -10,7 +10,7 @@ pub(crate) mod repository;
 
 use std::{
     ffi::OsStr,
-    io::{self},
+    io,
     path::{Path, PathBuf},
     sync::Arc,
     thread,
@@ -19,6 +19,7 @@ use std::{
 
 use p2p_node_content::{
     export::NameRules,
+    inspect::MAX_PATH_BYTES,
     scanner::{TWO_WAY_DIRECTORY, is_staged_name, is_two_way_directory},
 };
 use p2p_node_platform::{self as platform, Dir, FileHandle, FileId, FileKind, FileStatus};
@@ -240,4 +241,12 @@ pub(crate) fn name_outside(name: &str) -> String {
 /// Returns whether an entry of the folder is an unfinished copy that a crash has left.
 pub(crate) fn is_leftover(name: &str) -> bool {
     is_staged_name(name) && !name.contains(DISPLACED_ENDING)
+}
+
+/// Fails if the full path, including the stored name `top`, would exceed `MAX_PATH_BYTES`.
+pub(crate) fn check_length(top: &str, directory: &[String], name: &str) -> io::Result<()> {
+    match top.len() + directory.iter().map(|name| name.len() + 1).sum::<usize>() + name.len() < MAX_PATH_BYTES {
+        true => Ok(()),
+        false => Err(io::Error::other(format!("its path is over {MAX_PATH_BYTES} bytes long"))),
+    }
 }

@@ -22,7 +22,6 @@ use p2p_protocol::dag::ChildLink;
 use self::settings::FolderSettingsFile;
 use super::{
     disk::{DirectoryCursor, FolderDisk, child_path, entry::DiskEntry, status_in},
-    plan::directories::MAX_SINGLE_SYNCS,
     record::{DirectoryKey, FileNote, TwoWayRecord},
 };
 use crate::sync::{
@@ -188,4 +187,8 @@ pub(crate) struct ResentFile {
 }
 
 /// The free space that is reserved for the record, because no change can be sent if the record cannot be written.
-pub(crate) const RESERVE_BYTES: u64 = 1 << 20;
+const RESERVE_BYTES: u64 = 1 << 20;
+
+/// Up to this many directories or files are fsynced individually. For more, syncing the whole file system is cheaper,
+/// although it also waits for other programs' writes.
+pub(crate) const MAX_SINGLE_SYNCS: usize = 16;

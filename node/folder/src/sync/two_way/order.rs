@@ -1,13 +1,13 @@
 //! Says what a round of two-way sync is asked to do.
 
-use std::{collections::HashSet, sync::Arc};
+use std::collections::HashSet;
 
 use p2p_node_content::scanner::HoldCause;
 use p2p_node_util::progress::JobProgress;
 use p2p_node_vfs::{CopyWait, tree::TreePath, two_way::TwoWayWishes};
 use tokio::sync::watch;
 
-use super::{backlog::BacklogBatch, overtake::transfer::LongTransfer};
+use super::backlog::BacklogBatch;
 use crate::sync::{changes::ChangedPaths, worker::DueChanges};
 
 /// The user's answer to the question that the folder's status shows.
@@ -24,6 +24,26 @@ pub(crate) enum UserAnswer {
     Send(HoldCause),
 }
 
+/// Who waits for a round, which decides what it does with files that are being written.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub(crate) enum OrderKind {
+    /// A command waits for the round, which saves each file in its current state.
+    #[default]
+    Command,
+    /// Like `Command`, but the round receives nothing.
+    SendOnly,
+    /// Nobody waits, so the round postpones half-written files.
+    Background,
+    /// Like `Background`, but programs were still writing when the round became due. It postpones their files too.
+    Hurried,
+}
+
+impl OrderKind {
+    pub(crate) fn is_background(self) -> bool {
+        matches!(self, Self::Background | Self::Hurried)
+    }
+}
+
 /// The parameters of a two-way sync round.
 #[derive(Default, Debug)]
 pub(crate) struct TwoWayOrder {
@@ -32,12 +52,7 @@ pub(crate) struct TwoWayOrder {
     pub(crate) batch: Option<BacklogBatch>,
     /// The files that may have changed although their stamps have not.
     pub(crate) closed: HashSet<TreePath>,
-    /// Whether programs were still writing files when the round became due.
-    pub(crate) is_hurried: bool,
-    /// Whether the round runs without a command waiting for it. A command's round saves each file in its current state.
-    pub(crate) is_background: bool,
-    /// Whether the round only sends, and does not receive.
-    pub(crate) only_sends: bool,
+    pub(crate) kind: OrderKind,
     pub(crate) wishes: TwoWayWishes,
     pub(crate) answer: Option<UserAnswer>,
     /// Whether a record is created for a folder that has none. `has_consent` says whether that folder may then differ
@@ -45,20 +60,19 @@ pub(crate) struct TwoWayOrder {
     pub(crate) may_begin: bool,
     pub(crate) has_consent: bool,
     pub(crate) progress: watch::Sender<JobProgress>,
-    /// The long transfer of another round that this round overtakes. If set, this round handles only small changes.
-    pub(crate) overtakes: Option<Arc<LongTransfer>>,
 }
 
 impl TwoWayOrder {
     /// Returns the parameters of a round that no command waits for.
     pub(crate) fn background() -> Self {
         let wishes = TwoWayWishes { wait: CopyWait::BACKGROUND, ..TwoWayWishes::default() };
-        Self { wishes, is_background: true, ..Self::default() }
+        Self { wishes, kind: OrderKind::Background, ..Self::default() }
     }
 }
 
 impl From<DueChanges> for TwoWayOrder {
     fn from(due: DueChanges) -> Self {
-        Self { changed: due.paths, closed: due.closed, is_hurried: due.is_hurried, ..Self::background() }
+        let kind = if due.is_hurried { OrderKind::Hurried } else { OrderKind::Background };
+        Self { changed: due.paths, closed: due.closed, kind, ..Self::background() }
     }
 }

@@ -26,7 +26,7 @@ use p2p_protocol::{
 use tokio::sync::watch;
 
 use super::{
-    context::TwoWayRound,
+    context::RoundContext,
     disk::{
         DirectoryCursor, FolderDisk, checkpoint, child_path, displaced_name,
         entry::{DiskEntry, EntryDigest, locate_member},
@@ -325,50 +325,48 @@ impl EntryFeed {
     }
 }
 
-impl TwoWayRound<'_> {
-    pub(crate) fn cuts(&self) -> ChunkerKind {
-        ChunkerKind::for_versions(self.snapshot.reader.key().is_some())
-    }
+pub(crate) fn chunker(round: &RoundContext<'_>) -> ChunkerKind {
+    ChunkerKind::for_versions(round.snapshot.reader.key().is_some())
+}
 
-    pub(crate) fn read(
-        &self,
-        scan: &FolderScan,
-        jobs: Vec<EntryToRead>,
-        is_stored: bool,
-        cuts: ChunkerKind,
-    ) -> BoxFuture<'static, Result<ReadResults>> {
-        if jobs.is_empty() {
-            return std::future::ready(Ok((Vec::new(), None))).boxed();
-        }
-        let ingest = self.worker.deps.ingest.clone();
-        let profile = match self.snapshot.reader.key() {
-            Some(key) => DagProfile::STANDARD.with_key(key),
-            None => DagProfile::STANDARD,
-        };
-        let feed = Arc::new(Mutex::new(EntryFeed {
-            disk: lock(&self.folder.0).disk.clone(),
-            directories: scan.directories.iter().map(|scanned| (scanned.path.clone(), scanned.identity)).collect(),
-            inbox: self.worker.inbox.clone(),
-            cursor: DirectoryCursor::default(),
-            profile: profile.clone(),
-            scratch: scratch(ingest.data_dir()),
-            is_stored,
-            deadline: is_stored.then(|| std::time::Instant::now() + self.worker.direction.read_time),
-            view: self.worker.view.clone(),
-            waiting: jobs.into(),
-            open: None,
-            done: Vec::new(),
-        }));
-        let replication = is_stored.then(|| self.order.wishes.wait.replication(self.snapshot.replicas));
-        let name = self.worker.record.name.clone();
-        let pace = self.pace.clone();
-        let progress = self.order.progress.clone();
-        async move {
-            let sent = ingest.stage_files(feed.clone(), &name, (profile, cuts), replication, pace, &progress).await?;
-            Ok((mem::take(&mut lock(&feed).done), sent))
-        }
-        .boxed()
+pub(crate) fn read_entries(
+    round: &RoundContext<'_>,
+    scan: &FolderScan,
+    jobs: Vec<EntryToRead>,
+    is_stored: bool,
+    cuts: ChunkerKind,
+) -> BoxFuture<'static, Result<ReadResults>> {
+    if jobs.is_empty() {
+        return std::future::ready(Ok((Vec::new(), None))).boxed();
     }
+    let ingest = round.worker.deps.ingest.clone();
+    let profile = match round.snapshot.reader.key() {
+        Some(key) => DagProfile::STANDARD.with_key(key),
+        None => DagProfile::STANDARD,
+    };
+    let feed = Arc::new(Mutex::new(EntryFeed {
+        disk: round.locked().disk.clone(),
+        directories: scan.directories.iter().map(|scanned| (scanned.path.clone(), scanned.identity)).collect(),
+        inbox: round.worker.inbox.clone(),
+        cursor: DirectoryCursor::default(),
+        profile: profile.clone(),
+        scratch: scratch(ingest.data_dir()),
+        is_stored,
+        deadline: is_stored.then(|| std::time::Instant::now() + round.worker.direction.read_time),
+        view: round.worker.view.clone(),
+        waiting: jobs.into(),
+        open: None,
+        done: Vec::new(),
+    }));
+    let replication = is_stored.then(|| round.order.wishes.wait.replication(round.snapshot.replicas));
+    let name = round.worker.record.name.clone();
+    let pace = round.pace.clone();
+    let progress = round.order.progress.clone();
+    async move {
+        let sent = ingest.stage_files(feed.clone(), &name, (profile, cuts), replication, pace, &progress).await?;
+        Ok((mem::take(&mut lock(&feed).done), sent))
+    }
+    .boxed()
 }
 
 /// The entries that one `read` call has processed, and the copies made if all their chunks were sent.

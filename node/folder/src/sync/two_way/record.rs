@@ -3,6 +3,9 @@
 //!
 //! The record is not a cache. It is stored inside the folder, so that a backup restores both together.
 
+use self::rows::{DISPLACED, INTENT, RecordStorage, numbered};
+use super::disk::entry::EntryDigest;
+
 mod file;
 mod old_log;
 mod rows;
@@ -24,8 +27,6 @@ use p2p_protocol::two_way::{
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::rows::MIN_REUSED_BYTES;
-use self::rows::{DISPLACED, INTENT, RecordStorage, numbered};
-use super::disk::entry::EntryDigest;
 
 /// Identifies a directory in the record. The key does not change when the directory moves, so a move does not touch the
 /// entries inside it.

@@ -11,58 +11,57 @@ use crate::sync::{
     two_way::{
         folder::OpenFolder,
         record::{DirectoryKey, FileSwap},
+        scan::patterns::linked_patterns,
     },
 };
 
-impl OpenFolder {
-    /// Keeps the current patterns in force when `swaps` replace their pattern files. The absence of a pattern file is
-    /// remembered too, so that an incoming `!` pattern cannot expose files.
-    pub(crate) fn keep_patterns(&mut self, swaps: &[FileSwap]) -> io::Result<()> {
-        let is_swapped = |name: String| swaps.iter().any(|swap| swap.disk_name == name);
-        let linked = self.record.directories.keys().filter(|key| self.linked_patterns(**key).is_some_and(is_swapped));
-        let mut keys: Vec<_> = linked.copied().collect();
-        keys.extend(swaps.iter().filter(|swap| swap.disk_name == PATTERN_FILE).map(|swap| swap.directory));
-        keys.into_iter().try_for_each(|key| self.keep_patterns_of(key))
-    }
+/// Keeps the current patterns in force when `swaps` replace their pattern files. The absence of a pattern file is
+/// remembered too, so that an incoming `!` pattern cannot expose files.
+pub(crate) fn keep_patterns(folder: &mut OpenFolder, swaps: &[FileSwap]) -> io::Result<()> {
+    let is_swapped = |name: String| swaps.iter().any(|swap| swap.disk_name == name);
+    let linked = folder.record.directories.keys().filter(|key| linked_patterns(folder, **key).is_some_and(is_swapped));
+    let mut keys: Vec<_> = linked.copied().collect();
+    keys.extend(swaps.iter().filter(|swap| swap.disk_name == PATTERN_FILE).map(|swap| swap.directory));
+    keys.into_iter().try_for_each(|key| keep_patterns_of(folder, key))
+}
 
-    /// Marks the git stashes that arrive with these `swaps` as allowed, so that the user is not asked about them.
-    pub(crate) fn allow_arriving_stashes(&mut self, swaps: &[FileSwap]) {
-        for swap in swaps.iter().filter(|swap| swap.new.as_ref().is_some_and(|new| new.kind == StateKind::Repository)) {
-            if let Ok(repository) = self.disk.private.open_directory(swap.slot.to_string()) {
-                self.filter.allow_stashes_in(&repository);
-                self.note_memory();
-            }
+/// Marks the git stashes that arrive with these `swaps` as allowed, so that the user is not asked about them.
+pub(crate) fn allow_arriving_stashes(folder: &mut OpenFolder, swaps: &[FileSwap]) {
+    for swap in swaps.iter().filter(|swap| swap.new.as_ref().is_some_and(|new| new.kind == StateKind::Repository)) {
+        if let Ok(repository) = folder.disk.private.open_directory(swap.slot.to_string()) {
+            folder.filter.allow_stashes_in(&repository);
+            folder.note_memory();
         }
     }
+}
 
-    pub(crate) fn has_only_synced_entries(&self, top: DirectoryKey) -> bool {
-        self.record.below(top, |_| true).into_iter().all(|key| {
-            let is_synced = |name: &str| match self.record.file(key, name) {
-                Some(note) => !note.is_hidden,
-                None => self.record.directory(key).children.contains_key(name),
-            };
-            let names = self.open(key).and_then(|directory| directory.names());
-            names.is_ok_and(|names| names.iter().all(|name| name.to_str().is_some_and(is_synced)))
-        })
-    }
-
-    pub(crate) fn keep_patterns_of(&mut self, key: DirectoryKey) -> io::Result<()> {
-        let above = self.open(key)?;
-        let text = match PatternList::read_text(&above) {
-            Ok(text) => text,
-            // It is unknown what an unusable pattern file was meant to exclude, so exclude everything.
-            Err(_) if above.status_of(PATTERN_FILE).is_ok_and(|found| found.kind == FileKind::File) => "*".to_owned(),
-            // Everything that a `!` pattern could expose is already in the store, as at a first sync, so no patterns
-            // need to be held.
-            Err(_) if self.has_only_synced_entries(key) => {
-                self.findings.revisit = ChangedPaths::everything();
-                return Ok(());
-            }
-            Err(_) => String::new(),
+fn has_only_synced_entries(folder: &OpenFolder, top: DirectoryKey) -> bool {
+    folder.record.below(top, |_| true).into_iter().all(|key| {
+        let is_synced = |name: &str| match folder.record.file(key, name) {
+            Some(note) => !note.is_hidden,
+            None => folder.record.directory(key).children.contains_key(name),
         };
-        self.filter.hold_replaced(Some(&above), &self.record.path(key), &text);
-        self.note_memory();
-        self.findings.revisit = ChangedPaths::everything();
-        Ok(())
-    }
+        let names = folder.open(key).and_then(|directory| directory.names());
+        names.is_ok_and(|names| names.iter().all(|name| name.to_str().is_some_and(is_synced)))
+    })
+}
+
+fn keep_patterns_of(folder: &mut OpenFolder, key: DirectoryKey) -> io::Result<()> {
+    let above = folder.open(key)?;
+    let text = match PatternList::read_text(&above) {
+        Ok(text) => text,
+        // It is unknown what an unusable pattern file was meant to exclude, so exclude everything.
+        Err(_) if above.status_of(PATTERN_FILE).is_ok_and(|found| found.kind == FileKind::File) => "*".to_owned(),
+        // Everything that a `!` pattern could expose is already in the store, as at a first sync, so no patterns
+        // need to be held.
+        Err(_) if has_only_synced_entries(folder, key) => {
+            folder.findings.revisit = ChangedPaths::everything();
+            return Ok(());
+        }
+        Err(_) => String::new(),
+    };
+    folder.filter.hold_replaced(Some(&above), &folder.record.path(key), &text);
+    folder.note_memory();
+    folder.findings.revisit = ChangedPaths::everything();
+    Ok(())
 }

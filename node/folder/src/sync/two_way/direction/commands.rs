@@ -4,7 +4,7 @@ use p2p_node_content::scanner::HoldCause;
 use p2p_node_util::{progress::JobProgress, wording::first_few};
 use tokio::sync::watch;
 
-use super::is_concurrent_change;
+use super::{finished, has_more, is_concurrent_change};
 use crate::sync::{
     FolderCondition, FolderSyncError, Result, RoundReport, SyncCommand, SyncDecision,
     changes::ChangedPaths,
@@ -12,6 +12,7 @@ use crate::sync::{
         backlog::SendBacklog,
         context::TwoWayWorker,
         order::{TwoWayOrder, UserAnswer},
+        round::TwoWayOutcome,
     },
 };
 
@@ -64,11 +65,12 @@ impl TwoWayWorker {
             // The user's consent to send withheld files does not cover patterns that arrive later.
             order.answer.take_if(|answer| matches!(answer, UserAnswer::Send(_)));
             let is_overtaken = match &outcome {
-                Ok(outcome) => !self.revisit.is_empty() && !outcome.is_ahead && !self.record.deletions_wait,
+                Ok(TwoWayOutcome::Finished(_)) => !self.revisit.is_empty() && !self.record.deletions_wait,
+                Ok(_) => false,
                 Err(why) => is_concurrent_change(why),
             };
-            let has_more = outcome.as_ref().is_ok_and(|outcome| outcome.has_more);
-            report.receipt = outcome.as_ref().ok().and_then(|outcome| outcome.receipt.clone()).or(report.receipt);
+            let has_more = has_more(&outcome);
+            report.receipt = finished(&outcome).and_then(|finished| finished.receipt.clone()).or(report.receipt);
             repeats += usize::from(!has_more);
             if !has_more && (!is_overtaken || repeats > MAX_REPEATS) {
                 if !self.record.deletions_wait {

@@ -18,6 +18,7 @@ use crate::sync::{
     network_mark::{NetworkClaim, mark_of},
     record::SyncRecord,
     two_way::{
+        apply::swap::recover,
         backlog::SendBacklog,
         context::TwoWayWorker,
         disk::{FolderDisk, probe},
@@ -127,7 +128,7 @@ impl TwoWayWorker {
                 findings: RoundFindings::default(),
             };
             if must_scan {
-                folder.recover()?;
+                recover(&mut folder)?;
             }
             Ok(Some((folder, identity, is_copy, is_stranger)))
         });

@@ -8,7 +8,16 @@ use p2p_protocol::two_way::StateKind;
 use crate::sync::{
     Result, SyncOptions,
     changes::ChangedPaths,
-    two_way::{context::TwoWayWorker, disk::child_path, folder::OpenFolder, order::TwoWayOrder, scan::walk::ScanScope},
+    two_way::{
+        context::TwoWayWorker,
+        disk::child_path,
+        folder::OpenFolder,
+        order::{OrderKind, TwoWayOrder},
+        scan::{
+            compare::digest_if_unchanged,
+            walk::{ScanScope, walk},
+        },
+    },
 };
 
 /// Maximum number of unsent files that a warning lists.
@@ -34,7 +43,7 @@ impl TwoWayWorker {
         if is_only_narrowed && !self.record.is_paused {
             let changed = ChangedPaths::everything();
             let _rest_is_named =
-                self.run_round(&mut TwoWayOrder { changed, only_sends: true, ..Default::default() }).await;
+                self.run_round(&mut TwoWayOrder { changed, kind: OrderKind::SendOnly, ..Default::default() }).await;
         }
         let new = options.clone();
         let deps = self.deps.clone();
@@ -45,7 +54,7 @@ impl TwoWayWorker {
             deps.configure(&filter, &new, &path)?;
             // This scan also marks entries that the old options excluded as hidden. They may have been deleted from
             // disk, which must not count as a deletion.
-            let unsent = folder.unsent_outside(&filter)?;
+            let unsent = unsent_outside(folder, &filter)?;
             folder.settings.set_options(&new, &path);
             folder.flush(HashSet::new())?;
             folder.record.close()?;
@@ -62,25 +71,23 @@ impl TwoWayWorker {
     }
 }
 
-impl OpenFolder {
-    /// Returns the unsent changes that `filter` would exclude, so that they would never be sent. New files that match a
-    /// pattern are omitted, because they are meant to stay local.
-    pub(crate) fn unsent_outside(&mut self, filter: &FolderFilter) -> io::Result<Vec<String>> {
-        let mut unsent = Vec::new();
-        for scanned in self.scan(&ScanScope::whole(Arc::default()))?.directories {
-            let above = &scanned.path;
-            let is_all_out = (0..above.len()).any(|depth| filter.excludes(&above[..depth], &above[depth], true));
-            for (name, file) in &scanned.files {
-                let path = child_path(above, name);
-                let is_stranded = match scanned.key.and_then(|key| self.record.file(key, name)) {
-                    Some(_) => is_all_out || filter.excludes(above, name, file.kind == StateKind::Repository),
-                    None => !filter.has_chosen(&path, false),
-                };
-                if is_stranded && self.digest_if_unchanged(&scanned, name, false).is_none() {
-                    unsent.push(path.join("/"));
-                }
+/// Returns the unsent changes that `filter` would exclude, so that they would never be sent. New files that match a
+/// pattern are omitted, because they are meant to stay local.
+fn unsent_outside(folder: &mut OpenFolder, filter: &FolderFilter) -> io::Result<Vec<String>> {
+    let mut unsent = Vec::new();
+    for scanned in walk(folder, &ScanScope::whole(Arc::default()))?.directories {
+        let above = &scanned.path;
+        let is_all_out = (0..above.len()).any(|depth| filter.excludes(&above[..depth], &above[depth], true));
+        for (name, file) in &scanned.files {
+            let path = child_path(above, name);
+            let is_stranded = match scanned.key.and_then(|key| folder.record.file(key, name)) {
+                Some(_) => is_all_out || filter.excludes(above, name, file.kind == StateKind::Repository),
+                None => !filter.has_chosen(&path, false),
+            };
+            if is_stranded && digest_if_unchanged(folder, &scanned, name, false).is_none() {
+                unsent.push(path.join("/"));
             }
         }
-        Ok(unsent)
     }
+    Ok(unsent)
 }

@@ -87,7 +87,7 @@ impl Inheritance {
 
 /// Returns the group that new entries inherit from a directory with this `status`, if any. On macOS they always inherit
 /// the directory's group.
-pub(crate) fn inherited_group(status: &FileStatus) -> Option<u32> {
+fn inherited_group(status: &FileStatus) -> Option<u32> {
     (status.mode & SET_GROUP_ID != 0 || cfg!(target_os = "macos")).then_some(status.owner.1)
 }
 

@@ -50,38 +50,36 @@ pub(crate) fn open_partial(private: &Dir, name: &str) -> io::Result<File> {
     }
 }
 
-impl OpenFolder {
-    /// Returns how many bytes of a step's file an earlier attempt has written.
-    pub(crate) fn partial_bytes(&self, step: &WantedFile) -> u64 {
-        let found = status_in(&self.disk.private, &PartialStem::of(step).name(""));
-        found.ok().flatten().map_or(0, |status| status.size)
-    }
+/// Returns how many bytes of a step's file an earlier attempt has written.
+pub(crate) fn partial_bytes(folder: &OpenFolder, step: &WantedFile) -> u64 {
+    let found = status_in(&folder.disk.private, &PartialStem::of(step).name(""));
+    found.ok().flatten().map_or(0, |status| status.size)
+}
 
-    /// Removes the partial files that none of the `wanted` steps will use. A large partial is instead reassigned to a
-    /// large wanted file that has none, because that may be the same file under a new name.
-    pub(crate) fn remove_partials(&self, wanted: &[WantedFile]) -> io::Result<()> {
-        let names = self.disk.private.names()?;
-        let partials: Vec<_> =
-            names.iter().filter_map(|name| name.to_str()).filter(|name| name.ends_with(ENDING)).collect();
-        if partials.is_empty() {
-            return Ok(());
-        }
-        let stems: HashSet<_> = wanted.iter().filter(|step| step.file.is_some()).map(PartialStem::of).collect();
-        let large: Vec<_> = wanted.iter().filter(|step| step.size() >= Some(SMALL_BYTES)).collect();
-        let private = &self.disk.private;
-        for name in partials {
-            let stem = PartialStem(name.split('.').next().unwrap_or_default().to_owned());
-            if stems.contains(&stem) {
-                continue;
-            }
-            let size = private.status_of(name)?.size;
-            let may_have_moved = size >= SMALL_BYTES && name == stem.name("");
-            let is_heir = |step: &&&WantedFile| step.size() >= Some(size) && self.partial_bytes(step) == 0;
-            match may_have_moved.then(|| large.iter().find(is_heir)).flatten() {
-                Some(heir) => private.rename(name, private, PartialStem::of(heir).name(""))?,
-                None => private.remove_file(name)?,
-            }
-        }
-        Ok(())
+/// Removes the partial files that none of the `wanted` steps will use. A large partial is instead reassigned to a
+/// large wanted file that has none, because that may be the same file under a new name.
+pub(crate) fn remove_partials(folder: &OpenFolder, wanted: &[WantedFile]) -> io::Result<()> {
+    let names = folder.disk.private.names()?;
+    let partials: Vec<_> =
+        names.iter().filter_map(|name| name.to_str()).filter(|name| name.ends_with(ENDING)).collect();
+    if partials.is_empty() {
+        return Ok(());
     }
+    let stems: HashSet<_> = wanted.iter().filter(|step| step.file.is_some()).map(PartialStem::of).collect();
+    let large: Vec<_> = wanted.iter().filter(|step| step.size() >= Some(SMALL_BYTES)).collect();
+    let private = &folder.disk.private;
+    for name in partials {
+        let stem = PartialStem(name.split('.').next().unwrap_or_default().to_owned());
+        if stems.contains(&stem) {
+            continue;
+        }
+        let size = private.status_of(name)?.size;
+        let may_have_moved = size >= SMALL_BYTES && name == stem.name("");
+        let is_heir = |step: &&&WantedFile| step.size() >= Some(size) && partial_bytes(folder, step) == 0;
+        match may_have_moved.then(|| large.iter().find(is_heir)).flatten() {
+            Some(heir) => private.rename(name, private, PartialStem::of(heir).name(""))?,
+            None => private.remove_file(name)?,
+        }
+    }
+    Ok(())
 }

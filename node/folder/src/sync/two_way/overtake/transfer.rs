@@ -4,7 +4,6 @@ use std::{
     collections::{HashMap, HashSet},
     io, mem,
     ops::Range,
-    sync::Arc,
 };
 
 use p2p_node_vfs::tree::TreePath;
@@ -102,7 +101,7 @@ impl LongTransfer {
 
 /// Keeps only the smallest of the `changed` files for which `is_free` holds, as many as fit into one small round's
 /// budget. Returns that budget.
-pub(crate) fn keep_smallest(
+fn keep_smallest(
     scan: &FolderScan,
     changed: &mut Vec<(usize, String)>,
     is_free: impl Fn(&TreePath, &ScannedFile) -> bool,
@@ -121,13 +120,13 @@ pub(crate) fn keep_smallest(
 
 /// The files that an upload has read and stored while other rounds overtook it.
 pub(crate) struct FinishedReads {
-    transfer: Arc<LongTransfer>,
+    transfer: LongTransfer,
     reads: HashMap<TreePath, Box<ReadEntry>>,
 }
 
 impl FinishedReads {
     pub(crate) fn new(
-        transfer: Arc<LongTransfer>,
+        transfer: LongTransfer,
         scan: &FolderScan,
         done: Vec<(EntryToRead, io::Result<Box<ReadEntry>>)>,
     ) -> Self {

@@ -13,43 +13,41 @@ use crate::sync::two_way::{
 
 /// Returns whether the mode `on_disk` grants more access than the `wanted` mode. Group write permission is ignored,
 /// because a daemon that does not own the folder needs it.
-pub(crate) fn is_wider(on_disk: Option<u32>, wanted: Option<u32>) -> bool {
+fn is_wider(on_disk: Option<u32>, wanted: Option<u32>) -> bool {
     on_disk.zip(wanted).is_some_and(|(on_disk, wanted)| on_disk & !wanted & 0o057 != 0)
 }
 
-impl OpenFolder {
-    /// Returns the names of the files in a directory whose group has no access here, because the group of the file that
-    /// they replaced could not be kept.
-    pub(crate) fn lost_groups(&self, key: DirectoryKey) -> Vec<String> {
-        let files = self.record.visible_files(key).filter(|(_, note)| withheld_bits(note) != 0);
-        let names: Vec<_> = files.map(|(name, _)| name.clone()).collect();
-        let is_by_acl =
-            || self.open(key).and_then(|it| Inheritance::of(&it)).is_ok_and(|it| it.widest_mode() & 0o070 == 0);
-        if names.is_empty() || is_by_acl() { Vec::new() } else { names }
-    }
-
-    /// Returns the names of the files in a directory whose mode is more permissive than the stored one, and that
-    /// another user owns. An empty name stands for the directory itself, whose stored mode is `own_mode`.
-    pub(crate) fn refused_modes(&self, key: DirectoryKey, own_mode: Option<u32>) -> Vec<String> {
-        let files = self.record.visible_files(key).filter(|(_, note)| is_wider(note.disk_mode, note.mode));
-        let mut names: Vec<_> = files.map(|(name, _)| name.clone()).collect();
-        if is_wider(self.record.directory(key).note.disk_mode, own_mode) {
-            names.insert(0, String::new());
-        }
-        if names.is_empty() || platform::is_superuser() {
-            return Vec::new();
-        }
-        let Ok(directory) = self.open(key) else { return names };
-        names.retain(|name| {
-            let status = if name.is_empty() { directory.status() } else { directory.status_of(name) };
-            status.is_ok_and(|status| status.owner.0 != platform::current_user())
-        });
-        names
-    }
+/// Returns the names of the files in a directory whose group has no access here, because the group of the file that
+/// they replaced could not be kept.
+pub(crate) fn lost_groups(folder: &OpenFolder, key: DirectoryKey) -> Vec<String> {
+    let files = folder.record.visible_files(key).filter(|(_, note)| withheld_bits(note) != 0);
+    let names: Vec<_> = files.map(|(name, _)| name.clone()).collect();
+    let is_by_acl =
+        || folder.open(key).and_then(|it| Inheritance::of(&it)).is_ok_and(|it| it.widest_mode() & 0o070 == 0);
+    if names.is_empty() || is_by_acl() { Vec::new() } else { names }
 }
 
-/// Returns one warning for all [refused modes](OpenFolder::refused_modes) of the folder at `top`, and one for all [lost
-/// groups](OpenFolder::lost_groups).
+/// Returns the names of the files in a directory whose mode is more permissive than the stored one, and that
+/// another user owns. An empty name stands for the directory itself, whose stored mode is `own_mode`.
+pub(crate) fn refused_modes(folder: &OpenFolder, key: DirectoryKey, own_mode: Option<u32>) -> Vec<String> {
+    let files = folder.record.visible_files(key).filter(|(_, note)| is_wider(note.disk_mode, note.mode));
+    let mut names: Vec<_> = files.map(|(name, _)| name.clone()).collect();
+    if is_wider(folder.record.directory(key).note.disk_mode, own_mode) {
+        names.insert(0, String::new());
+    }
+    if names.is_empty() || platform::is_superuser() {
+        return Vec::new();
+    }
+    let Ok(directory) = folder.open(key) else { return names };
+    names.retain(|name| {
+        let status = if name.is_empty() { directory.status() } else { directory.status_of(name) };
+        status.is_ok_and(|status| status.owner.0 != platform::current_user())
+    });
+    names
+}
+
+/// Returns one warning for all [refused modes](refused_modes) of the folder at `top`, and one for all [lost
+/// groups](lost_groups).
 pub(crate) fn mode_warnings(record: &TwoWayRecord, top: &Path) -> Vec<String> {
     let listed = |names: fn(&NotedDirectory) -> &[String]| {
         let mut all = record.directories.iter().flat_map(|(key, of)| names(of).iter().map(move |name| (*key, name)));

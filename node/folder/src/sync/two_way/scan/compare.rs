@@ -21,99 +21,102 @@ use crate::sync::{
     },
 };
 
-impl OpenFolder {
-    /// Finds the files whose content, mode or time may differ from the record. The `closed` files may have been written
-    /// through a memory map, which does not change their stamps.
-    pub(crate) fn find_changed_files(
-        &mut self,
-        FoundChanges { scan, changed, touched, .. }: &mut FoundChanges,
-        closed: &HashSet<TreePath>,
-        writers: &OpenWriters,
-        layout: &StateLayout,
-    ) {
-        for (index, scanned) in scan.directories.iter().enumerate().filter(|(_, scanned)| !scanned.files.is_empty()) {
-            self.renew_unstored(scanned, layout);
-            for (name, file) in &scanned.files {
-                let path = || child_path(&scanned.path, name);
-                let is_distrusted =
-                    !closed.is_empty() && closed.contains(&path()) && writers.may_reread(path(), file.size);
-                let (Some(key), Some(digest)) = (scanned.key, self.digest_if_unchanged(scanned, name, is_distrusted))
-                else {
-                    self.findings.has_changed_link |= file.has_other_names && !scan.is_whole;
-                    changed.push((index, name.clone()));
-                    continue;
-                };
-                let note = &self.record.files(key)[name];
-                let has_date = self.disk.abilities.keeps_times && file.kind == StateKind::File && !note.is_hidden;
-                if note.stamp != file.stamp
-                    && has_date
-                    && let Some(stored) = note.stored_entry(name, layout)
-                {
-                    touched.push(TouchedFile { index, name: name.clone(), digest, root: stored.content.node });
-                } else if note.stamp != file.stamp || note.disk_mode != file.mode || note.is_hidden {
-                    self.note_as_scanned(key, name, file, digest);
-                }
+/// Finds the files whose content, mode or time may differ from the record. The `closed` files may have been written
+/// through a memory map, which does not change their stamps.
+pub(crate) fn find_changed_files(
+    folder: &mut OpenFolder,
+    FoundChanges { scan, changed, touched, .. }: &mut FoundChanges,
+    closed: &HashSet<TreePath>,
+    writers: &OpenWriters,
+    layout: &StateLayout,
+) {
+    for (index, scanned) in scan.directories.iter().enumerate().filter(|(_, scanned)| !scanned.files.is_empty()) {
+        renew_unstored(folder, scanned, layout);
+        for (name, file) in &scanned.files {
+            let path = || child_path(&scanned.path, name);
+            let is_distrusted = !closed.is_empty() && closed.contains(&path()) && writers.may_reread(path(), file.size);
+            let (Some(key), Some(digest)) = (scanned.key, digest_if_unchanged(folder, scanned, name, is_distrusted))
+            else {
+                folder.findings.has_changed_link |= file.has_other_names && !scan.is_whole;
+                changed.push((index, name.clone()));
+                continue;
+            };
+            let note = &folder.record.files(key)[name];
+            let has_date = folder.disk.abilities.keeps_times && file.kind == StateKind::File && !note.is_hidden;
+            if note.stamp != file.stamp
+                && has_date
+                && let Some(stored) = note.stored_entry(name, layout)
+            {
+                touched.push(TouchedFile { index, name: name.clone(), digest, root: stored.content.node });
+            } else if note.stamp != file.stamp || note.disk_mode != file.mode || note.is_hidden {
+                note_as_scanned(folder, key, name, file, digest);
             }
         }
     }
+}
 
-    /// Updates a file's size, stamp, mode and digest in the record, and keeps its dots.
-    pub(crate) fn note_as_scanned(&mut self, key: DirectoryKey, name: &str, file: &ScannedFile, digest: EntryDigest) {
-        let Some(old) = self.record.file(key, name).cloned() else { return };
-        let note = FileNote {
-            size: file.size,
-            stamp: file.stamp,
-            disk_mode: file.mode,
-            digest: Some(digest),
-            is_hidden: false,
-            ..old
-        };
-        self.record.change(RecordChange::File(key, name.to_owned(), Some(note)));
+/// Updates a file's size, stamp, mode and digest in the record, and keeps its dots.
+pub(crate) fn note_as_scanned(
+    folder: &mut OpenFolder,
+    key: DirectoryKey,
+    name: &str,
+    file: &ScannedFile,
+    digest: EntryDigest,
+) {
+    let Some(old) = folder.record.file(key, name).cloned() else { return };
+    let note = FileNote {
+        size: file.size,
+        stamp: file.stamp,
+        disk_mode: file.mode,
+        digest: Some(digest),
+        is_hidden: false,
+        ..old
+    };
+    folder.record.change(RecordChange::File(key, name.to_owned(), Some(note)));
+}
+
+/// Returns the digest of a scanned file if its content and mode match the record.
+pub(crate) fn digest_if_unchanged(
+    folder: &OpenFolder,
+    scanned: &DirectoryOnDisk,
+    name: &str,
+    is_distrusted: bool,
+) -> Option<EntryDigest> {
+    let file = &scanned.files[name];
+    let note = folder.record.file(scanned.key?, name)?;
+    let noted = note.digest?;
+    if note.kind != file.kind || note.size != file.size || !note.has_mode(file.mode) {
+        return None;
     }
-
-    /// Returns the digest of a scanned file if its content and mode match the record.
-    pub(crate) fn digest_if_unchanged(
-        &self,
-        scanned: &DirectoryOnDisk,
-        name: &str,
-        is_distrusted: bool,
-    ) -> Option<EntryDigest> {
-        let file = &scanned.files[name];
-        let note = self.record.file(scanned.key?, name)?;
-        let noted = note.digest?;
-        if note.kind != file.kind || note.size != file.size || !note.has_mode(file.mode) {
-            return None;
-        }
-        if file.stamp.is_some() && note.stamp == file.stamp && !is_distrusted {
-            return Some(noted);
-        }
-        let directory = self.disk.open_path(&scanned.path, scanned.identity).ok()?;
-        let entry = DiskEntry::at(&directory, name).ok()??;
-        lock(&self.save_watch).step();
-        // Upgrade a digest in the format of release 0.2. The new digest is computed before the check, so that it cannot
-        // include a change made after the check.
-        let is_outdated = entry.kind == StateKind::Repository && !repository::is_marked(&noted);
-        let digest = if is_outdated { entry.digest(&directory, name).ok()? } else { noted };
-        entry.has_digest(&directory, name, Some(noted)).ok()?.then_some(digest)
+    if file.stamp.is_some() && note.stamp == file.stamp && !is_distrusted {
+        return Some(noted);
     }
+    let directory = folder.disk.open_path(&scanned.path, scanned.identity).ok()?;
+    let entry = DiskEntry::at(&directory, name).ok()??;
+    lock(&folder.save_watch).step();
+    // Upgrade a digest in the format of release 0.2. The new digest is computed before the check, so that it cannot
+    // include a change made after the check.
+    let is_outdated = entry.kind == StateKind::Repository && !repository::is_marked(&noted);
+    let digest = if is_outdated { entry.digest(&directory, name).ok()? } else { noted };
+    entry.has_digest(&directory, name, Some(noted)).ok()?.then_some(digest)
+}
 
-    /// Marks files as new if they were deleted from the store while this machine excluded them. The deletion may only
-    /// have been meant to free space, and this disk may have the last copy.
-    fn renew_unstored(&mut self, scanned: &DirectoryOnDisk, layout: &StateLayout) {
-        let Some(key) = scanned.key else { return };
-        let noted = self.record.directory(key);
-        let stored =
-            LazyCell::new(|| layout.number_of(noted.note.id()).map(|number| layout.files(number)).unwrap_or_default());
-        let mut changes = Vec::new();
-        // Skip notes without a digest. They describe the version that the folder came from, and such files follow the
-        // changes in the store.
-        for (name, note) in self.record.files(key).iter().filter(|(_, note)| note.is_hidden && note.digest.is_some()) {
-            if scanned.files.contains_key(name) && !stored.contains_key(note.name(name)) {
-                changes.push(RecordChange::File(key, name.clone(), Some(note.as_new())));
-            }
+/// Marks files as new if they were deleted from the store while this machine excluded them. The deletion may only
+/// have been meant to free space, and this disk may have the last copy.
+fn renew_unstored(folder: &mut OpenFolder, scanned: &DirectoryOnDisk, layout: &StateLayout) {
+    let Some(key) = scanned.key else { return };
+    let noted = folder.record.directory(key);
+    let stored =
+        LazyCell::new(|| layout.number_of(noted.note.id()).map(|number| layout.files(number)).unwrap_or_default());
+    let mut changes = Vec::new();
+    // Skip notes without a digest. They describe the version that the folder came from, and such files follow the
+    // changes in the store.
+    for (name, note) in folder.record.files(key).iter().filter(|(_, note)| note.is_hidden && note.digest.is_some()) {
+        if scanned.files.contains_key(name) && !stored.contains_key(note.name(name)) {
+            changes.push(RecordChange::File(key, name.clone(), Some(note.as_new())));
         }
-        for change in changes {
-            self.record.change(change);
-        }
+    }
+    for change in changes {
+        folder.record.change(change);
     }
 }

@@ -2,13 +2,9 @@
 
 use std::collections::HashSet;
 
-use p2p_node_content::ingest::SentCopies;
 use p2p_protocol::dag::ChildLink;
 
-use crate::sync::two_way::{
-    disk::entry::EntryDigest,
-    listing::{FolderScan, ReadEntry},
-};
+use crate::sync::two_way::{disk::entry::EntryDigest, listing::FolderScan};
 
 /// The local changes that a round has found.
 #[derive(Default)]
@@ -30,14 +26,13 @@ pub(crate) struct FoundChanges {
     /// The changed files that are not read in this round, because they are busy or the intake has deferred or refused
     /// them.
     pub(crate) left_unread: Vec<(usize, String)>,
-    pub(crate) displaced: Vec<(u64, ReadEntry)>,
     /// Whether some changed files have not been read yet. A file that seems deleted may have been moved to one of them.
     pub(crate) has_more: bool,
     /// Whether an unread file may conflict with a stored file, in which case the folder's first sync is not complete
     /// yet.
     pub(crate) must_yield_later: bool,
-    /// Set if all chunks of the files that were read have just been sent.
-    pub(crate) sent: Option<SentCopies>,
+    /// Whether the record is new, and starts from the version that the folder came from.
+    pub(crate) has_base: bool,
 }
 
 /// A scanned file whose content matches the record, but whose stamp (size, times and inode) has changed.

@@ -12,7 +12,6 @@ use std::{
 
 use futures::TryStreamExt as _;
 use p2p_node_content::scanner::{MAX_PATTERN_BYTES, PATTERN_FILE, PatternList};
-use p2p_node_util::lock;
 use p2p_node_vfs::{
     tree::composed_path,
     two_way::{EntryReader, StoredMember},
@@ -22,7 +21,7 @@ use p2p_protocol::two_way::{Dot, StateFile, StateKind, StateLayout};
 use crate::sync::{
     changes::ChangedPaths,
     two_way::{
-        context::TwoWayRound,
+        context::RoundContext,
         folder::{
             OpenFolder,
             settings::{AbsentPatterns, PatternStanding},
@@ -72,109 +71,109 @@ async fn fetch_text(
     PatternList::decode(&bytes)
 }
 
-impl TwoWayRound<'_> {
-    /// Fetches the stored pattern files that are not on the disk. If they have changed, the round scans the whole
-    /// folder.
-    pub(crate) async fn update_patterns(&self) -> io::Result<()> {
-        let layout = &self.snapshot.layout;
-        let on_disk = self.folder.with(|folder| Ok(dots_on_disk(&folder.record))).await?;
-        let before = lock(&self.folder.0).settings.now.patterns.clone();
-        let mut fetched = HashMap::new();
-        let mut replaced = Vec::new();
-        for old in &before {
-            match old.standing {
-                PatternStanding::Stored(dot) if on_disk.contains(&dot) => {}
-                PatternStanding::Stored(dot) => _ = fetched.insert(dot, old),
-                PatternStanding::Unreadable(_) => {}
-                PatternStanding::Replaced | PatternStanding::Asked => replaced.push(old.clone()),
-            }
+/// Fetches the stored pattern files that are not on the disk. If they have changed, the round scans the whole
+/// folder.
+pub(crate) async fn update_patterns(round: &RoundContext<'_>) -> io::Result<()> {
+    let layout = &round.snapshot.layout;
+    let on_disk = round.folder.with(|folder| Ok(dots_on_disk(&folder.record))).await?;
+    let before = round.locked().settings.now.patterns.clone();
+    let mut fetched = HashMap::new();
+    let mut replaced = Vec::new();
+    for old in &before {
+        match old.standing {
+            PatternStanding::Stored(dot) if on_disk.contains(&dot) => {}
+            PatternStanding::Stored(dot) => _ = fetched.insert(dot, old),
+            PatternStanding::Unreadable(_) => {}
+            PatternStanding::Replaced | PatternStanding::Asked => replaced.push(old.clone()),
         }
-        let mut stored = Vec::new();
-        for (number, file) in stored_files(layout) {
-            if on_disk.contains(&file.dot) {
-                continue;
-            }
-            let text = match fetched.remove(&file.dot) {
-                Some(old) => Ok(old.text.clone()),
-                None => fetch_text(&self.snapshot.reader, &file, layout, number).await,
-            };
-            let (text, standing) = match text {
-                Ok(text) => (text, PatternStanding::Stored(file.dot)),
-                Err(why) => (String::new(), PatternStanding::Unreadable(why)),
-            };
-            stored.push(AbsentPatterns { directory: file.directory, path: layout.path(number), text, standing });
-        }
-        replaced.extend(fetched.into_values().cloned());
-        if !replaced.is_empty() {
-            let held = self.folder.with(move |folder| {
-                folder.hold_replaced(&replaced);
-                Ok(())
-            });
-            held.await?;
-        }
-        let folder = &mut *lock(&self.folder.0);
-        folder.must_scan |= stored != before;
-        folder.settings.now.patterns = stored;
-        if let Some(UserAnswer::Send(cause)) = self.order.answer {
-            folder.filter.release(cause);
-        }
-        Ok(())
     }
+    let mut stored = Vec::new();
+    for (number, file) in stored_files(layout) {
+        if on_disk.contains(&file.dot) {
+            continue;
+        }
+        let text = match fetched.remove(&file.dot) {
+            Some(old) => Ok(old.text.clone()),
+            None => fetch_text(&round.snapshot.reader, &file, layout, number).await,
+        };
+        let (text, standing) = match text {
+            Ok(text) => (text, PatternStanding::Stored(file.dot)),
+            Err(why) => (String::new(), PatternStanding::Unreadable(why)),
+        };
+        stored.push(AbsentPatterns { directory: file.directory, path: layout.path(number), text, standing });
+    }
+    replaced.extend(fetched.into_values().cloned());
+    if !replaced.is_empty() {
+        let held = round.folder.with(move |folder| {
+            hold_replaced(folder, &replaced);
+            Ok(())
+        });
+        held.await?;
+    }
+    let folder = &mut *round.locked();
+    folder.must_scan |= stored != before;
+    folder.settings.now.patterns = stored;
+    if let Some(UserAnswer::Send(cause)) = round.order.answer {
+        folder.filter.release(cause);
+    }
+    Ok(())
 }
 
-impl OpenFolder {
-    /// Returns the stored patterns of the directory at `path` that are not on the disk. `key` is the directory's key,
-    /// if it is in the record. Fails if any cannot be read, because files that must stay local could then be sent.
-    pub(crate) fn stored_patterns(&self, path: &[String], key: Option<DirectoryKey>) -> io::Result<Vec<PatternList>> {
-        let place = self.watcher.root.join(path.join("/"));
-        let heads = key.map_or(&[][..], |key| &self.record.directory(key).note.heads);
-        let composed = composed_path(path);
-        let mut lists = Vec::new();
-        for absent in &self.settings.now.patterns {
-            if absent.path != composed && heads.iter().all(|head| head.id != absent.directory) {
-                continue;
-            }
-            if let PatternStanding::Unreadable(why) = &absent.standing {
-                return Err(io::Error::other(format!("its stored {PATTERN_FILE} cannot be used: {why}")));
-            }
-            lists.push(PatternList::of_file(&absent.text, &place));
+/// Returns the stored patterns of the directory at `path` that are not on the disk. `key` is the directory's key,
+/// if it is in the record. Fails if any cannot be read, because files that must stay local could then be sent.
+pub(crate) fn stored_patterns(
+    folder: &OpenFolder,
+    path: &[String],
+    key: Option<DirectoryKey>,
+) -> io::Result<Vec<PatternList>> {
+    let place = folder.watcher.root.join(path.join("/"));
+    let heads = key.map_or(&[][..], |key| &folder.record.directory(key).note.heads);
+    let composed = composed_path(path);
+    let mut lists = Vec::new();
+    for absent in &folder.settings.now.patterns {
+        if absent.path != composed && heads.iter().all(|head| head.id != absent.directory) {
+            continue;
         }
-        Ok(lists)
-    }
-
-    /// Keeps in force the patterns of stored versions that were replaced before they reached this disk.
-    fn hold_replaced(&mut self, replaced: &[AbsentPatterns]) {
-        let keys = self.record.by_id();
-        for old in replaced {
-            let path = keys.get(&old.directory).map_or_else(|| old.path.clone(), |key| self.record.path(*key));
-            self.filter.hold_replaced(self.disk.open_path(&path, None).ok().as_ref(), &path, &old.text);
+        if let PatternStanding::Unreadable(why) = &absent.standing {
+            return Err(io::Error::other(format!("its stored {PATTERN_FILE} cannot be used: {why}")));
         }
-        self.note_memory();
+        lists.push(PatternList::of_file(&absent.text, &place));
     }
+    Ok(lists)
+}
 
-    /// If a directory's pattern file is a symbolic link, returns the file name of its target.
-    pub(crate) fn linked_patterns(&self, key: DirectoryKey) -> Option<String> {
-        self.record.pattern_file(key).filter(|note| note.kind == StateKind::Link)?;
-        let target = self.open(key).and_then(|directory| directory.read_link(PATTERN_FILE)).ok()?;
-        String::from_utf8_lossy(&target).rsplit('/').next().map(str::to_owned)
+/// Keeps in force the patterns of stored versions that were replaced before they reached this disk.
+fn hold_replaced(folder: &mut OpenFolder, replaced: &[AbsentPatterns]) {
+    let keys = folder.record.by_id();
+    for old in replaced {
+        let path = keys.get(&old.directory).map_or_else(|| old.path.clone(), |key| folder.record.path(*key));
+        folder.filter.hold_replaced(folder.disk.open_path(&path, None).ok().as_ref(), &path, &old.text);
     }
+    folder.note_memory();
+}
 
-    /// Copies what the filter has learnt during a scan into the settings. The next flush saves it.
-    pub(crate) fn note_patterns(&mut self, scan: &mut FolderScan) {
-        if scan.is_whole {
-            scan.withheld = self.filter.withheld();
-        } else if self.filter.needs_whole_scan() {
-            self.findings.revisit = ChangedPaths::everything();
-        }
-        self.note_memory();
-    }
+/// If a directory's pattern file is a symbolic link, returns the file name of its target.
+pub(crate) fn linked_patterns(folder: &OpenFolder, key: DirectoryKey) -> Option<String> {
+    folder.record.pattern_file(key).filter(|note| note.kind == StateKind::Link)?;
+    let target = folder.open(key).and_then(|directory| directory.read_link(PATTERN_FILE)).ok()?;
+    String::from_utf8_lossy(&target).rsplit('/').next().map(str::to_owned)
+}
 
-    /// Releases the held patterns that excluded nothing in a full `scan`, and returns whether there were any.
-    pub(crate) fn end_idle_patterns(&mut self, scan: &FolderScan) -> bool {
-        let unchosen = scan.directories.iter().flat_map(|scanned| &scanned.unchosen);
-        let unlisted: Vec<_> = scan.unreadable.iter().chain(unchosen).cloned().collect();
-        let has_ended = self.filter.end_whole_scan(&unlisted);
-        self.note_memory();
-        has_ended
+/// Copies what the filter has learnt during a scan into the settings. The next flush saves it.
+pub(crate) fn note_patterns(folder: &mut OpenFolder, scan: &mut FolderScan) {
+    if scan.is_whole {
+        scan.withheld = folder.filter.withheld();
+    } else if folder.filter.needs_whole_scan() {
+        folder.findings.revisit = ChangedPaths::everything();
     }
+    folder.note_memory();
+}
+
+/// Releases the held patterns that excluded nothing in a full `scan`, and returns whether there were any.
+pub(crate) fn end_idle_patterns(folder: &mut OpenFolder, scan: &FolderScan) -> bool {
+    let unchosen = scan.directories.iter().flat_map(|scanned| &scanned.unchosen);
+    let unlisted: Vec<_> = scan.unreadable.iter().chain(unchosen).cloned().collect();
+    let has_ended = folder.filter.end_whole_scan(&unlisted);
+    folder.note_memory();
+    has_ended
 }

@@ -12,17 +12,17 @@ use futures::{
     StreamExt as _, TryStreamExt as _,
     stream::{self, BoxStream},
 };
-use p2p_node_util::{lock, plain_text::composed};
+use p2p_node_util::plain_text::composed;
 use p2p_node_vfs::tree::composed_path;
 use p2p_protocol::two_way::{ContentId, StateKind, StateLayout};
 
 use crate::sync::{
     Result,
     two_way::{
-        context::TwoWayRound,
+        context::RoundContext,
         disk::child_path,
         listing::{DirectoryOnDisk, FolderScan, ReadEntry},
-        read::{EntryToRead, ReadPlace},
+        read::{EntryToRead, ReadPlace, chunker, read_entries},
         record::TwoWayRecord,
     },
     unblock,
@@ -31,48 +31,51 @@ use crate::sync::{
 /// How many bytes are read per task on the blocking thread pool.
 const READ_BYTES: u64 = 1 << 20;
 
-impl TwoWayRound<'_> {
-    /// Hashes the new files that may equal stored files, and removes those that do from `changed`.
-    pub(crate) async fn recognise_stored(
-        &self,
-        scan: &mut FolderScan,
-        changed: &mut Vec<(usize, String)>,
-    ) -> Result<()> {
-        let twins = stored_twins(&lock(&self.folder.0).record, scan, &self.snapshot.layout, changed);
-        let unproven: Vec<_> = twins
-            .keys()
-            .filter(|(index, name)| {
-                !self.worker.direction.must_store.contains(&child_path(&scan.directories[*index].path, name))
-            })
-            .map(|file| EntryToRead::scanned(scan, file))
-            .collect();
-        for (job, read) in self.read(scan, unproven, false, self.cuts()).await?.0 {
-            let (ReadPlace::Scanned(index), Ok(mut read)) = (job.place, read) else { continue };
-            let ids = &twins[&(index, job.name.clone())];
-            let mut twin = ids.iter().copied().find(|id| [read.content.id, read.id_as_cut].contains(id));
-            if twin.is_none() {
-                twin = self.twin_in_other_cuts(&scan.directories[index], &job.name, &read).await;
-            }
-            if let Some(id) = twin {
-                read.content.id = id;
-                scan.directories[index].files.entry(job.name).and_modify(|file| file.read = Some(read));
-            }
+/// Hashes the new files that may equal stored files, and removes those that do from `changed`.
+pub(crate) async fn recognise_stored(
+    round: &RoundContext<'_>,
+    scan: &mut FolderScan,
+    changed: &mut Vec<(usize, String)>,
+) -> Result<()> {
+    let twins = stored_twins(&round.locked().record, scan, &round.snapshot.layout, changed);
+    let unproven: Vec<_> = twins
+        .keys()
+        .filter(|(index, name)| {
+            !round.worker.direction.must_store.contains(&child_path(&scan.directories[*index].path, name))
+        })
+        .map(|file| EntryToRead::scanned(scan, file))
+        .collect();
+    for (job, read) in read_entries(round, scan, unproven, false, chunker(round)).await?.0 {
+        let (ReadPlace::Scanned(index), Ok(mut read)) = (job.place, read) else { continue };
+        let ids = &twins[&(index, job.name.clone())];
+        let mut twin = ids.iter().copied().find(|id| [read.content.id, read.id_as_cut].contains(id));
+        if twin.is_none() {
+            twin = twin_in_other_cuts(round, &scan.directories[index], &job.name, &read).await;
         }
-        changed.retain(|(index, name)| scan.directories[*index].files[name].read.is_none());
-        Ok(())
+        if let Some(id) = twin {
+            read.content.id = id;
+            scan.directories[index].files.entry(job.name).and_modify(|file| file.read = Some(read));
+        }
     }
+    changed.retain(|(index, name)| scan.directories[*index].files[name].read.is_none());
+    Ok(())
+}
 
-    /// Returns the id of the stored file at the same path if it has the same content with different chunk boundaries.
-    /// In-place writes leave boundaries that no chunker produces.
-    async fn twin_in_other_cuts(&self, scanned: &DirectoryOnDisk, name: &str, read: &ReadEntry) -> Option<ContentId> {
-        let stored = scanned.stored_namesakes(name, &self.snapshot.layout).into_iter().max_by_key(|file| file.dot)?;
-        let disk = lock(&self.folder.0).disk.clone();
-        let path = scanned.path.clone();
-        let name = name.to_owned();
-        let file = unblock(move || disk.open_path(&path, None)?.open_file(name)).await.ok()?;
-        let bytes = bytes_of(file);
-        self.snapshot.reader.is_cut_of(&stored.content, &read.content, bytes).await.then_some(stored.content.id)
-    }
+/// Returns the id of the stored file at the same path if it has the same content with different chunk boundaries.
+/// In-place writes leave boundaries that no chunker produces.
+async fn twin_in_other_cuts(
+    round: &RoundContext<'_>,
+    scanned: &DirectoryOnDisk,
+    name: &str,
+    read: &ReadEntry,
+) -> Option<ContentId> {
+    let stored = scanned.stored_namesakes(name, &round.snapshot.layout).into_iter().max_by_key(|file| file.dot)?;
+    let disk = round.locked().disk.clone();
+    let path = scanned.path.clone();
+    let name = name.to_owned();
+    let file = unblock(move || disk.open_path(&path, None)?.open_file(name)).await.ok()?;
+    let bytes = bytes_of(file);
+    round.snapshot.reader.is_cut_of(&stored.content, &read.content, bytes).await.then_some(stored.content.id)
 }
 
 /// Streams a file, for a comparison with a stored one.

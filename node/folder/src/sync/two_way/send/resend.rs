@@ -8,7 +8,7 @@
 use std::collections::HashSet;
 
 use p2p_node_content::{inspect::LostFiles, scanner::companion_endings};
-use p2p_node_util::{lock, plain_text::composed};
+use p2p_node_util::plain_text::composed;
 use p2p_node_vfs::tree::composed_path;
 use p2p_protocol::{catalogue::Publication, chunker::ChunkerKind};
 
@@ -16,60 +16,61 @@ use crate::sync::{
     Result,
     changes::ChangedPaths,
     loss_watch::LossSigns,
-    two_way::{context::TwoWayRound, disk::child_path, listing::FolderScan, read::EntryToRead, scan::walk::ScanScope},
+    two_way::{
+        context::RoundContext,
+        disk::child_path,
+        listing::FolderScan,
+        read::{EntryToRead, chunker, read_entries},
+        scan::walk::{ScanScope, walk},
+    },
 };
 
-impl TwoWayRound<'_> {
-    /// Checks for lost chunks if a check is due, and repairs them from the folder's files. A failure does not stop
-    /// other work.
-    pub(crate) async fn resend_lost(&mut self) {
-        let deps = &self.worker.deps;
-        if !self.order.changed.is_everything()
-            || self.order.overtakes.is_some()
-            || !lock(&self.folder.0).record.is_joined
-        {
-            return;
-        }
-        let signs = LossSigns::now(deps);
-        if !signs.are_new_since(self.worker.losses_checked.as_ref()) || !signs.can_be_checked(deps) {
-            return;
-        }
-        let Some(versions) = deps.fs.two_way_versions(&self.worker.record.name) else { return };
-        self.worker.losses_checked = Some(signs);
-        if let Err(error) = self.repair(versions.current()).await {
-            tracing::warn!("Cannot send the lost files of {} again: {error}", self.worker.record.name);
-        }
+/// Checks for lost chunks if a check is due, and repairs them from the folder's files. A failure does not stop
+/// other work.
+pub(crate) async fn resend_lost(round: &mut RoundContext<'_>) {
+    let deps = &round.worker.deps;
+    if !round.order.changed.is_everything() || !round.locked().record.is_joined {
+        return;
     }
+    let signs = LossSigns::now(deps);
+    if !signs.are_new_since(round.worker.losses_checked.as_ref()) || !signs.can_be_checked(deps) {
+        return;
+    }
+    let Some(versions) = deps.fs.two_way_versions(&round.worker.record.name) else { return };
+    round.worker.losses_checked = Some(signs);
+    if let Err(error) = repair(round, versions.current()).await {
+        tracing::warn!("Cannot send the lost files of {} again: {error}", round.worker.record.name);
+    }
+}
 
-    async fn repair(&self, version: &Publication) -> Result<()> {
-        let name = &self.worker.direction.name;
-        let fs = &self.worker.deps.fs;
+async fn repair(round: &RoundContext<'_>, version: &Publication) -> Result<()> {
+    let name = &round.worker.direction.name;
+    let fs = &round.worker.deps.fs;
+    if fs.is_whole(version).await? {
+        return Ok(());
+    }
+    let scope = ScanScope { distrusted: ChangedPaths::everything(), ..ScanScope::whole(round.snapshot.layout.clone()) };
+    let scan = &round.folder.with(move |folder| walk(folder, &scope)).await?;
+    // A file reproduces its chunks only with the chunker that it was stored with, and earlier releases used the
+    // standard chunker.
+    let mut all_cuts = vec![chunker(round), ChunkerKind::default()];
+    all_cuts.dedup();
+    for cuts in all_cuts {
+        let entries = entries_with(&name.repair_directories(version).await?, scan);
+        let to_read = |file: &(usize, String)| EntryToRead::scanned(scan, file);
+        // Each `read` call stops at a deadline, but always finishes at least one entry.
+        let mut done = 0;
+        while done < entries.len() {
+            let (read, _) =
+                read_entries(round, scan, entries[done..].iter().map(to_read).collect(), true, cuts).await?;
+            done += read.len();
+        }
         if fs.is_whole(version).await? {
             return Ok(());
         }
-        let scope =
-            ScanScope { distrusted: ChangedPaths::everything(), ..ScanScope::whole(self.snapshot.layout.clone()) };
-        let scan = &self.folder.with(move |folder| folder.scan(&scope)).await?;
-        // A file reproduces its chunks only with the chunker that it was stored with, and earlier releases used the
-        // standard chunker.
-        let mut all_cuts = vec![self.cuts(), ChunkerKind::default()];
-        all_cuts.dedup();
-        for cuts in all_cuts {
-            let entries = entries_with(&name.repair_directories(version).await?, scan);
-            let to_read = |file: &(usize, String)| EntryToRead::scanned(scan, file);
-            // Each `read` call stops at a deadline, but always finishes at least one entry.
-            let mut done = 0;
-            while done < entries.len() {
-                let (read, _) = self.read(scan, entries[done..].iter().map(to_read).collect(), true, cuts).await?;
-                done += read.len();
-            }
-            if fs.is_whole(version).await? {
-                return Ok(());
-            }
-        }
-        fs.repair_manifest(version).await?;
-        Ok(())
     }
+    fs.repair_manifest(version).await?;
+    Ok(())
 }
 
 /// Returns the scanned entries that contain a lost file, or all entries if the list of lost files is truncated.
