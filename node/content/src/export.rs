@@ -5,7 +5,7 @@
 //! interrupted `get` is hashed and reused. Nothing is written to the store. Work in flight is bounded by
 //! [`WINDOW_BYTES`], [`WINDOW_CHUNKS`] and [`WINDOW_ENTRIES`], and across all readers by [`read_ahead`].
 //!
-//! A `get` keeps a [`record`] of what it wrote. The next `get` compares the target with that record ([`survey`]),
+//! A `get` keeps a [`footprint`] of what it wrote. The next `get` compares the target with that footprint ([`survey`]),
 //! writes only the differences into the partial ([`reuse`]), and moves them into the target ([`update`], or [`replace`]
 //! for a merge).
 
@@ -14,13 +14,13 @@ mod cat;
 mod disk_sources;
 mod error;
 mod file;
+mod footprint;
 mod logs;
 mod modes;
 mod names;
 mod open_databases;
 mod ownership;
 mod read_ahead;
-mod record;
 mod replace;
 mod reuse;
 mod space;
@@ -71,9 +71,9 @@ pub use self::{
     writer::ContentWriter,
 };
 use self::{
+    footprint::Footprint,
     modes::ModePolicy,
     read_ahead::ReadBudget,
-    record::ExportRecord,
     reuse::{ExistingFile, FileComparison},
     target::{ExportTarget, FinishedPartial, TargetSpec},
     tree::FirstNames,
@@ -117,7 +117,7 @@ pub struct GetOptions {
     pub keep_going: bool,
     /// The caller's umask, or `None` to use the umask of this process.
     pub umask: Option<u32>,
-    /// Directory for the records of what was written. Without it, a later `get` cannot update the target.
+    /// Directory for the footprints of what was written. Without it, a later `get` cannot update the target.
     pub records: Option<PathBuf>,
     /// The folders that this machine syncs, with their exclude patterns. Excluded files are never part of a version, so
     /// they stay in place when the target is replaced.
@@ -274,9 +274,10 @@ async fn aim_at_earlier<S>(
     options: &mut GetOptions,
     blocking: &BlockingPool,
 ) -> Result<()> {
-    if let (Some(output), Some(origin), Some(records)) =
+    if let (Some(output), Some(origin), Some(footprints)) =
         (options.output.clone(), resolved.origin.clone(), options.records.clone())
-        && let Some((parent, name)) = blocking.run(move || target::find_earlier(&output, &origin, &records)).await??
+        && let Some((parent, name)) =
+            blocking.run(move || target::find_earlier(&output, &origin, &footprints)).await??
     {
         (options.output, options.directory, resolved.label) = (None, parent, name);
     }
@@ -330,7 +331,7 @@ async fn write<S: ChunkSource>(
         first_names: FirstNames::default(),
         progress: progress.clone(),
         partial: target.partial_path(),
-        record: target.record.clone(),
+        footprint: target.footprint.clone(),
         blocking: blocking.clone(),
         steps: TaskTracker::new(),
     });
@@ -368,13 +369,13 @@ async fn write<S: ChunkSource>(
     let (size, unrestored) = (entry.link.size, job.unrestored.clone());
     let mut extras = job.extras.as_ref().map(|extras| std::mem::take(&mut *lock(extras))).unwrap_or_default();
     let finish = move || {
-        target.record.save_top(&entry);
+        target.footprint.save_top(&entry);
         if differs {
             spare_excluded(&mut extras, &target.path, &synced);
             return target.commit(FinishedPartial { link, wanted, extras, unrestored, verified_at });
         }
         let path = target.path.clone();
-        target.record.commit(&path, verified_at);
+        target.footprint.commit(&path, verified_at);
         target.abort();
         Ok((path, None))
     };
@@ -390,15 +391,15 @@ async fn write<S: ChunkSource>(
     Ok(ExportOutcome { root, path, size, chunks, from, skipped: skipped.entries, notes, aside, base })
 }
 
-/// Compares the target with the record of an earlier `get`. Returns the target's recorded entry to the extent that it
-/// is unchanged. Fails if an update would overwrite a local change.
+/// Compares the target with the footprint of an earlier `get`. Returns the target's recorded entry to the extent that
+/// it is unchanged. Fails if an update would overwrite a local change.
 async fn survey_target<S: ChunkSource>(job: &ExportJob<S>, target: &ExportTarget) -> Result<Option<RecordedEntry>> {
     // Replacing skips the survey, because files that are not in the version are only found in directories that are
     // compared entry by entry.
-    let is_surveyed = job.record.has_earlier_get() && job.existing != OverwritePolicy::Replace;
+    let is_surveyed = job.footprint.has_earlier_get() && job.existing != OverwritePolicy::Replace;
     let Some((directory, name)) = target.base().filter(|_| is_surveyed) else { return Ok(None) };
-    let (record, path) = (job.record.clone(), target.path.clone());
-    match job.run(move || survey::run(&record, &directory, name.as_ref(), path)).await? {
+    let (footprint, path) = (job.footprint.clone(), target.path.clone());
+    match job.run(move || survey::run(&footprint, &directory, name.as_ref(), path)).await? {
         (_, Some(change)) if target.updates => {
             Err(ExportError::Changed { target: target.path.display().to_string(), change })
         }
@@ -436,8 +437,8 @@ struct PartialTop<'a> {
     key: Option<u64>,
 }
 
-/// Writes the content that the target lacks into the partial. Returns the record entry of the content, and whether the
-/// target may differ from the content.
+/// Writes the content that the target lacks into the partial. Returns the footprint entry of the content, and whether
+/// the target may differ from the content.
 async fn write_partial<S: ChunkSource>(
     job: &ExportJob<S>,
     target: &ExportTarget,
@@ -458,7 +459,7 @@ async fn write_partial<S: ChunkSource>(
     };
     let replaced = match comparison {
         FileComparison::Same(entry) => {
-            reuse::count_kept(job, job.record.top(), &entry).await?;
+            reuse::count_kept(job, job.footprint.top(), &entry).await?;
             return Ok((with_key(entry), false));
         }
         FileComparison::Different(replaced) => replaced,
@@ -470,8 +471,8 @@ async fn write_partial<S: ChunkSource>(
         space::check(job, root, total_bytes, move || held.map(space::allocated).sum()).await?;
     }
     if let Some(top) = target.tree.clone() {
-        let record = job.record.clone();
-        let found = if surveyed { job.run(move || record.found(record.top())).await? } else { None };
+        let footprint = job.footprint.clone();
+        let found = if surveyed { job.run(move || footprint.found(footprint.top())).await? } else { None };
         let destination = (target.merge_into.clone(), found.unwrap_or_default());
         let entry = tree::write(job, root.clone(), (wanted, attributes), top, destination, max_entries).await?;
         return Ok((with_key(entry), true));
@@ -511,7 +512,7 @@ struct ExportJob<S> {
     first_names: FirstNames,
     progress: watch::Sender<JobProgress>,
     partial: PathBuf,
-    record: Arc<ExportRecord>,
+    footprint: Arc<Footprint>,
     blocking: BlockingPool,
     /// Tracks started blocking jobs, which keep running after their futures are dropped.
     steps: TaskTracker,

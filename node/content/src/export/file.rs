@@ -64,7 +64,7 @@ impl OutputFile {
 }
 
 /// Writes the file whose root chunk is `root` into `file`, which may hold data from an earlier attempt. Returns the
-/// pieces to store in the export record.
+/// pieces to store in the footprint.
 pub(super) async fn write<S: ChunkSource>(
     job: &ExportJob<S>,
     root: &Chunk,

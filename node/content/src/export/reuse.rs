@@ -249,8 +249,8 @@ pub(super) async fn count_kept<S: ChunkSource>(job: &ExportJob<S>, id: PathId, e
     };
     let mut directories = Vec::from_iter(count(id, entry)?);
     while let Some(id) = directories.pop() {
-        let record = job.record.clone();
-        let directory = job.run(move || record.found(id).unwrap_or_default()).await?;
+        let footprint = job.footprint.clone();
+        let directory = job.run(move || footprint.found(id).unwrap_or_default()).await?;
         for (id, entry) in directory.ids().filter_map(|id| Some((id, directory.get(id)?))) {
             directories.extend(count(id, &entry)?);
         }

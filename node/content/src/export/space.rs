@@ -62,12 +62,12 @@ pub(super) async fn check<S: ChunkSource>(
     let partial = job.partial.clone();
     let (held_bytes, holes) = job.run(move || (held_bytes(), partial.parent().is_some_and(supports_holes))).await?;
     let available = free_bytes.saturating_add(held_bytes);
-    let mut footprint = DiskFootprint { job, block, holes, zeros: BTreeSet::new(), next: BTreeMap::new(), bytes: 0 };
-    footprint.measure(root, available).await?;
-    if footprint.bytes <= available {
+    let mut usage = DiskUsage { job, block, holes, zeros: BTreeSet::new(), next: BTreeMap::new(), bytes: 0 };
+    usage.measure(root, available).await?;
+    if usage.bytes <= available {
         return Ok(());
     }
-    let size = footprint.bytes.max(stated_bytes.unwrap_or(size));
+    let size = usage.bytes.max(stated_bytes.unwrap_or(size));
     Err(ExportError::NoSpace { reference: job.reference.clone(), size, free_bytes })
 }
 
@@ -95,7 +95,7 @@ fn supports_holes(directory: &Path) -> bool {
 }
 
 /// Sums the space of a DAG level by level, so that a node is read once however often a level links to it.
-struct DiskFootprint<'a, S> {
+struct DiskUsage<'a, S> {
     job: &'a ExportJob<S>,
     block: u64,
     holes: bool,
@@ -106,7 +106,7 @@ struct DiskFootprint<'a, S> {
     bytes: u64,
 }
 
-impl<S: ChunkSource> DiskFootprint<'_, S> {
+impl<S: ChunkSource> DiskUsage<'_, S> {
     /// Sums the DAG at `root`, stopping once the total exceeds `limit`.
     async fn measure(&mut self, root: &Chunk, limit: u64) -> Result<()> {
         self.count_node(root, 1).await?;

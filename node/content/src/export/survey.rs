@@ -1,37 +1,37 @@
-//! Compares a destination with the record of the `get` that wrote it, without following symbolic links.
+//! Compares a destination with the footprint of the `get` that wrote it, without following symbolic links.
 
 use std::{ffi::OsStr, fs::File, io::Read as _, path::PathBuf, time::Duration};
 
 use p2p_node_platform::{Dir, FileKind, FileStatus};
 
-use super::{record::ExportRecord, target::PARTIAL_SUFFIX, wanted::TIME_ROUNDING_SECONDS};
+use super::{footprint::Footprint, target::PARTIAL_SUFFIX, wanted::TIME_ROUNDING_SECONDS};
 use crate::record::{FileStamp, PathId, RecordedBlock, RecordedDirectory, RecordedEntry};
 
 /// Maximum depth that is compared; deeper directories count as changed. The limit exists because each level of a survey
 /// or an update uses stack space and file descriptors.
 pub(super) const MAX_COMPARED_DEPTH: usize = 256;
 
-/// Compares the destination with the record, and saves the unchanged entries as the record's *found* entries. The
+/// Compares the destination with the footprint, and saves the unchanged entries as the footprint's *found* entries. The
 /// destination is `name` in `parent`; `path` names it in messages. Returns the destination's entry and a description of
 /// the first difference. Blocks.
 pub(super) fn run(
-    record: &ExportRecord,
+    footprint: &Footprint,
     parent: &Dir,
     name: &OsStr,
     path: PathBuf,
 ) -> (Option<RecordedEntry>, Option<String>) {
-    let mut survey = DestinationSurvey { record, path, change: None };
-    let top = survey.entry(parent, name, record.top(), &survey.recorded(record.root), 0);
+    let mut survey = DestinationSurvey { footprint, path, change: None };
+    let top = survey.entry(parent, name, footprint.top(), &survey.recorded(footprint.root), 0);
     let mut block = RecordedBlock::default();
     if let Some(top) = &top {
-        block.put(record.top(), top);
+        block.put(footprint.top(), top);
     }
-    record.save_found(record.root, block);
+    footprint.save_found(footprint.root, block);
     (top, survey.change)
 }
 
 struct DestinationSurvey<'a> {
-    record: &'a ExportRecord,
+    footprint: &'a Footprint,
     /// Path of the current entry.
     path: PathBuf,
     change: Option<String>,
@@ -40,8 +40,8 @@ struct DestinationSurvey<'a> {
 impl DestinationSurvey<'_> {
     /// Returns the recorded states that a directory may be in, oldest first. There are two after an interrupted update.
     fn recorded(&self, id: PathId) -> Vec<RecordedDirectory> {
-        let written = self.record.written(id);
-        let found = if written.is_none() || self.record.was_interrupted() { self.record.found(id) } else { None };
+        let written = self.footprint.written(id);
+        let found = if written.is_none() || self.footprint.was_interrupted() { self.footprint.found(id) } else { None };
         found.into_iter().chain(written).collect()
     }
 
@@ -64,11 +64,11 @@ impl DestinationSurvey<'_> {
             }
             return None;
         }
-        let record = self.record;
+        let footprint = self.footprint;
         let found = parent.status_of(name).ok().and_then(|status| {
             let mut candidates = recorded.iter().filter_map(|state| state.get(id));
             let mut entry =
-                candidates.find(|it| is_unchanged(record, (parent, name), &status, it, record.verified_at))?;
+                candidates.find(|it| is_unchanged(footprint, (parent, name), &status, it, footprint.verified_at))?;
             if entry.is_directory() {
                 entry.complete &= self.directory(&parent.open_directory(name).ok()?, id, depth + 1)?;
             } else if entry.kind == FileKind::File && entry.stamp != Some(FileStamp::of(&status)) {
@@ -101,10 +101,10 @@ impl DestinationSurvey<'_> {
             }
             self.path.pop();
         }
-        if found < expected && !self.record.was_interrupted() {
+        if found < expected && !self.footprint.was_interrupted() {
             self.note("is missing a file or folder that the last get wrote");
         }
-        self.record.save_found(id, block);
+        self.footprint.save_found(id, block);
         Some(complete && found == expected)
     }
 }
@@ -113,7 +113,7 @@ impl DestinationSurvey<'_> {
 /// type is compared. A file's content is read unless its stamp equals the recorded stamp and was old enough at
 /// `verified_at` to be trusted. Blocks.
 pub(super) fn is_unchanged(
-    record: &ExportRecord,
+    footprint: &Footprint,
     (parent, name): (&Dir, &OsStr),
     status: &FileStatus,
     entry: &RecordedEntry,
@@ -124,7 +124,7 @@ pub(super) fn is_unchanged(
         entry.pieces.iter().map(|piece| u64::from(piece.length)).sum::<u64>() == status.size
             && entry.pieces.iter().filter(|piece| piece.length > 0).all(|piece| {
                 bytes.resize(piece.length as usize, 0);
-                record.is_open() && file.read_exact(&mut bytes).is_ok() && piece.matches(&bytes)
+                footprint.is_open() && file.read_exact(&mut bytes).is_ok() && piece.matches(&bytes)
             })
     };
     match status.kind {

@@ -23,10 +23,10 @@ use p2p_protocol::{
 
 use super::{
     ExportError, GetOptions, Result,
+    footprint::Footprint,
     modes::ModePolicy,
     names::NameRules,
     open_databases, ownership,
-    record::ExportRecord,
     replace::{self, DirectoryMerge},
     update::DestinationUpdate,
     wanted::{UnrestoredSet, WantedState},
@@ -83,7 +83,7 @@ pub(super) struct ExportTarget {
     pub(super) renamed_from: Option<String>,
     /// The existing directory that a tree is merged into, or that is updated.
     pub(super) merge_into: Option<Arc<Dir>>,
-    pub(super) record: Arc<ExportRecord>,
+    pub(super) footprint: Arc<Footprint>,
     /// Whether the target is from an earlier `get`, and is updated if a survey finds it unchanged.
     pub(super) updates: bool,
     /// Whether the existing file had SQLite log files beside it. If so, identical bytes do not prove that it is the
@@ -108,7 +108,7 @@ pub(super) struct FinishedPartial {
     /// The entries of the target that are to be moved aside because the version lacks them.
     pub(super) extras: Vec<PathBuf>,
     pub(super) unrestored: Arc<UnrestoredSet>,
-    /// The Unix time at which the content was verified, to be saved in the export record.
+    /// The Unix time at which the content was verified, to be saved in the footprint.
     pub(super) verified_at: Duration,
 }
 
@@ -156,11 +156,11 @@ fn already_exists(path: &Path) -> ExportError {
 }
 
 /// Returns the parent and name of `output` if it is a directory that a `get` of `origin` wrote. Blocks.
-pub(super) fn find_earlier(output: &Path, origin: &str, records: &Path) -> Result<Option<(PathBuf, String)>> {
+pub(super) fn find_earlier(output: &Path, origin: &str, footprints: &Path) -> Result<Option<(PathBuf, String)>> {
     for path in [output.to_owned()].into_iter().chain(platform::canonicalize(output)) {
         if let (Some(parent), Some(name)) = (path.parent(), path.file_name().and_then(|name| name.to_str()))
             && path.is_dir()
-            && ExportRecord::open(Some(records), &path, Some(origin), false)?.describes(&path)
+            && Footprint::open(Some(footprints), &path, Some(origin), false)?.describes(&path)
         {
             return Ok(Some((parent.to_owned(), name.to_owned())));
         }
@@ -220,7 +220,7 @@ impl ExportTarget {
             name,
             renamed_from,
             merge_into: None,
-            record: Arc::default(),
+            footprint: Arc::default(),
             updates: false,
             had_logs: false,
             partial,
@@ -235,10 +235,10 @@ impl ExportTarget {
         // A merge follows a link to the directory.
         let linked = platform::canonicalize(&target.path).ok().filter(|path| merges && path.is_dir());
         let (path, origin) = (linked.as_ref().unwrap_or(&target.path), spec.origin.as_deref());
-        target.record = Arc::new(ExportRecord::open(options.records.as_deref(), path, origin, !target.updates)?);
+        target.footprint = Arc::new(Footprint::open(options.records.as_deref(), path, origin, !target.updates)?);
         // Only names can be updated: a bare CID gives no evidence that the target is an earlier version of the same
         // content.
-        if target.updates && (origin.is_none() || !target.record.has_earlier_get()) {
+        if target.updates && (origin.is_none() || !target.footprint.has_earlier_get()) {
             return Err(already_exists(&target.path));
         }
         // A link to a device or pipe is not replaced either, because it may belong to the OS.
@@ -362,7 +362,7 @@ impl ExportTarget {
             self.replace_existing().map_err(error)?
         };
         self.parent.sync().map_err(error)?;
-        self.record.commit(&self.path, verified_at);
+        self.footprint.commit(&self.path, verified_at);
         Ok((self.path.clone(), aside.map(|name| self.parent_path.join(name))))
     }
 
@@ -394,7 +394,8 @@ impl ExportTarget {
     fn update(&self, directory: &Dir, name: &str, finished: &FinishedPartial) -> io::Result<()> {
         let FinishedPartial { wanted, verified_at, unrestored, .. } = finished;
         let has_attributes = wanted.has_attributes();
-        let update = DestinationUpdate { record: &self.record, verified_at: *verified_at, has_attributes, unrestored };
+        let update =
+            DestinationUpdate { footprint: &self.footprint, verified_at: *verified_at, has_attributes, unrestored };
         update.run((&self.parent, OsStr::new(&self.partial)), (directory, OsStr::new(name)), &self.path)?;
         self.merge_into.as_deref().map_or(Ok(()), Dir::sync_tree)
     }
@@ -496,7 +497,7 @@ impl Drop for ExportTarget {
     /// Unlocks explicitly so that the next `get` can start at once. After a cancellation, a running write may briefly
     /// keep the partial open; it only writes correct data.
     fn drop(&mut self) {
-        self.record.close();
+        self.footprint.close();
         if let Some(file) = &self.file {
             file.release_claim();
         }

@@ -302,7 +302,7 @@ async fn oversized_leaf_is_rejected_before_it_is_queued() {
         modes: ModePolicy::default(),
         progress: watch::channel(JobProgress::default()).0,
         partial: fixture.path("partial"),
-        record: Arc::default(),
+        footprint: Arc::default(),
         blocking: BlockingPool::new(TaskGroup::detached()),
         steps: TaskTracker::new(),
     };

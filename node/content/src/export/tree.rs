@@ -82,7 +82,7 @@ struct OutputDir {
     contents: Mutex<OutputContents>,
 }
 
-/// The finished entries of a directory, collected for the export record.
+/// The finished entries of a directory, collected for the footprint.
 #[derive(Debug)]
 struct OutputContents {
     /// The directory's own entry.
@@ -273,7 +273,7 @@ pub(super) async fn write<S: ChunkSource>(
     let (fresh, names) = job.run(probe).await?.map_err(|why: io::Error| job.io_error("the partial download", &why))?;
     let walker = DirectoryWalker::new(&root).map_err(|why| job.dag_error(why))?;
     let disk = top.clone();
-    let mut dir = OutputDir::new(top, job.record.top(), *root.cid(), wanted);
+    let mut dir = OutputDir::new(top, job.footprint.top(), *root.cid(), wanted);
     (dir.destination, dir.found, dir.attributes) = (destination, found, attributes);
     drop(root);
     let frame = WriteFrame::new(dir, walker);
@@ -515,7 +515,7 @@ impl<'a, S: ChunkSource> TreeWriter<'a, S> {
     }
 
     /// Releases a reference to a directory. Releasing the last reference applies the directory's metadata and saves the
-    /// directory in the record.
+    /// directory in the footprint.
     fn release(&mut self, dir: Arc<OutputDir>) -> Result<()> {
         let mut dir = Some(dir);
         while let Some(mut last) = dir.and_then(Arc::into_inner) {
@@ -531,7 +531,7 @@ impl<'a, S: ChunkSource> TreeWriter<'a, S> {
             }
             dir = last.parent.take();
             let mut contents = last.contents();
-            self.job.record.save_written(last.id, std::mem::take(&mut contents.block));
+            self.job.footprint.save_written(last.id, std::mem::take(&mut contents.block));
             match &dir {
                 Some(parent) => parent.contents().add(last.id, &contents.summary, true),
                 None => self.finished = Some(contents.summary.clone()),

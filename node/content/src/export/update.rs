@@ -1,7 +1,7 @@
 //! Updates a destination that an earlier `get` wrote: moves in the changed entries from the partial download, and
 //! deletes the entries that are not in the new version.
 //!
-//! A download can take hours, so each entry is compared with the record again just before it is replaced or deleted.
+//! A download can take hours, so each entry is compared with the footprint again just before it is replaced or deleted.
 //!
 //! A changed file is copied whole on the local disk, so that a rename can replace it. If a sharded directory has
 //! changed, all its shards are fetched.
@@ -11,8 +11,8 @@ use std::{ffi::OsStr, io, path::Path, time::Duration};
 use p2p_node_platform::{Dir, FileHandle as _, FileKind, if_found};
 
 use super::{
+    footprint::Footprint,
     modes::unlock,
-    record::ExportRecord,
     replace::{relocate, while_writable},
     survey::is_unchanged,
     wanted::{UnrestoredSet, WantedState},
@@ -24,7 +24,7 @@ type EntryAt<'a> = (&'a Dir, &'a OsStr);
 
 /// An update of a surveyed destination. Every method blocks.
 pub(super) struct DestinationUpdate<'a> {
-    pub(super) record: &'a ExportRecord,
+    pub(super) footprint: &'a Footprint,
     /// Unix time at which the survey began.
     pub(super) verified_at: Duration,
     /// Whether the version stores owners and extended attributes.
@@ -35,13 +35,13 @@ pub(super) struct DestinationUpdate<'a> {
 impl DestinationUpdate<'_> {
     /// Updates `target` by moving the contents of `partial` into it. `path` names the target in errors.
     pub(super) fn run(&self, partial: EntryAt<'_>, target: EntryAt<'_>, path: &Path) -> io::Result<()> {
-        let (old, new) = self.load(self.record.root)?;
-        self.record.begin_update(self.verified_at).map_err(|_| unsaved())?;
-        self.move_in(partial, target, self.record.top(), (&old, &new), path)
+        let (old, new) = self.load(self.footprint.root)?;
+        self.footprint.begin_update(self.verified_at).map_err(|_| unsaved())?;
+        self.move_in(partial, target, self.footprint.top(), (&old, &new), path)
     }
 
     fn load(&self, id: PathId) -> io::Result<(RecordedDirectory, RecordedDirectory)> {
-        self.record.found(id).zip(self.record.written(id)).ok_or_else(unsaved)
+        self.footprint.found(id).zip(self.footprint.written(id)).ok_or_else(unsaved)
     }
 
     fn move_in(
@@ -100,7 +100,7 @@ impl DestinationUpdate<'_> {
         if !entry.is_directory() {
             return at.0.remove_file(at.1);
         }
-        let (directory, old) = (at.0.open_directory(at.1)?, self.record.found(id).unwrap_or_default());
+        let (directory, old) = (at.0.open_directory(at.1)?, self.footprint.found(id).unwrap_or_default());
         while_writable(&directory, || {
             directory.names()?.iter().try_for_each(|name| {
                 let child = id.child(name.as_encoded_bytes());
@@ -111,7 +111,7 @@ impl DestinationUpdate<'_> {
     }
 
     /// Returns `recorded` if the entry on disk still matches it, or `None` if the entry does not exist. Fails if the
-    /// entry on disk differs from the record.
+    /// entry on disk differs from the footprint.
     fn check(
         &self,
         at: EntryAt<'_>,
@@ -119,7 +119,7 @@ impl DestinationUpdate<'_> {
         path: &Path,
     ) -> io::Result<Option<RecordedEntry>> {
         let Some(status) = if_found(at.0.status_of(at.1))? else { return Ok(None) };
-        if recorded.as_ref().is_some_and(|entry| is_unchanged(self.record, at, &status, entry, self.verified_at)) {
+        if recorded.as_ref().is_some_and(|entry| is_unchanged(self.footprint, at, &status, entry, self.verified_at)) {
             return Ok(recorded);
         }
         Err(io::Error::other(format!("the update stopped at {}, which changed in the meantime", path.display())))

@@ -15,10 +15,10 @@ use crate::{
     attributes::AttributeNode,
     export::{
         ContentWriter, ExportError, ExportJob, Result, file,
+        footprint::Footprint,
         modes::{ModePolicy, unlock},
         names::NameRules,
         ownership,
-        record::ExportRecord,
         reuse::{self, ExistingFile, FileComparison},
         space,
         survey::MAX_COMPARED_DEPTH,
@@ -204,8 +204,8 @@ impl<S: ChunkSource> EntryWriter<'_, S> {
                     return Err(ExportError::TooDeep { reference: job.reference.clone(), most: MAX_DEPTH });
                 }
                 let walker = DirectoryWalker::new(&chunk).map_err(|why| job.dag_error(why))?;
-                let record = job.record.clone();
-                let mut below = self.on_disk(move |dir, name| output.make_directory(dir, name, &record)).await?;
+                let footprint = job.footprint.clone();
+                let mut below = self.on_disk(move |dir, name| output.make_directory(dir, name, &footprint)).await?;
                 below.contents().summary.attributes = self.attributes;
                 below.attributes = attributes;
                 return Ok(EntryOutcome::Entered(Box::new(WriteFrame::new(below, walker))));
@@ -231,8 +231,8 @@ impl<S: ChunkSource> EntryWriter<'_, S> {
     }
 }
 
-/// Checks what an earlier attempt left at `name` in the partial. Returns whether the entry exists, and its record entry
-/// if it is a file whose whole content is the raw leaf `cid`. Blocks.
+/// Checks what an earlier attempt left at `name` in the partial. Returns whether the entry exists, and its footprint
+/// entry if it is a file whose whole content is the raw leaf `cid`. Blocks.
 fn earlier_attempt(
     source: &impl ChunkSource,
     dir: &OutputDir,
@@ -293,7 +293,7 @@ impl FileOutput {
         self.wanted.apply_to_link(directory, name)
     }
 
-    fn make_directory(self, parent: Arc<OutputDir>, name: &str, record: &ExportRecord) -> io::Result<OutputDir> {
+    fn make_directory(self, parent: Arc<OutputDir>, name: &str, footprint: &Footprint) -> io::Result<OutputDir> {
         let (directory, metadata) = (parent.open()?, self.wanted.metadata);
         match directory.create_directory(name, self.modes.initial_dir_mode(&metadata)) {
             Err(why) if why.kind() == io::ErrorKind::AlreadyExists && !self.fresh => {}
@@ -310,7 +310,7 @@ impl FileOutput {
         // The directory's block is used only if the survey found the directory. Otherwise it may be a stale block of an
         // older directory at this path.
         if parent.found.get(dir.id).is_some_and(|entry| entry.is_directory()) {
-            dir.found = record.found(dir.id).unwrap_or_default();
+            dir.found = footprint.found(dir.id).unwrap_or_default();
         }
         dir.destination = parent.destination.clone().filter(|_| parent.depth < MAX_COMPARED_DEPTH);
         (dir.name, dir.depth, dir.parent) = (name.to_owned(), parent.depth + 1, Some(parent));

@@ -82,8 +82,8 @@ fn record_lost<S: ChunkSource>(job: &ExportJob<S>, dir: &OutputDir, path: String
     job.record_skipped(path, reason);
 }
 
-/// Carries the entry that an earlier `get` wrote at `id` over into the new record, so that the update does not delete
-/// it. Returns whether there was such an entry.
+/// Carries the entry that an earlier `get` wrote at `id` over into the new footprint, so that the update does not
+/// delete it. Returns whether there was such an entry.
 fn keep_earlier(dir: &OutputDir, id: PathId) -> bool {
     let Some(earlier) = dir.found.get(id) else { return false };
     dir.contents().add(id, &earlier, false);

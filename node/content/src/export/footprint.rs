@@ -1,4 +1,4 @@
-//! Records what `get` wrote to one destination, in a [`FolderRecord`].
+//! The *footprint* of a `get`: what it wrote to one destination. It is stored in a [`FolderRecord`].
 //!
 //! Each directory has two blocks: the *found* block lists the entries that the last [survey](super::survey) found
 //! unchanged, and the *written* block lists the entries written since. The written block takes precedence if it exists.
@@ -13,7 +13,7 @@ use p2p_node_util::lock;
 use super::{ExportError, Result};
 use crate::record::{FolderRecord, PathId, RecordUse, RecordedBlock, RecordedDirectory, RecordedEntry};
 
-/// The secret from which path ids are derived. Export records use this constant in place of a key.
+/// The secret from which path ids are derived. Footprints use this constant in place of a key.
 const SECRET: &[u8] = b"1";
 /// Suffixes appended to a path id to form the id of a block. They cannot collide with a file name, which never contains
 /// a slash.
@@ -23,10 +23,10 @@ const STATE: &[u8] = b"/state";
 /// [`directory_identity`].
 const UPDATING: &[u8] = b"updating";
 
-/// The locked record of what `get` wrote to a destination. The default value is empty and persists nothing. Every
+/// The locked footprint of what `get` wrote to a destination. The default value is empty and persists nothing. Every
 /// method may block.
 #[derive(Default, Debug)]
-pub(super) struct ExportRecord {
+pub(super) struct Footprint {
     file: Mutex<Option<FolderRecord>>,
     pub(super) root: PathId,
     /// The state block as the last `get` left it.
@@ -35,21 +35,21 @@ pub(super) struct ExportRecord {
     pub(super) verified_at: Duration,
 }
 
-impl ExportRecord {
-    /// Opens the record, stored in the directory `records`, of downloads of `origin` to `path`. A symbolic link in the
-    /// last component of `path` is not followed.
+impl Footprint {
+    /// Opens the footprint, stored in the directory `footprints`, of downloads of `origin` to `path`. A symbolic link
+    /// in the last component of `path` is not followed.
     ///
     /// # Errors
-    /// Fails if another `get` holds the record. Any other failure returns the default record.
-    pub(super) fn open(records: Option<&Path>, path: &Path, origin: Option<&str>, create: bool) -> Result<Self> {
+    /// Fails if another `get` holds the footprint. Any other failure returns the default footprint.
+    pub(super) fn open(footprints: Option<&Path>, path: &Path, origin: Option<&str>, create: bool) -> Result<Self> {
         let canonical = || Some(path.parent()?.canonicalize().ok()?.join(path.file_name()?));
-        let Some((records, canonical)) = records.zip(canonical()) else { return Ok(Self::default()) };
+        let Some((footprints, canonical)) = footprints.zip(canonical()) else { return Ok(Self::default()) };
         let identity =
             [b"get", canonical.as_os_str().as_encoded_bytes(), b"\0", origin.unwrap_or("").as_bytes()].concat();
-        if !create && !FolderRecord::exists(records, &identity) {
+        if !create && !FolderRecord::exists(footprints, &identity) {
             return Ok(Self::default());
         }
-        match FolderRecord::open(records, RecordUse::Written, &identity, SECRET) {
+        match FolderRecord::open(footprints, RecordUse::Written, &identity, SECRET) {
             Ok(file) => Ok(Self {
                 root: file.root(),
                 state: file.load_note(file.root().child(STATE)),
@@ -111,7 +111,7 @@ impl ExportRecord {
         lock(&self.file).as_mut().map_or(Ok(()), |file| file.checkpoint(verified_at.as_secs()))
     }
 
-    /// Saves and unlocks the record of a finished `get` to `path`.
+    /// Saves and unlocks the footprint of a finished `get` to `path`.
     pub(super) fn commit(&self, path: &Path, verified_at: Duration) {
         self.save_note(self.root.child(STATE), &directory_identity(path));
         if let Some(file) = lock(&self.file).take() {
@@ -119,7 +119,7 @@ impl ExportRecord {
         }
     }
 
-    /// Unlocks the record and drops the unsaved changes. A running survey then ends.
+    /// Unlocks the footprint and drops the unsaved changes. A running survey then ends.
     pub(super) fn close(&self) {
         lock(&self.file).take();
     }
