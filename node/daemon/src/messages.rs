@@ -80,15 +80,12 @@ impl From<ReadError> for Error {
             }
             ReadError::PathOrName { .. } => Self::usage(message),
             ReadError::UnknownRoot(_) => Self::not_found(message).hint("`p2p-node ls` lists the files and folders"),
-            ReadError::Removal { .. } => {
-                Self::not_found(message).hint("`p2p-node history` shows which versions are kept")
-            }
             ReadError::FreshRoot(_) => Self::usage(message).hint("omit --fresh"),
             ReadError::NotFresh { .. } => Self::not_found(message).hint(
                 "try again when they are back online; for PEER/NAME only that machine has to respond; without \
                  --fresh the newest version known on this machine is used",
             ),
-            ReadError::NoVersion { .. } => {
+            ReadError::Removal { .. } | ReadError::NoVersion { .. } => {
                 Self::not_found(message).hint("`p2p-node history` shows which versions are kept")
             }
             ReadError::BeforeFirstVersion { .. } => Self::not_found(message).hint(
@@ -156,7 +153,6 @@ impl From<FsError> for Error {
             FsError::Exists(_) | FsError::Irreplaceable(_) => {
                 Self::failed(message).hint("choose another name, or remove it first")
             }
-            FsError::NotFolder(_) => Self::failed(message),
             FsError::NotEmpty(_) | FsError::AtTop | FsError::InVersion(_) => Self::refused(message),
             FsError::HugeUpload => Self::refused(message),
             FsError::Protected(_) | FsError::TopFolder(_) | FsError::NoSpaceForLogin(_) => {
@@ -167,7 +163,7 @@ impl From<FsError> for Error {
                 "bring another machine online and try again; if all are permanently gone, run `p2p-node network \
                  forget` for them, or create a new network",
             ),
-            FsError::IntoItself(_) | FsError::BadPath { .. } => Self::usage(message),
+            FsError::IntoItself(_) | FsError::BadPath { .. } | FsError::BadName { .. } => Self::usage(message),
             FsError::Changed(_) | FsError::Busy => Self::failed(message).hint("try again"),
             FsError::Unavailable(_) => {
                 Self::not_found(message).hint("try again when a machine with a copy is back online")
@@ -188,8 +184,7 @@ impl From<FsError> for Error {
             FsError::MovesTwoWay(_) => Self::refused(message)
                 .hint("stop syncing each folder, and sync it again with --name; the history stays under the old name"),
             FsError::TwoWayInOpenNetwork => Self::refused(message).hint("omit --two-way"),
-            FsError::BadState(_) => Self::failed(message),
-            FsError::BadName { .. } => Self::usage(message),
+            FsError::NotFolder(_) | FsError::BadState(_) => Self::failed(message),
             FsError::Emptied { .. } => Self::refused(message)
                 .hint("`p2p-node get` fetches the content, and --allow-empty creates an empty version"),
             FsError::TooManyVersions(_) => Self::refused(message)
