@@ -20,7 +20,7 @@ use tokio::{
 };
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{MonitorRecord, PeerReport, exchange::ask_for_drops};
+use super::{MonitorRecord, exchange::ask_for_drops};
 use crate::{
     node::LocalNode,
     report::{ArchiveReport, rfc3339_ago},
@@ -79,12 +79,6 @@ impl KnownArchive {
     }
 }
 
-impl PeerReport {
-    pub(super) fn archive(&self) -> Option<SharedArchiveStatus> {
-        self.dates.archive
-    }
-}
-
 fn known_archives(node: &LocalNode, record: &MonitorRecord) -> Vec<KnownArchive> {
     let services = node.services();
     let table = services.network.peers().borrow().clone();
@@ -101,7 +95,7 @@ fn known_archives(node: &LocalNode, record: &MonitorRecord) -> Vec<KnownArchive>
     let others = record.others.peer_reports().filter(|(peer, _)| !services.catalogue.member_list().is_given_up(peer));
     let others = others.filter_map(|(peer, peer_report)| {
         let is_connected = table.peers.get(&peer).is_some_and(|row| row.connected);
-        Some(known(peer, peer_report.archive()?, is_connected, peer_report.lacks_room))
+        Some(known(peer, peer_report.dates.archive?, is_connected, peer_report.lacks_room))
     });
     own.into_iter().chain(others).collect()
 }

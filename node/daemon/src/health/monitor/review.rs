@@ -494,7 +494,7 @@ fn differs(old: &PeerReport, new: &PeerReport) -> bool {
     new.capacity = settle(old.capacity, new.capacity, new.capacity);
     new.disk.free_bytes = settle(old.disk.free_bytes, new.disk.free_bytes, new.disk.total_bytes);
     new.disk.total_bytes = settle(old.disk.total_bytes, new.disk.total_bytes, new.disk.total_bytes);
-    if let Some(before) = old.archive()
+    if let Some(before) = old.dates.archive
         && let Some(archive) = &mut new.dates.archive
         && archive.catalogue.is_some()
         && (archive.catalogue, archive.complete_at.is_some()) == (before.catalogue, before.complete_at.is_some())
