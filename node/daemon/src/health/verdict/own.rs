@@ -13,8 +13,8 @@ use super::{
 };
 use crate::{
     report::{
-        IdentityFault, MachineReport, MachineState,
-        SafetyLevel::{Critical, Warning},
+        IdentityFault, MachineReport, MachineState, NoticeLine,
+        SafetyLevel::{Critical, Safe, Warning},
         SkippedFile, StatusReport, SyncLine, SyncState,
     },
     settings::{MachineRole, units::human_size},
@@ -190,7 +190,7 @@ impl FaultList<'_> {
             self.found.push(self.unsaved_folder(folder, trouble));
         } else if folder.state == SyncState::Paused {
             let summary = format!("{name} is paused, so new changes are only on {}", self.machine);
-            let paused = Finding::new(FindingKind::FolderPaused, crate::report::SafetyLevel::Safe, summary);
+            let paused = Finding::new(FindingKind::FolderPaused, Safe, summary);
             self.found.push(paused.remedy(Act::run(self.this, "sync {} --resume", &[name])));
         } else if self.facts.gaps.iter().any(|gap| gap.name == *name && gap.kind == GapKind::Sending) {
             let summary = format!("The latest changes to {name} are only on {}", self.machine);
@@ -395,72 +395,64 @@ impl FaultList<'_> {
         self.set_aside_saves();
         for (at, notice) in self.status.notices.iter().enumerate() {
             let dismiss = self.dismissal();
-            if notice.kind == "locked_out" {
-                let replaced = Finding::new(FindingKind::TokenReplaced, Warning, &notice.message).note(
-                    "`p2p-node web` prints the new link; --password prints the drive's password, and --logins lists \
-                     the devices.",
-                );
-                self.raise(replaced.remedy(dismiss), &format!("token/{}", notice.name), Brief);
-                continue;
-            }
-            if notice.kind == "link_ended" {
-                self.found.push(
-                    Finding::new(FindingKind::LinkEnded, crate::report::SafetyLevel::Safe, &notice.message)
-                        .remedy(dismiss),
-                );
-                continue;
-            }
-            if notice.kind == "token_unsaved" {
-                let unsaved = Finding::new(FindingKind::TokenUnsaved, Warning, &notice.message)
-                    .remedy(Act::MakeWritable(self.this.into()));
-                self.raise(unsaved, "token", Brief);
-                continue;
-            }
-            if notice.kind == "dropped" {
-                // Attribute the alarm to the network, not to this machine, so that all machines raise the same alert
-                // for one drop.
-                let mut dropped = Finding::new(FindingKind::VersionsDropped, Warning, &notice.message).remedy(dismiss);
-                if let Some(archive) = self.status.archives.first() {
-                    dropped = dropped.note(format!("The archive {} keeps them longer.", archive.label));
+            let finding = |kind, level| Finding::new(kind, level, &notice.message);
+            match &*notice.kind {
+                "locked_out" => {
+                    let replaced = finding(FindingKind::TokenReplaced, Warning).note(
+                        "`p2p-node web` prints the new link; --password prints the drive's password, and --logins \
+                         lists the devices.",
+                    );
+                    self.raise(replaced.remedy(dismiss), &format!("token/{}", notice.name), Brief);
                 }
-                self.found.push(dropped.alarm(None, &notice.name, Brief));
-                continue;
-            }
-            if notice.kind == "rewritten" {
-                // Give each notice its own alert, so that an open alert for last week's bulk edit does not hide today's
-                // ransomware.
-                let earlier =
-                    self.status.notices[..at].iter().filter(|of| of.kind == notice.kind && of.name == notice.name);
-                let subject = format!("{}/{}", notice.name, earlier.count());
-                let rewritten = Finding::new(FindingKind::FilesRewritten, Warning, &notice.message);
-                self.raise(rewritten.remedy(dismiss), &subject, Brief);
-                continue;
-            }
-            let summary = match &*self.place {
-                "" => notice.message.clone(),
-                // Do not send the notice's message to other machines, because it names a file that may be encrypted.
-                place if notice.kind == "lost" => format!("A file that was written to {}{place} is lost", notice.name),
-                _ => format!("{} reports: {}", self.machine, notice.message),
-            };
-            let finding = if notice.kind == "conflict" {
-                // If there are no conflicting versions, the conflict was resolved after the notices were read.
-                let Some(sides) = self.facts.sides.get(&notice.name).filter(|sides| !sides.is_empty()) else {
-                    continue;
-                };
-                let mut conflict = Finding::new(FindingKind::Conflict, Warning, summary);
-                for side in sides {
-                    conflict = conflict.remedy(choose(side));
+                "link_ended" => self.found.push(finding(FindingKind::LinkEnded, Safe).remedy(dismiss)),
+                "token_unsaved" => {
+                    let unsaved = finding(FindingKind::TokenUnsaved, Warning);
+                    self.raise(unsaved.remedy(Act::MakeWritable(self.this.into())), "token", Brief);
                 }
-                conflict
-            } else if notice.kind == "only_in_backup" {
-                let astray = Finding::new(FindingKind::WriteAstray, Warning, summary).remedy(dismiss);
-                astray.note("To fetch them, run `p2p-node backup restore` with --at and that time.")
-            } else {
-                let level = if notice.kind == "lost" { Critical } else { Warning };
-                Finding::new(FindingKind::WriteAstray, level, summary).remedy(dismiss)
-            };
-            self.raise(finding, &format!("{}/{}", notice.name, notice.kind), Brief);
+                "dropped" => {
+                    // Attribute the alarm to the network, not to this machine, so that all machines raise the same
+                    // alert for one drop.
+                    let mut dropped = finding(FindingKind::VersionsDropped, Warning).remedy(dismiss);
+                    if let Some(archive) = self.status.archives.first() {
+                        dropped = dropped.note(format!("The archive {} keeps them longer.", archive.label));
+                    }
+                    self.found.push(dropped.alarm(None, &notice.name, Brief));
+                }
+                "rewritten" => {
+                    // Give each notice its own alert, so that an open alert for last week's bulk edit does not hide
+                    // today's ransomware.
+                    let earlier =
+                        self.status.notices[..at].iter().filter(|of| of.kind == notice.kind && of.name == notice.name);
+                    let subject = format!("{}/{}", notice.name, earlier.count());
+                    self.raise(finding(FindingKind::FilesRewritten, Warning).remedy(dismiss), &subject, Brief);
+                }
+                _ => self.write_notice(notice, dismiss),
+            }
         }
+    }
+
+    /// Reports a notice about a write that conflicts, was lost or was saved elsewhere.
+    fn write_notice(&mut self, notice: &NoticeLine, dismiss: Remedy) {
+        let summary = match &*self.place {
+            "" => notice.message.clone(),
+            // Do not send the notice's message to other machines, because it names a file that may be encrypted.
+            place if notice.kind == "lost" => format!("A file that was written to {}{place} is lost", notice.name),
+            _ => format!("{} reports: {}", self.machine, notice.message),
+        };
+        let finding = match &*notice.kind {
+            "conflict" => {
+                // If there are no conflicting versions, the conflict was resolved after the notices were read.
+                let Some(sides) = self.facts.sides.get(&notice.name).filter(|sides| !sides.is_empty()) else { return };
+                let conflict = Finding::new(FindingKind::Conflict, Warning, summary);
+                sides.iter().map(|side| choose(side)).fold(conflict, Finding::remedy)
+            }
+            "only_in_backup" => Finding::new(FindingKind::WriteAstray, Warning, summary)
+                .remedy(dismiss)
+                .note("To fetch them, run `p2p-node backup restore` with --at and that time."),
+            "lost" => Finding::new(FindingKind::WriteAstray, Critical, summary).remedy(dismiss),
+            _ => Finding::new(FindingKind::WriteAstray, Warning, summary).remedy(dismiss),
+        };
+        self.raise(finding, &format!("{}/{}", notice.name, notice.kind), Brief);
     }
 
     fn test_restore(&mut self) {
