@@ -12,7 +12,7 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use p2p_node_util::boxed;
 use p2p_protocol::{
     catalogue::{Publication, ShortPublisher, Timeline},
-    dag::{ChildLink, DiffDepth, attribute_path},
+    dag::{ChildLink, attribute_path},
 };
 
 use super::{
@@ -24,12 +24,7 @@ use super::{
     },
     trash::CROWDED_VERSIONS,
 };
-use crate::{
-    Past, Result, View,
-    database::database_of_log,
-    tree::{TreeComparer, TreePath, roots},
-    two_way::ChangedWriters,
-};
+use crate::{Past, Result, View, database::database_of_log, tree::TreePath, two_way::ChangedWriters};
 
 /// A file that is replaced more often than this in the versions of one examination is one of those that fill the entry.
 /// Its last thousand versions and its snapshots suffice.
@@ -111,10 +106,8 @@ impl Past<'_> {
         }
         let before = self.fs.view_of(old)?;
         let after = self.fs.view_of(next)?;
-        let [old_nodes, new_nodes] = [&before, &after].map(|view| self.fs.nodes(view.tree()));
-        let start = roots(before.tree().root(), after.tree().root());
         let mut paths = BTreeSet::new();
-        for change in TreeComparer::new(&old_nodes, &new_nodes).list(start, DiffDepth::Topmost).await? {
+        for change in self.fs.topmost_changes(before.tree(), after.tree()).await? {
             // A transaction may change only a database's log.
             paths.extend(database_of_log(&change.path));
             if change.old.is_some() {

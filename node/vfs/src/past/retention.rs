@@ -22,7 +22,7 @@ use super::{
     trash::CROWDED_VERSIONS,
 };
 use crate::{
-    CopyWait, FsNotice, Past, Result, View,
+    CopyWait, FsNotice, Past, Result,
     records::KeyedByName as _,
     tree::{EditableTree, TreePath},
 };
@@ -153,7 +153,7 @@ impl Past<'_> {
             return Ok(());
         }
         let mut snapshot = self.fs.deps.catalogue.snapshot_before_deletion(&tree.name);
-        if !self.has_all(snapshot.clone(), gone).await {
+        if !self.has_all(snapshot.as_ref(), gone).await {
             // Another snapshot would soon push the oldest out of its catalogue entry before its trash period is over.
             if snapshot.is_some_and(|newest| newest.version - newest.floor >= CROWDED_VERSIONS) {
                 return self.keep_in_trash(tree, gone).await;
@@ -199,9 +199,8 @@ impl Past<'_> {
         self.begin_trash_period(name, unwatched()).await
     }
 
-    async fn has_all(&self, version: Option<Publication>, entries: &[(TreePath, Cid)]) -> bool {
-        let Some(tree) = version.and_then(|version| self.fs.open_version(version).ok()) else { return false };
-        let view = View::of(self.fs, tree);
+    async fn has_all(&self, version: Option<&Publication>, entries: &[(TreePath, Cid)]) -> bool {
+        let Some(view) = version.and_then(|version| self.fs.view_of(version).ok()) else { return false };
         for (path, cid) in entries {
             if !view.link(path).await.is_ok_and(|link| link.is_some_and(|link| link.cid == *cid)) {
                 return false;
