@@ -328,9 +328,7 @@ pub(super) fn print_added(added: &Added, output: &mut Printer) -> Result<Option<
     let reference = added.key.as_ref().map_or_else(|| added.cid.clone(), |key| format!("{}#{key}", added.cid));
     output.result(added, &text::escape(&reference))?;
     output.flush()?;
-    for warning in &added.warnings {
-        output::warn(warning);
-    }
+    output::warn_all(&added.warnings);
     if let Some(reference) = &added.stored_as {
         output.note_for_people(&format!("Stored as {}", text::escape(reference)));
     }

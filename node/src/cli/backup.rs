@@ -143,7 +143,7 @@ pub(super) async fn run(args: BackupArgs, client: &ApiClient, output: &mut Print
         Some(BackupCommand::Run { name }) => backups.run(name).await,
         Some(BackupCommand::Verify { name }) => {
             let verified = backups.call(&BackupVerifyRequest { name: name.clone() }, &name).await?;
-            verified.warnings.iter().for_each(|warning| output::warn(warning));
+            output::warn_all(&verified.warnings);
             backups.print(&verified, words::verified)
         }
         Some(BackupCommand::Prune { name, dry_run, yes }) => {
@@ -212,7 +212,7 @@ impl BackupClient<'_> {
     async fn run(&mut self, name: String) -> Result<(), CliFailure> {
         let report = self.call(&BackupRunRequest { name: name.clone() }, &name).await?;
         self.print(&report, words::ran)?;
-        report.warnings.iter().for_each(|warning| output::warn(warning));
+        output::warn_all(&report.warnings);
         if !report.backup.lost.is_empty() {
             let lost = text::escape(&report.backup.lost.join(", ")).to_string();
             output::warn(&format!(

@@ -62,9 +62,7 @@ async fn resolve(request: &ResolveConflictRequest, client: &ApiClient, output: &
     let resolved = single_result(answer, |_| {}).await?;
     output.result(&resolved, &text::escape(&resolved.changed.cid))?;
     output.note_for_people(&text::escape(&describe(&resolved)));
-    for warning in &resolved.changed.warnings {
-        output::warn(warning);
-    }
+    output::warn_all(&resolved.changed.warnings);
     let Some(why) = resolved.changed.short else { return Ok(()) };
     fail_after_result(&Error::new(Kind::UnderReplicated, why))
 }

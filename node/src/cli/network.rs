@@ -185,9 +185,7 @@ pub(super) async fn run(args: NetworkArgs, global: &GlobalOptions, output: &mut 
                 "offline machines receive the key when they reconnect; the join code has changed, and all share links \
                  were revoked",
             );
-            for warning in &rotated.warnings {
-                output::warn(warning);
-            }
+            output::warn_all(&rotated.warnings);
             Ok(())
         }
     }

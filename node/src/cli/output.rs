@@ -278,6 +278,11 @@ pub(super) fn warn(message: &str) {
     print_to_stderr("warning:", Tone::Warning, Level::WARN, message);
 }
 
+/// Prints the warnings of a result to stderr.
+pub(super) fn warn_all(warnings: &[String]) {
+    warnings.iter().for_each(|warning| warn(warning));
+}
+
 /// Prints an informational note to stderr.
 pub(super) fn note(message: &str) {
     print_to_stderr("note:", Tone::Neutral, Level::INFO, message);

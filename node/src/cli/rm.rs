@@ -108,9 +108,7 @@ pub(super) async fn apply_change<V: ApiCommand<Answer: DeserializeOwned>>(
     while let Some((note, changed)) = lines.next(|_| {}).await?.map(&describe) {
         output.result(&changed, &text::escape(&changed.cid))?;
         output.note_for_people(&text::escape(&note));
-        for warning in &changed.warnings {
-            output::warn(warning);
-        }
+        output::warn_all(&changed.warnings);
         if let Some(why) = changed.short {
             short = true;
             output.print_error(&Error::new(Kind::UnderReplicated, why))?;

@@ -56,7 +56,7 @@ pub(super) async fn run(args: ShareArgs, client: &ApiClient, output: &mut Printe
         format!("The link opens {reference} until {until}. To revoke it: p2p-node share --stop {}", line.id)
     };
     output.note_unless_quiet(&note);
-    line.warnings.iter().for_each(|warning| output::warn(warning));
+    output::warn_all(&line.warnings);
     Ok(())
 }
 

@@ -105,7 +105,7 @@ pub(super) async fn run(args: SyncArgs, client: &ApiClient, output: &mut Printer
         while let Some(line) = lines.next(|_| {}).await? {
             is_empty = false;
             print(&line, output)?;
-            line.warnings.iter().for_each(|warning| output::warn(warning));
+            output::warn_all(&line.warnings);
         }
         if is_empty {
             output.note_for_people("No folder is synced on this machine. Add one with `p2p-node sync DIR`.");
@@ -120,7 +120,7 @@ pub(super) async fn run(args: SyncArgs, client: &ApiClient, output: &mut Printer
     let (path, typed) = (WirePath(absolute(shown)?), shown.to_str().map(str::to_owned));
     if args.stop {
         let line = call_for_one(client, &SyncStopRequest { path, typed }).await?;
-        line.warnings.iter().for_each(|warning| output::warn(warning));
+        output::warn_all(&line.warnings);
         print(&line, output)?;
         return check_saved(&line, output);
     }
@@ -186,7 +186,7 @@ pub(super) async fn run(args: SyncArgs, client: &ApiClient, output: &mut Printer
     };
     print(&line, output)?;
     warn_unmatched(&args.exclude, |pattern| line.unmatched.contains(pattern));
-    line.warnings.iter().for_each(|warning| output::warn(warning));
+    output::warn_all(&line.warnings);
     check_saved(&line, output)?;
     let kind = match line.state {
         SyncState::Paused => return Ok(()),

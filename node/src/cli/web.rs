@@ -172,9 +172,7 @@ async fn invite_phone(request: &LoginCodeRequest, client: &ApiClient, output: &m
         return output.json(&code);
     }
     qr_code::print(&code.url);
-    for warning in &code.warnings {
-        output::warn(warning);
-    }
+    output::warn_all(&code.warnings);
     let until = local_time::format(&code.until);
     output::note(&format!(
         "Open this on the phone. It works once, until {until}. The phone can then {}.",
@@ -192,9 +190,7 @@ async fn make_password(
     if output.is_json() {
         return output.json(&made);
     }
-    for warning in &made.warnings {
-        output::warn(warning);
-    }
+    output::warn_all(&made.warnings);
     let rights = rights(&made.login.scope);
     output::note(&format!(
         "This password can {rights} at {}, with any user name. It will not be shown again.",
@@ -224,9 +220,7 @@ async fn show_certificate(
     if output.is_json() {
         return output.json(&report);
     }
-    for warning in &report.warnings {
-        output::warn(warning);
-    }
+    output::warn_all(&report.warnings);
     if request.replace {
         output::note("The certificate was replaced. Each device must accept the new one.");
     }
