@@ -11,7 +11,7 @@ use std::{
 };
 
 use clap::Args;
-use p2p_node_api::client::ApiClient;
+use p2p_node_api::{client::ApiClient, commands::web::LinkRequest};
 use p2p_node_daemon::{
     error::{Kind, Result},
     first_run,
@@ -26,9 +26,8 @@ use self::launch::DaemonLauncher;
 use super::{
     daemon::make_private,
     global::{GlobalOptions, daemon_client, data_dir},
-    output::{self, CliFailure, Printer},
+    output::{self, CliFailure, Printer, call_for_one},
     starting,
-    web::DashboardLinks,
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -112,6 +111,6 @@ async fn prepare(client: &ApiClient, global: &GlobalOptions) -> Result<OpenedPag
         }
         checked => checked?,
     }
-    let DashboardLinks { link, for_browser } = DashboardLinks::fetch(client).await?;
-    Ok(OpenedPage { url: link.url, for_browser, new: false })
+    let url = call_for_one(client, &LinkRequest {}).await?.url;
+    Ok(OpenedPage { for_browser: single_use_link(&url), url, new: false })
 }

@@ -13,7 +13,7 @@ use p2p_node_api::{
 use p2p_node_daemon::{
     error::Error,
     identity::{browser_code::single_use_link, scope::LoginScope},
-    report::{DashboardLink, LoginKind, LoginLine},
+    report::{LoginKind, LoginLine},
     settings::units::{human_duration, human_size, parse_duration, parse_size},
 };
 
@@ -93,22 +93,6 @@ pub enum PasswordScope {
     Api,
 }
 
-/// The ways to log a browser in to a running daemon.
-pub(super) struct DashboardLinks {
-    /// The permanent login link. It contains the token, so it is only printed, and not passed to a browser.
-    pub(super) link: DashboardLink,
-    /// The link to pass on a browser's command line. Other users can read that, so the link is single-use.
-    pub(super) for_browser: String,
-}
-
-impl DashboardLinks {
-    pub(super) async fn fetch(client: &ApiClient) -> Result<Self, Error> {
-        let link: DashboardLink = call_for_one(client, &LinkRequest {}).await?;
-        let for_browser = single_use_link(&link.url);
-        Ok(Self { link, for_browser })
-    }
-}
-
 /// Performs the requested action, or by default prints the login link.
 pub(super) async fn run(args: &WebArgs, client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
     let scope = LoginScope {
@@ -145,9 +129,10 @@ pub(super) async fn run(args: &WebArgs, client: &ApiClient, output: &mut Printer
             return if output.is_json() { output.json(&replaced) } else { Ok(()) };
         }
     }
-    let DashboardLinks { link, for_browser } = DashboardLinks::fetch(client).await?;
+    let link = call_for_one(client, &LinkRequest {}).await?;
     if args.open {
-        p2p_node_platform::desktop::open_browser(&for_browser).map_err(|why| {
+        // The permanent link contains the token, and other users can read a browser's command line.
+        p2p_node_platform::desktop::open_browser(&single_use_link(&link.url)).map_err(|why| {
             Error::failed(format!("Cannot open a browser: {why}")).hint("open the link that `p2p-node web` prints")
         })?;
     }
