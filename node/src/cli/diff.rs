@@ -28,12 +28,8 @@ pub(super) async fn run(args: DiffArgs, client: &ApiClient, output: &mut Printer
     let mut is_empty = true;
     while let Some(line) = lines.next(|_| {}).await? {
         is_empty = false;
-        if output.is_json() {
-            output.json(&line)?;
-        } else {
-            let from = line.from.map(|from| format!("{from} -> ")).unwrap_or_default();
-            output.line(&text::escape(&format!("{:8} {from}{}", event_name(line.change), line.path)))?;
-        }
+        let from = line.from.as_ref().map(|from| format!("{from} -> ")).unwrap_or_default();
+        output.result(&line, &text::escape(&format!("{:8} {from}{}", event_name(line.change), line.path)))?;
     }
     if is_empty {
         output.note_for_people(if is_current {

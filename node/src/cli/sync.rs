@@ -363,10 +363,9 @@ pub(super) fn describe(line: &SyncLine) -> String {
         }
         text.extend((line.pending > 0).then(|| format!("; {} pending", line.pending)));
         text.extend(describe_waiting(&line.waiting));
-        let conflicts = if line.conflicts == 1 { "conflict" } else { "conflicts" };
-        text.extend(
-            (line.conflicts > 0).then(|| format!("; {} {conflicts}, see `p2p-node conflicts`", line.conflicts)),
-        );
+        if line.conflicts > 0 {
+            text += &format!("; {}, see `p2p-node conflicts`", text::counted(line.conflicts, "conflict"));
+        }
         text.extend(line.unwatched.iter().map(|why| format!("; changes are found by scanning, because {why}")));
     }
     if line.confirm.is_some() {

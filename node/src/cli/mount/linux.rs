@@ -35,7 +35,7 @@ pub(in crate::cli) async fn run(args: MountArgs, client: &ApiClient, output: &mu
     let mut signals = StopSignals::install().map_err(failed)?;
     let mut mount = KernelMount::start(tree, point, read_only, Box::new(warn_sparingly()))?;
     // Ignore write errors, because the mount is still useful if standard output is closed.
-    let _unread = print(&report, output).and_then(|()| output.flush());
+    let _unread = output.result(&report, &describe(&report)).and_then(|()| output.flush());
     let ended = tokio::select! {
         ended = mount.run() => ended,
         () = signals.wait() => Ok(()),
@@ -43,13 +43,10 @@ pub(in crate::cli) async fn run(args: MountArgs, client: &ApiClient, output: &mu
     Ok(mount.stop().await.and(ended)?)
 }
 
-fn print(report: &MountReport, output: &mut Printer) -> Result<(), CliFailure> {
-    if output.is_json() {
-        return output.json(report);
-    }
+fn describe(report: &MountReport) -> String {
     let what = text::escape(report.reference.as_deref().unwrap_or("The store"));
     let how = if report.read_only { " read-only" } else { "" };
-    output.line(&format!("{what} is mounted{how} on {}. Press Ctrl-C to unmount.", text::escape(&report.directory)))
+    format!("{what} is mounted{how} on {}. Press Ctrl-C to unmount.", text::escape(&report.directory))
 }
 
 fn warn_sparingly() -> impl Fn(&str) + Send + Sync {

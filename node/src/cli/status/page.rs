@@ -82,8 +82,7 @@ fn folder_in_brief(folder: &SyncLine) -> String {
     };
     match folder.conflicts {
         0 => format!("{}: {state}", folder.name),
-        1 => format!("{}: {state}; 1 conflict, see `p2p-node conflicts`", folder.name),
-        count => format!("{}: {state}; {count} conflicts, see `p2p-node conflicts`", folder.name),
+        count => format!("{}: {state}; {}, see `p2p-node conflicts`", folder.name, text::counted(count, "conflict")),
     }
 }
 
