@@ -11,7 +11,8 @@ use axum::{
     Json, Router,
     body::{Body, Bytes},
     extract::{DefaultBodyLimit, FromRequest as _, Request, State},
-    http::{HeaderName, HeaderValue, StatusCode},
+    http::StatusCode,
+    middleware::map_response,
     response::{IntoResponse as _, Response},
     routing::post,
 };
@@ -89,11 +90,7 @@ pub(super) fn router<N: CommandHandler>(node: N, stop: ServerShutdown) -> Router
     routes
         .0
         .layer(DefaultBodyLimit::max(MAX_REQUEST_BYTES))
-        .layer(axum::middleware::map_response(|mut response: Response| async move {
-            let version = HeaderValue::from_static(wire::VERSION);
-            response.headers_mut().insert(HeaderName::from_static(wire::VERSION_HEADER), version);
-            response
-        }))
+        .layer(map_response(|response: Response| ready(([(wire::VERSION_HEADER, wire::VERSION)], response))))
         .with_state(ApiState { node, stop })
 }
 

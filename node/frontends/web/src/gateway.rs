@@ -101,9 +101,7 @@ impl Gateway {
 
 /// Allows cross-origin reads (fetch.spec.whatwg.org, section 3.3).
 async fn add_cors_headers(request: Request, next: Next) -> Response {
-    let mut response = next.run(request).await;
-    let headers = response.headers_mut();
-    for (name, value) in [
+    let headers = [
         (header::ACCESS_CONTROL_ALLOW_ORIGIN, "*"),
         (header::ACCESS_CONTROL_ALLOW_METHODS, "GET, HEAD, OPTIONS"),
         (header::ACCESS_CONTROL_ALLOW_HEADERS, "Content-Type, Range, User-Agent, X-Requested-With"),
@@ -111,10 +109,8 @@ async fn add_cors_headers(request: Request, next: Next) -> Response {
             header::ACCESS_CONTROL_EXPOSE_HEADERS,
             "Content-Length, Content-Range, Retry-After, X-Chunked-Output, X-Ipfs-Path, X-Ipfs-Roots, X-Stream-Output",
         ),
-    ] {
-        headers.insert(name, HeaderValue::from_static(value));
-    }
-    response
+    ];
+    (headers, next.run(request).await).into_response()
 }
 
 async fn handle_request(
