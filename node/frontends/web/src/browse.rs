@@ -24,8 +24,8 @@ pub(crate) fn default_limit() -> usize {
 }
 
 #[derive(Deserialize)]
-struct BrowseQuery {
-    reference: String,
+pub(crate) struct BrowseQuery {
+    pub(crate) reference: String,
 }
 
 #[derive(Serialize)]

@@ -38,10 +38,10 @@ use p2p_node_daemon::{
     report::{RemovalScope, ShareLine},
 };
 use p2p_node_vfs::Fs;
-use serde::Deserialize;
 
 use crate::{
     answer::{JsonAnswer, lines, query},
+    browse::BrowseQuery,
     page,
     session::Visitor,
 };
@@ -71,11 +71,6 @@ const SELF_CHECKING: &[&str] = &[
     "/api/v1/zip",
     "/api/v1/zip/{id}",
 ];
-
-#[derive(Deserialize)]
-struct ReferenceQuery {
-    reference: String,
-}
 
 #[derive(Clone)]
 struct LimitedLogin {
@@ -118,7 +113,7 @@ impl LimitedLogin {
                 self.check(vec![&reference]).await?;
             }
             "/api/v1/browse" => {
-                let ReferenceQuery { reference } = query(Query::try_from_uri(request.uri()))?;
+                let BrowseQuery { reference } = query(Query::try_from_uri(request.uri()))?;
                 self.check(vec![&reference]).await?;
             }
             route if SELF_CHECKING.contains(&route) || page::is_file(route) => {}
