@@ -25,14 +25,8 @@ use tokio::{io::AsyncRead, sync::watch};
 
 /// Handle to a running node. Cheap to clone.
 #[derive(Clone, Debug, derive_more::Deref)]
+#[cfg_attr(feature = "simulated", derive(derive_more::From))]
 pub struct Node(LocalNode);
-
-#[cfg(feature = "simulated")]
-impl From<LocalNode> for Node {
-    fn from(node: LocalNode) -> Self {
-        Self(node)
-    }
-}
 
 impl Node {
     /// Opens the data directory, joins its network and starts serving.

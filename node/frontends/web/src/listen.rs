@@ -58,10 +58,7 @@ impl HttpBinding {
             Self::Pending(address) => address,
         };
         loop {
-            tokio::select! {
-                () = stopping.cancelled() => return None,
-                () = tokio::time::sleep(RETRY_INTERVAL) => {}
-            }
+            stopping.run_until_cancelled(tokio::time::sleep(RETRY_INTERVAL)).await?;
             if let Ok(listening) = bind(address).await {
                 tracing::info!("listening on {address} now");
                 return Some(listening);
