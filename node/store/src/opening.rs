@@ -4,9 +4,11 @@
 use std::{
     io::{self, IoSlice},
     path::PathBuf,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::Ordering},
+    sync::{Arc, Mutex, PoisonError, atomic::Ordering},
     time::{Duration, Instant},
 };
+
+use p2p_node_util::lock;
 
 use super::{
     StoreError, StoreTuning, convert,
@@ -56,10 +58,6 @@ pub(super) struct OpenedStore {
     pub(super) recovered: RecoveredIndex,
     /// The fault that forced read-only mode, if any.
     pub(super) read_only: Option<WriteFault>,
-}
-
-fn lock(health: &Mutex<DiskHealth>) -> MutexGuard<'_, DiskHealth> {
-    health.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl StoreDisk {

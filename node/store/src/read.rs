@@ -4,12 +4,12 @@ use std::{
     fs, io,
     ops::Range,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
 };
 
 use bytes::Bytes;
 use hashlink::LruCache;
-use p2p_node_util::buffers::Buffer;
+use p2p_node_util::{buffers::Buffer, lock};
 
 use super::{
     disk::{Disk, DiskFile},
@@ -69,7 +69,7 @@ impl PayloadSource {
     pub(super) fn payload(&self, location: LogLocation, range: Range<usize>, mode: BlockingMode) -> io::Result<Bytes> {
         match self {
             Self::Memory(payloads) => {
-                let payloads = payloads.lock().unwrap_or_else(PoisonError::into_inner);
+                let payloads = lock(payloads);
                 let payload = payloads.get(&location.offset).ok_or(io::ErrorKind::NotFound)?;
                 Ok(payload.slice(range))
             }
@@ -80,10 +80,7 @@ impl PayloadSource {
     /// Reads the value at `location`, or returns `None` if its key or checksum differs. Blocks on disk I/O.
     pub(super) fn value(&self, key: &[u8], location: LogLocation, content: &ValueInfo) -> io::Result<Option<Bytes>> {
         match self {
-            Self::Memory(payloads) => {
-                let payloads = payloads.lock().unwrap_or_else(PoisonError::into_inner);
-                Ok(payloads.get(&location.offset).cloned())
-            }
+            Self::Memory(payloads) => Ok(lock(payloads).get(&location.offset).cloned()),
             Self::Disk(segments) => {
                 // The value is copied out without its key, because callers may keep it for a long time.
                 let mut body = vec![0; key.len() + content.length as usize];
@@ -100,7 +97,7 @@ impl PayloadSource {
     /// Drops the cached file of a deleted segment.
     pub(super) fn evict(&self, segment: u32) {
         if let Self::Disk(segments) = self {
-            segments.open.lock().unwrap_or_else(PoisonError::into_inner).remove(&segment);
+            lock(&segments.open).remove(&segment);
         }
     }
 
@@ -145,7 +142,7 @@ impl SegmentFileCache {
 
     fn file(&self, number: u32, mode: BlockingMode) -> io::Result<Arc<dyn DiskFile>> {
         let mut open = match mode {
-            BlockingMode::Blocking => self.open.lock().unwrap_or_else(PoisonError::into_inner),
+            BlockingMode::Blocking => lock(&self.open),
             BlockingMode::NonBlocking => self.open.try_lock().map_err(|_| io::ErrorKind::WouldBlock)?,
         };
         if let Some(file) = open.get(&number) {

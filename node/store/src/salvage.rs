@@ -6,10 +6,11 @@
 use std::{
     collections::BTreeSet,
     io::{self, IoSlice},
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
 };
 
 use p2p_node_platform::is_media_error;
+use p2p_node_util::lock;
 
 use super::disk::DiskFile;
 
@@ -33,7 +34,7 @@ impl SalvagedFile {
 
     fn read_by_pages(&self, mut bytes: &mut [u8], mut offset: u64) -> io::Result<()> {
         // Nothing under this lock panics.
-        let mut bad_pages = self.bad_pages.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut bad_pages = lock(&self.bad_pages);
         while !bytes.is_empty() {
             let (page, rest) = bytes.split_at_mut(bytes.len().min((PAGE_BYTES - offset % PAGE_BYTES) as usize));
             match self.file.read_at(page, offset) {

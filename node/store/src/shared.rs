@@ -11,7 +11,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use p2p_node_util::timing::DurationHistogram;
+use p2p_node_util::{lock, timing::DurationHistogram};
 use p2p_protocol::{Chunk, ChunkRef, Multihash};
 
 use super::{
@@ -100,7 +100,7 @@ impl StoreVolume {
 
     /// Returns the free space above the reserve. Reuses a recent result that is too large to have been used up.
     pub(super) fn cached_free_bytes(&self) -> u64 {
-        let mut cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cached = lock(&self.cached);
         if let Some((at, free)) = *cached
             && free >= PLENTY_BYTES
             && at.elapsed() < FREE_SPACE_TTL
@@ -194,11 +194,11 @@ impl StoreState {
     }
 
     pub(super) fn counters(&self) -> MutexGuard<'_, ChunkCounters> {
-        self.counters.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.counters)
     }
 
     pub(super) fn health(&self) -> MutexGuard<'_, DiskHealth> {
-        self.health.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.health)
     }
 
     /// Returns `None` instead of the error for a segment that is unreadable, too short or missing, because it may have
