@@ -232,10 +232,8 @@ impl<'a> CborReader<'a> {
     }
 
     fn bytes(&mut self, count: u64) -> Result<&'a [u8], CarError> {
-        let split = usize::try_from(count).ok().and_then(|count| self.0.split_at_checked(count));
-        let (bytes, rest) = split.ok_or(CarError::Header("the header is truncated"))?;
-        self.0 = rest;
-        Ok(bytes)
+        let bytes = usize::try_from(count).ok().and_then(|count| self.0.split_off(..count));
+        bytes.ok_or(CarError::Header("the header is truncated"))
     }
 
     fn cid(&mut self) -> Result<Cid, CarError> {

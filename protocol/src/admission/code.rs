@@ -204,9 +204,8 @@ impl JoinCode {
         let (secret, mut rest) = rest.split_first_chunk::<SECRET_BYTES>().ok_or(InvalidCode::Damaged)?;
         let mut id = None;
         if *version == VERSION_ROTATED {
-            let (bytes, after) = rest.split_first_chunk().ok_or(InvalidCode::Damaged)?;
-            id = Some(unpack_id(u64::from_be_bytes(*bytes)).ok_or(InvalidCode::Damaged)?);
-            rest = after;
+            let bytes = crate::take_array(&mut rest).ok_or(InvalidCode::Damaged)?;
+            id = Some(unpack_id(u64::from_be_bytes(bytes)).ok_or(InvalidCode::Damaged)?);
         }
         let (length, rest) = rest.split_first().ok_or(InvalidCode::Damaged)?;
         let (name, mut rest) = rest.split_at_checked(usize::from(*length)).ok_or(InvalidCode::Damaged)?;

@@ -244,7 +244,6 @@ fn take_listing(rest: &mut &[u8], chunks: u64, is_tree: bool) -> Result<ChunkLis
 
 pub(super) fn take_text<'a>(rest: &mut &'a [u8]) -> Result<&'a str, InvalidPublication> {
     let [length] = take(rest)?;
-    let (text, tail) = rest.split_at_checked(usize::from(length)).ok_or(InvalidPublication::Length)?;
-    *rest = tail;
+    let text = rest.split_off(..usize::from(length)).ok_or(InvalidPublication::Length)?;
     std::str::from_utf8(text).map_err(|_| InvalidPublication::Text)
 }

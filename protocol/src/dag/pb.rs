@@ -197,10 +197,7 @@ impl<'a> PbReader<'a> {
     fn long_varint(&mut self) -> Result<u64, DagError> {
         let mut number = 0_u64;
         for shift in (0..64).step_by(7) {
-            let Some((&byte, rest)) = self.rest.split_first() else {
-                return Err((self.error)("it ends in the middle of a number"));
-            };
-            self.rest = rest;
+            let byte = *self.rest.split_off_first().ok_or_else(|| (self.error)("it ends in the middle of a number"))?;
             let bits = u64::from(byte & 0x7f);
             // The tenth byte may carry only one bit.
             if shift == 63 && bits > 1 {
@@ -215,12 +212,8 @@ impl<'a> PbReader<'a> {
     }
 
     fn take(&mut self, length: u64) -> Result<&'a [u8], DagError> {
-        let parts = usize::try_from(length).ok().and_then(|length| self.rest.split_at_checked(length));
-        let Some((taken, rest)) = parts else {
-            return Err((self.error)("a field is truncated"));
-        };
-        self.rest = rest;
-        Ok(taken)
+        let taken = usize::try_from(length).ok().and_then(|length| self.rest.split_off(..length));
+        taken.ok_or_else(|| (self.error)("a field is truncated"))
     }
 }
 

@@ -53,14 +53,12 @@ fn take_bound(rest: &mut &[u8]) -> Result<IdBound, ReconcileError> {
     if length == END {
         return Ok(IdBound::End);
     }
-    let (given, tail) =
-        rest.split_at_checked(usize::from(length)).ok_or(ReconcileError::Malformed("a truncated bound"))?;
+    let given = rest.split_off(..usize::from(length)).ok_or(ReconcileError::Malformed("a truncated bound"))?;
     let mut id = [0; ID_BYTES];
     id.get_mut(..given.len()).ok_or(ReconcileError::Malformed("a bound over 32 bytes"))?.copy_from_slice(given);
     if given.last() == Some(&0) {
         return Err(ReconcileError::Malformed("a bound that ends in zero"));
     }
-    *rest = tail;
     Ok(IdBound::At(id))
 }
 

@@ -163,9 +163,7 @@ impl FreshResponse {
 const TRAILING: SessionFrameError = SessionFrameError::Malformed("trailing bytes");
 
 fn take<'a>(rest: &mut &'a [u8], bytes: usize) -> Result<&'a [u8], SessionFrameError> {
-    let (taken, after) = rest.split_at_checked(bytes).ok_or(SessionFrameError::Malformed("truncated field"))?;
-    *rest = after;
-    Ok(taken)
+    rest.split_off(..bytes).ok_or(SessionFrameError::Malformed("truncated field"))
 }
 
 fn take_peer(rest: &mut &[u8]) -> Result<PeerId, SessionFrameError> {

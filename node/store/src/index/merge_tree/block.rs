@@ -58,8 +58,7 @@ fn split<'a>(rest: &mut &'a [u8]) -> Result<BlockEntry<'a, 'a>, StoreError> {
     let (key, value) = head().ok_or_else(unreadable)?;
     let (key, deleted) = (HEADER_BYTES + usize::from(key), value == TOMBSTONE);
     let end = if deleted { key } else { key + value as usize };
-    let (entry, others) = rest.split_at_checked(end).ok_or_else(unreadable)?;
-    *rest = others;
+    let entry = rest.split_off(..end).ok_or_else(unreadable)?;
     Ok((&entry[HEADER_BYTES..key], (!deleted).then_some(&entry[key..])))
 }
 
