@@ -267,7 +267,7 @@ impl ReferenceTable {
         for ((key, bytes), held) in found.into_iter().zip(present) {
             let Some(row) = ReferenceRow::from_bytes(&bytes) else { continue };
             if !held && !row.is_referenced() {
-                unused.push((key, TableEdit::Merge(merge, RowChange::DeleteIfEqual(bytes.to_vec()).to_bytes().into())));
+                unused.push(row_edit(key, &RowChange::DeleteIfEqual(bytes.to_vec())));
             }
             rows.push(ScannedRow { key, row, held });
         }
@@ -433,7 +433,7 @@ impl ReferenceTable {
         self.inner.store.remove(rows.iter().map(|row| row.entry.cid.hash).collect()).await?;
         for batch in rows.chunks(MAX_EDITS) {
             let edits: Vec<_> =
-                batch.iter().map(|row| edit(&row.entry, RowChange::DeleteIfEqual(row.to_bytes()))).collect();
+                batch.iter().map(|row| row_edit(row.entry.key(), &RowChange::DeleteIfEqual(row.to_bytes()))).collect();
             self.promises().forget(edits.iter().map(|(key, _)| key));
             self.apply(edits, Vec::new())?;
         }
@@ -527,7 +527,7 @@ impl ReferenceTable {
     }
 
     fn renewal(&self, entry: &ChunkRef) -> (Key, TableEdit) {
-        edit(entry, RowChange::Renew(*entry, self.local_time()))
+        row_edit(entry.key(), &RowChange::Renew(*entry, self.local_time()))
     }
 
     /// Builds a change for the current generation. The first change of each second also saves the clock and returns
@@ -572,8 +572,8 @@ pub struct InlineUpdate {
 /// The name and new value of a note (a metadata record in the key table). `None` deletes the note.
 type NoteUpdate = (Bytes, Option<Bytes>);
 
-fn edit(entry: &ChunkRef, change: RowChange) -> (Key, TableEdit) {
-    (entry.key(), TableEdit::Merge(merge, change.to_bytes().into()))
+fn row_edit(key: Key, change: &RowChange) -> (Key, TableEdit) {
+    (key, TableEdit::Merge(merge, change.to_bytes().into()))
 }
 
 #[cfg(test)]

@@ -12,8 +12,9 @@ use p2p_protocol::{
 };
 
 use super::{
-    ReferenceTable, THIS_MACHINE, edit,
+    ReferenceTable, THIS_MACHINE,
     quotas::{ChargeState, QuotaCharge},
+    row_edit,
 };
 
 type PutResult = Result<PutOutcome, StoreError>;
@@ -140,7 +141,7 @@ impl ReferenceTable {
         // For each put that changes its row, the local time that the change saves, if any.
         let mut clocks = Vec::with_capacity(planned.len());
         for put in &mut planned {
-            let edits = put.change.take().map(|change| vec![edit(&put.chunk.entry(), change)]);
+            let edits = put.change.take().map(|change| vec![row_edit(put.chunk.entry().key(), &change)]);
             let (change, clock): (Option<TableChange>, _) =
                 edits.map(|edits| self.build_change(edits, Vec::new())).unzip();
             clocks.push(clock);

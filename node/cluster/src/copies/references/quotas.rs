@@ -24,7 +24,7 @@ use p2p_protocol::{
     replication::{KeyRange, ReferenceRow, SCAN_ROWS, UploaderId, key_range, references::RowChange},
 };
 
-use super::{MAX_EDITS, ReferenceTable, edit};
+use super::{MAX_EDITS, ReferenceTable, row_edit};
 
 /// Quota of a long-standing peer, in quarters of the available space. The value is a guess: the peer's adds should
 /// reach it only when the disks are nearly full.
@@ -214,7 +214,7 @@ impl ReferenceTable {
                     Err(error) => return Err(error),
                 }
             }
-            edits.push(edit(&entry, RowChange::RenewFor(entry, uploader, now)));
+            edits.push(row_edit(entry.key(), &RowChange::RenewFor(entry, uploader, now)));
             self.promises().promise(&entry.key(), uploader, PutOutcome::Existing);
             renewed.push(true);
         }

@@ -11,17 +11,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use p2p_node_store::{StoreError, TableEdit};
+use p2p_node_store::StoreError;
 use p2p_node_util::lock;
 use p2p_protocol::{
     Key,
     replication::{
         KeyRange, ReferenceRow, ScannedRow,
-        references::{RowChange, RowReference, merge},
+        references::{RowChange, RowReference},
     },
 };
 
-use super::{MAX_EDITS, ReferenceTable};
+use super::{MAX_EDITS, ReferenceTable, row_edit};
 
 /// Prefix of the overflow notes, followed by the chunk's key and the reference's [sort position](RowReference::place).
 const PREFIX: &[u8] = b"more/";
@@ -125,10 +125,6 @@ impl ReferenceTable {
             self.apply_changes(&batch)?;
         }
     }
-}
-
-fn row_edit(key: Key, change: &RowChange) -> (Key, TableEdit) {
-    (key, TableEdit::Merge(merge, change.to_bytes().into()))
 }
 
 fn prefix(key: &Key) -> Vec<u8> {
