@@ -226,10 +226,9 @@ enum TreeWriteEvent {
     Written { dir: Arc<OutputDir>, size: u64, node: bool },
     /// A subdirectory of `dir` was created.
     Entered { dir: Arc<OutputDir>, frame: Box<WriteFrame> },
-    /// A shard arrived for the frame with this id.
-    Shard(u64, Chunk),
-    /// The shard with this CID is unavailable, and the frame with this id continues without it.
-    LostShard(u64, Cid),
+    /// A shard arrived for the frame with this id. An error holds the CID of an unavailable shard, without which the
+    /// frame continues.
+    Shard(u64, Result<Chunk, Cid>),
 }
 
 struct TreeWriter<'a, S> {
@@ -433,10 +432,10 @@ impl<'a, S: ChunkSource> TreeWriter<'a, S> {
                 let dir = frame.dir.clone();
                 let shard = async move {
                     match fetch_node(job, cid).await {
-                        Ok(chunk) => Ok(TreeWriteEvent::Shard(id, chunk)),
+                        Ok(chunk) => Ok(TreeWriteEvent::Shard(id, Ok(chunk))),
                         Err(why) => {
                             lost::skip_shard(job, &dir, why)?;
-                            Ok(TreeWriteEvent::LostShard(id, cid))
+                            Ok(TreeWriteEvent::Shard(id, Err(cid)))
                         }
                     }
                 };
@@ -466,18 +465,16 @@ impl<'a, S: ChunkSource> TreeWriter<'a, S> {
                 dir.close();
                 self.release(dir)
             }
-            TreeWriteEvent::Shard(id, chunk) => {
+            TreeWriteEvent::Shard(id, fetched) => {
                 let Some(mut frame) = self.frames.remove(&id) else { return Ok(()) };
-                frame.dir.contents().summary.pieces.push(RecordedPiece::node(*chunk.cid()));
-                frame.walker.supply(&chunk).map_err(|why| self.job.dag_error(why))?;
-                let added = self.queue_entries(&mut frame);
-                self.frames.insert(id, frame);
-                self.add_queued(added)
-            }
-            TreeWriteEvent::LostShard(id, cid) => {
-                let Some(mut frame) = self.frames.remove(&id) else { return Ok(()) };
-                frame.walker.skip(cid);
-                // Queue any entries that were held back until the last shard had been handled.
+                match fetched {
+                    Ok(chunk) => {
+                        frame.dir.contents().summary.pieces.push(RecordedPiece::node(*chunk.cid()));
+                        frame.walker.supply(&chunk).map_err(|why| self.job.dag_error(why))?;
+                    }
+                    Err(cid) => frame.walker.skip(cid),
+                }
+                // This also queues any entries that were held back until the last shard had been handled.
                 let added = self.queue_entries(&mut frame);
                 self.frames.insert(id, frame);
                 self.add_queued(added)
