@@ -36,8 +36,8 @@ const LARGE_FILE_BYTES: u64 = 16 << 20;
 
 /// The result of writing one directory entry.
 pub(super) enum EntryOutcome {
-    /// The entry was written to the partial and is recorded under `id`. `bytes` is the number of bytes written.
-    Written { id: PathId, entry: RecordedEntry, bytes: u64 },
+    /// The entry was written to the partial and is recorded under `id`.
+    Written { id: PathId, entry: RecordedEntry },
     /// The entry already existed: in the partial if `in_partial` is set, otherwise in the destination.
     Kept { entry: RecordedEntry, in_partial: bool },
     /// The entry is a directory whose children are yet to be written.
@@ -91,12 +91,12 @@ pub(super) async fn write<S: ChunkSource>(
             return Ok(TreeWriteEvent::Written { dir, size: 0, node });
         }
     };
-    let (id, entry, in_partial, size) = match outcome {
+    let (id, size, entry, in_partial) = match outcome {
         EntryOutcome::Entered(frame) => return Ok(TreeWriteEvent::Entered { dir, frame }),
-        EntryOutcome::Written { id, entry, bytes } => (id, entry, true, bytes),
+        EntryOutcome::Written { id, entry } => (id, entry.link.size, entry, true),
         EntryOutcome::Kept { entry, in_partial } => {
             reuse::count_kept(job, id, &entry).await?;
-            (id, entry, in_partial, 0)
+            (id, 0, entry, in_partial)
         }
     };
     dir.contents().add(id, &RecordedEntry { attributes, ..entry }, in_partial);
@@ -211,14 +211,14 @@ impl<S: ChunkSource> EntryWriter<'_, S> {
                 return Ok(EntryOutcome::Entered(Box::new(WriteFrame::new(below, walker))));
             }
         };
-        Ok(EntryOutcome::Written { id, bytes: entry.link.size, entry })
+        Ok(EntryOutcome::Written { id, entry })
     }
 
     async fn write_link(&self, target: Bytes, output: FileOutput) -> Result<EntryOutcome> {
         let Some(plan) = self.dir.plan.get().filter(|_| self.names.lacks_links) else {
             let entry = RecordedEntry::symlink(self.cid, &target);
             self.on_disk(move |dir, name| output.write_link(&*dir.open()?, name, &target)).await?;
-            return Ok(EntryOutcome::Written { id: self.id, entry, bytes: 0 });
+            return Ok(EntryOutcome::Written { id: self.id, entry });
         };
         let substitute = self.names.link_substitute(&self.name, &plan.link_conflicts);
         let reason = format!("the disk does not support symbolic links; its target was written to {substitute}");
@@ -227,7 +227,7 @@ impl<S: ChunkSource> EntryWriter<'_, S> {
         let (id, decrypted) = (self.dir.id.child(substitute.as_bytes()), self.job.source.decrypts());
         let mut entry = self.on_disk(move |dir, _| output.write_small(&dir, &substitute, &target, decrypted)).await?;
         (entry.complete, entry.link.size) = (false, 0);
-        Ok(EntryOutcome::Written { id, entry, bytes: 0 })
+        Ok(EntryOutcome::Written { id, entry })
     }
 }
 
