@@ -71,24 +71,21 @@ impl Inspect {
     /// on disk.
     #[boxed]
     pub async fn resolve_pinnable(&self, reference: &str) -> Result<Pinnable> {
-        if let Some(found) = self.find_published(reference) {
-            return found;
+        if let Some(found) = self.find_published(reference)? {
+            return Ok(found);
         }
         self.wait_for_catalogue().await;
-        match self.find_published(reference) {
-            Some(found) => found,
+        match self.find_published(reference)? {
+            Some(found) => Ok(found),
             None => Ok(Pinnable::Walked(Box::new(self.walk_unpublished(reference).await?))),
         }
     }
 
     /// Looks a reference up in the local catalogue. Returns `None` if no publication is known.
-    fn find_published(&self, reference: &str) -> Option<Result<Pinnable>> {
-        let parsed = match self.parse(reference) {
-            Ok(parsed) => parsed,
-            Err(why) => return Some(Err(why)),
-        };
+    fn find_published(&self, reference: &str) -> Result<Option<Pinnable>> {
+        let parsed = self.parse(reference)?;
         if !parsed.path.is_empty() {
-            return None;
+            return Ok(None);
         }
         let published = |content: Publication| Pinnable::Published(Box::new(content));
         match parsed.base {
@@ -96,13 +93,13 @@ impl Inspect {
                 let live = self.catalogue.by_root(&root).into_iter().next();
                 // A removal still describes the removed content.
                 let found = live.or_else(|| self.catalogue.all_with_root(&root).into_iter().next());
-                found.map(|found| Ok(published(found)))
+                Ok(found.map(published))
             }
             ContentPathBase::Name { peer, text } => match find_by_name(peer, &text, self) {
-                Ok(found) if found.name.as_deref() == Some(&text) => Some(Ok(Pinnable::Name(Box::new(found)))),
-                Ok(found) => Some(Ok(published(found))),
-                Err(ReadError::UnknownName(_) | ReadError::InTrash(_) | ReadError::NoVersion { .. }) => None,
-                Err(why) => Some(Err(why)),
+                Ok(found) if found.name.as_deref() == Some(&text) => Ok(Some(Pinnable::Name(Box::new(found)))),
+                Ok(found) => Ok(Some(published(found))),
+                Err(ReadError::UnknownName(_) | ReadError::InTrash(_) | ReadError::NoVersion { .. }) => Ok(None),
+                Err(why) => Err(why),
             },
         }
     }
