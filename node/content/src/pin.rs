@@ -165,18 +165,17 @@ impl PinService {
                     };
                     target.name().is_some_and(|(_, name)| name == text) && peer.is_none_or(is_of)
                 };
-                let mut named: Vec<&PinTarget> = pinned.iter().filter(named).collect();
-                match (named.pop(), named.is_empty()) {
-                    (Some(one), true) => one.clone(),
-                    (None, _) => {
+                let named: Vec<&PinTarget> = pinned.iter().filter(named).collect();
+                match named[..] {
+                    [one] => one.clone(),
+                    [] => {
                         // An earlier version is pinned by its root.
                         let Pinnable::Published(content) = self.inspect.resolve_pinnable(reference).await? else {
                             return Err(not_pinned());
                         };
                         self.find_by_root(reference, content.root, &pinned)?
                     }
-                    (Some(one), false) => {
-                        named.push(one);
+                    _ => {
                         let choices = named.into_iter().filter_map(|target| target.name());
                         let choices = choices.map(|(publisher, name)| format!("{publisher}/{name}"));
                         return Err(ReadError::Ambiguous { name: text, choices: choices.collect() }.into());
