@@ -157,11 +157,9 @@ impl DistinctChunks {
     pub fn append(&mut self, other: Self) -> io::Result<()> {
         if let Some(SpillFile { file, ends }) = other.spilled {
             let end = ends.last().copied().unwrap_or(0);
-            let mut piece = vec![[0; RECORD_BYTES]; READ_RECORDS];
-            for at in (0..end).step_by(READ_RECORDS) {
-                let count = READ_RECORDS.min(usize::try_from(end - at).unwrap_or(READ_RECORDS));
-                file.read_exact_at(piece[..count].as_flattened_mut(), at * RECORD_BYTES as u64)?;
-                piece[..count].iter().try_for_each(|record| self.push_record(*record))?;
+            let mut all = RunReader { next: 0, end, ahead: READ_RECORDS, buffer: Vec::new(), at: 0 };
+            while let Some(record) = all.pop(&file)? {
+                self.push_record(record)?;
             }
         }
         other.buffer.into_iter().try_for_each(|record| self.push_record(record))
