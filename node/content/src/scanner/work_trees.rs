@@ -55,9 +55,8 @@ impl WorkTrees {
         }
         for depth in (0..=directory.len()).rev() {
             let Some(rules) = self.0.get(&directory[..depth]) else { continue };
-            let is_ignored = |end: usize| {
-                rules.ignored.verdict(&path[depth..end], is_directory || end < path.len(), &|_| true) == Some(true)
-            };
+            let is_ignored =
+                |end: usize| rules.ignored.excludes(&path[depth..end], is_directory || end < path.len()) == Some(true);
             if (depth + 1..=path.len()).any(is_ignored) {
                 return None;
             }

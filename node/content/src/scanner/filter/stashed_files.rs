@@ -129,9 +129,9 @@ impl<'a> StashedFiles<'a> {
 
     fn has_pattern_for(&self, query: FilterQuery<'_>) -> bool {
         let path = query.path();
-        let by_files = (0..path.len()).rev().find_map(|depth| {
-            self.lists.get(&query.directory[..depth])?.verdict(&path[depth..], query.is_directory, &|_| true)
-        });
+        let by_files = (0..path.len())
+            .rev()
+            .find_map(|depth| self.lists.get(&query.directory[..depth])?.excludes(&path[depth..], query.is_directory));
         by_files == Some(true) || lock(&self.filter.0).verdict(query, None) == Some(true)
     }
 }

@@ -106,7 +106,7 @@ impl PatternList {
     /// Returns the excluded directories that contain a re-included entry.
     fn holders_of_included(&self, top: &Path) -> BTreeSet<String> {
         let verdict = |path: &[String], is_directory| {
-            self.verdict(&Vec::from_iter(path.iter().map(String::as_str)), is_directory, &|_| true)
+            self.excludes(&Vec::from_iter(path.iter().map(String::as_str)), is_directory)
         };
         let mut holders = BTreeSet::new();
         search(top, &[], |path, is_directory| {
