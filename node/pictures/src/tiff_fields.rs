@@ -175,9 +175,6 @@ impl<'a> TiffDirectory<'a> {
     }
 
     pub(crate) fn orientation(self) -> Parsed<Option<Orientation>> {
-        match self.number(ORIENTATION)? {
-            Some(value @ 1..=8) => Ok(Orientation::from_exif(value as u8)),
-            _ => Ok(None),
-        }
+        Ok(self.number(ORIENTATION)?.and_then(|value| Orientation::from_exif(value.try_into().ok()?)))
     }
 }
