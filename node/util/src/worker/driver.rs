@@ -4,15 +4,9 @@
 //! A [`Worker`] implements one round. The driver handles the pauses, the back-off and the logging, and survives a
 //! panic.
 
-use std::{
-    future::pending,
-    ops::RangeInclusive,
-    panic::AssertUnwindSafe,
-    pin::{Pin, pin},
-    time::Duration,
-};
+use std::{future::pending, ops::RangeInclusive, panic::AssertUnwindSafe, pin::pin, time::Duration};
 
-use futures::FutureExt as _;
+use futures::{FutureExt as _, future::BoxFuture};
 use tokio::{
     sync::watch,
     time::{Instant, sleep, timeout},
@@ -110,20 +104,18 @@ impl WorkerPlan {
     }
 }
 
-type BoxedStep<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
-
 /// A type-erased [`Worker`], so that the driver is compiled only once.
 trait ErasedWorker: Send {
-    fn round(&mut self) -> BoxedStep<'_, RoundOutcome>;
-    fn woken(&mut self) -> BoxedStep<'_, ()>;
+    fn round(&mut self) -> BoxFuture<'_, RoundOutcome>;
+    fn woken(&mut self) -> BoxFuture<'_, ()>;
 }
 
 impl<W: Worker> ErasedWorker for W {
-    fn round(&mut self) -> BoxedStep<'_, RoundOutcome> {
+    fn round(&mut self) -> BoxFuture<'_, RoundOutcome> {
         Box::pin(Worker::round(self))
     }
 
-    fn woken(&mut self) -> BoxedStep<'_, ()> {
+    fn woken(&mut self) -> BoxFuture<'_, ()> {
         Box::pin(Worker::woken(self))
     }
 }
