@@ -173,19 +173,12 @@ impl ExportService {
         self.budget.window(WINDOW_BYTES)
     }
 
-    /// Fetches, verifies and writes a file, directory or symbolic link. Dropping the future cancels the work and leaves
-    /// the partial for the next `get` to resume.
-    ///
-    /// Modes and times are restored if the version has them. Owners, set-id bits, hard links and extended attributes
-    /// are restored if the version has an attribute tree, and is this machine's or from a member of its private
-    /// network.
+    /// Resolves the reference of a `get`.
     ///
     /// # Errors
-    ///
-    /// The target exists and the options forbid replacing it, the disk is full, a chunk is unavailable, or the
-    /// reference is invalid. The target is not created in these cases.
+    /// The reference is invalid or unavailable, or it is a CID and the output path is taken.
     #[boxed]
-    pub async fn get(&self, mut options: GetOptions, progress: &watch::Sender<JobProgress>) -> Result<ExportOutcome> {
+    pub async fn resolve(&self, options: &GetOptions) -> Result<ResolvedNode> {
         // An existing output path is reported before any network request, unless the reference is a name: the file may
         // then be an earlier version that can be updated.
         if let Some(output) = options.output.clone() {
@@ -196,7 +189,27 @@ impl ExportService {
                 checked => checked?,
             }
         }
-        let mut resolved = self.inspect.resolve(&options.reference).await?;
+        Ok(self.inspect.resolve(&options.reference).await?)
+    }
+
+    /// Fetches, verifies and writes a file, directory or symbolic link. Dropping the future cancels the work and leaves
+    /// the partial for the next `get` to resume.
+    ///
+    /// Modes and times are restored if the version has them. Owners, set-id bits, hard links and extended attributes
+    /// are restored if the version has an attribute tree, and is this machine's or from a member of its private
+    /// network.
+    ///
+    /// # Errors
+    ///
+    /// The target exists and the options forbid replacing it, the disk is full, or a chunk is unavailable.
+    /// The target is not created in these cases.
+    #[boxed]
+    pub async fn write(
+        &self,
+        mut resolved: ResolvedNode,
+        mut options: GetOptions,
+        progress: &watch::Sender<JobProgress>,
+    ) -> Result<ExportOutcome> {
         aim_at_earlier(&mut resolved, &mut options, &self.blocking).await?;
         if options.existing == OverwritePolicy::Replace {
             let (spec, options, scratch) = (TargetSpec::of(&resolved), options.clone(), self.scratch.clone());
@@ -251,11 +264,11 @@ impl ExportService {
     }
 }
 
-/// Writes resolved content from any chunk source, like [`ExportService::get`]. `scratch` is a directory for data that
+/// Writes resolved content from any chunk source, like [`ExportService::write`]. `scratch` is a directory for data that
 /// does not fit in memory.
 ///
 /// # Errors
-/// As [`ExportService::get`].
+/// As [`ExportService::write`].
 pub async fn write_out<S: ChunkSource>(
     mut resolved: ResolvedNode<S>,
     mut options: GetOptions,

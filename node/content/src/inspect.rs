@@ -54,7 +54,7 @@ pub use self::{
     lengths::{MAX_PATH_BYTES, check_lengths},
     level_walk::measure_dag,
     listing::PublicationChunks,
-    lost::LostFiles,
+    lost::{LostFiles, MissingChunks, find_lost_files},
     moment::{DATE_FORMS, Moment, MomentError},
     pin::{ContentPathForm, Pinnable, WalkedDag},
     placement::{ChunkCopies, DagStat},

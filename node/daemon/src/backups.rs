@@ -14,7 +14,7 @@ use tokio::sync::watch::Sender;
 
 use crate::{
     error::{Error, Result},
-    health::{Monitor, backup_lines, known_gaps, sync_line, with_labels},
+    health::{Monitor, backup_lines, known_gaps, with_labels},
     node::{LocalNode, Services},
     report::{
         BackupAccess, BackupLine, BackupPruneReport, BackupRestoreLine, BackupRunReport, BackupVerifyReport, rfc3339,
@@ -216,14 +216,13 @@ pub(crate) fn unsaved_dates(
     let fs = services.fs.clone();
     let sync = services.sync.clone();
     Box::new(move || {
-        let folders = Vec::from_iter(sync.list().into_iter().map(|folder| sync_line(&fs, folder, 1)));
         let dates = monitor.dates().folders;
         let dated = |gap: SaveGap| {
             // The monitor records within seconds when a folder fell behind, and keeps that time across restarts.
             let since = dates.get(&gap.name).copied().unwrap_or_else(|| monitor.now());
             (gap.name, since)
         };
-        known_gaps(&fs, &folders, None).into_iter().filter(is_missed).map(dated).collect()
+        known_gaps(&fs, &sync.list(), None).into_iter().filter(is_missed).map(dated).collect()
     })
 }
 

@@ -328,7 +328,7 @@ impl SyncDeps {
     /// Returns the timeline that a synced folder writes to.
     fn timeline_of(&self, record: &SyncRecord) -> Option<Timeline> {
         let stored = self.fs.named(&record.name);
-        let two_way = stored.active().find(|line| record.is_two_way && line.current().lineage.has_state);
+        let two_way = stored.active().find(|line| record.is_two_way() && line.current().lineage.has_state);
         two_way.or_else(|| stored.timeline_by(&self.fs.local())).cloned()
     }
 
@@ -427,7 +427,7 @@ impl SyncService {
         service.deps.fs.find_synced_with(move || {
             let source = |folder: &RunningFolder| {
                 let WorkerView { record, takes_all_names, record_access, .. } = &*folder.view.borrow();
-                let may_differ = record.is_two_way && !takes_all_names;
+                let may_differ = record.is_two_way() && !takes_all_names;
                 SyncedSource {
                     name: record.name.clone(),
                     path: record.path(),
@@ -452,7 +452,7 @@ impl SyncService {
         let receiver = RequestQueue::new(receiver);
         let (shown, view) = watch::channel(WorkerView::new(record.clone()));
         let deps = self.deps.clone();
-        let work = if record.is_two_way {
+        let work = if record.is_two_way() {
             let name = deps.fs.two_way(&record.name);
             FolderWorker::keep_running(deps, shown, receiver, move || TwoWayRounds::new(name.clone())).boxed()
         } else {
@@ -587,7 +587,7 @@ impl SyncService {
         }
         if is_new && let Ok(report) = &mut outcome {
             let record = view.borrow().record.clone();
-            report.notes.insert(0, record.options.describe(record.is_two_way, self.deps.copies_of(&record)));
+            report.notes.insert(0, record.options.describe(record.is_two_way(), self.deps.copies_of(&record)));
         }
         let report = RoundReport { held_patterns, ..outcome? };
         let verifier = self.verifier(path).map_err(|_| FolderSyncError::Stopped)?;
@@ -685,7 +685,7 @@ impl SyncService {
     /// synced folder if either is two-way.
     async fn check_command(&self, path: &Path, name: &str, command: &SyncCommand) -> Result<()> {
         let (own, others): (Vec<_>, Vec<_>) = self.records().into_iter().partition(|record| record.path() == path);
-        let is_two_way = command.two_way || own.iter().any(|own| own.is_two_way);
+        let is_two_way = command.two_way || own.iter().any(|own| own.is_two_way());
         if own.is_empty() && (command.paused.is_some() || command.decision == SyncDecision::Undo) {
             return Err(FolderSyncError::Unknown(path.to_owned()));
         }
@@ -696,7 +696,7 @@ impl SyncService {
             return Err(FolderSyncError::NotOneWay(name.to_owned()));
         }
         let was_two_way = match own.first() {
-            Some(own) => own.is_two_way,
+            Some(own) => own.is_two_way(),
             // A record from an earlier two-way sync under another name does not describe the stored files.
             None => self.recorded_name(path).await.is_some_and(|recorded| composed(&recorded) == composed(name)),
         };
@@ -718,12 +718,12 @@ impl SyncService {
         }
         // A running folder has already passed the nesting check. It must keep running even while a disk whose mount
         // point separates the two folders is unmounted.
-        if own.iter().any(|own| own.is_two_way == is_two_way) {
+        if own.iter().any(|own| own.is_two_way() == is_two_way) {
             return Ok(());
         }
-        for other in others.iter().filter(|other| is_two_way || other.is_two_way) {
+        for other in others.iter().filter(|other| is_two_way || other.is_two_way()) {
             let place = canonical(&other.path()).await;
-            if reaches(&place, other.is_two_way, &target).await || reaches(&target, is_two_way, &place).await {
+            if reaches(&place, other.is_two_way(), &target).await || reaches(&target, is_two_way, &place).await {
                 return Err(FolderSyncError::Nested { path: path.to_owned(), other: place });
             }
         }
@@ -740,7 +740,7 @@ impl SyncService {
     ) -> Result<(mpsc::Sender<RoundRequest>, watch::Receiver<WorkerView>, Option<SyncRecord>)> {
         let is_running = |folder: &&RunningFolder| {
             let record = &folder.view.borrow().record;
-            record.name == name && (record.is_two_way || !command.two_way)
+            record.name == name && (record.is_two_way() || !command.two_way)
         };
         // Return before taking the `changing` lock, so that a pause does not wait for another folder to start.
         if let Some(folder) = lock(&self.folders).get(path).filter(is_running) {
@@ -762,11 +762,11 @@ impl SyncService {
             let mut record =
                 new.or_else(|| folders.get(path).map(RunningFolder::record)).ok_or(FolderSyncError::Stopped)?;
             let mut replaced = None;
-            if command.two_way && !record.is_two_way {
+            if command.two_way && !record.is_two_way() {
                 replaced = folders.remove(path);
                 record = record.into_two_way();
                 record.options =
-                    SyncOptions::combine(&Vec::from_iter(carried.into_iter().chain([record.options])), path);
+                    SyncOptions::combine(&Vec::from_iter(carried.into_iter().chain([record.options.clone()])), path);
             }
             let folder = folders.entry(path.to_owned()).or_insert_with(|| self.spawn(record));
             (folder.requests.clone(), folder.view.clone(), replaced)
@@ -811,7 +811,7 @@ impl SyncService {
             let view = folder.view.borrow();
             view.is_stalled().hash(&mut hasher);
             let WorkerView { record, condition, skipped, .. } = &*view;
-            (record.version, record.is_paused, std::mem::discriminant(condition), skipped.len()).hash(&mut hasher);
+            (record.version, record.is_paused(), std::mem::discriminant(condition), skipped.len()).hash(&mut hasher);
             lock(&view.differences).len().hash(&mut hasher);
         }
         hasher.finish()
@@ -827,8 +827,9 @@ pub async fn names_on_disk(store: &Store) -> Result<Vec<NameOnDisk>, StoreError>
     let mut names = Vec::new();
     for record in SyncRecord::load_all(store)? {
         if check_folder(&record.path()).await.is_ok() {
-            let is_partial = record.is_paused || !record.options.only.is_empty() || !record.options.exclude.is_empty();
-            names.push(NameOnDisk { name: record.name, is_partial });
+            let is_partial =
+                record.is_paused() || !record.options.only.is_empty() || !record.options.exclude.is_empty();
+            names.push(NameOnDisk { name: record.setup.name, is_partial });
         }
     }
     Ok(names)

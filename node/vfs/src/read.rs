@@ -173,12 +173,12 @@ impl Fs {
         options.reference = self.past().readable_reference(&options.reference).await;
         let synced = self.shared.synced.get().into_iter().flat_map(|folders| folders());
         options.synced = synced.map(|folder| (folder.path, folder.exclude)).collect();
-        // Run both lookups concurrently, so that they find the same version.
-        let (logs, written) =
-            join(self.database_logs(&options.reference), self.deps.export.get(options.clone(), progress)).await;
-        let mut written = written?;
-        for log in logs?.map(|logs| logs.plan(&mut written, &options)).unwrap_or_default() {
-            self.deps.export.get(log, progress).await?;
+        let export = &self.deps.export;
+        let found = export.resolve(&options).await?;
+        let logs = self.logs_beside(&found, &options.reference).await?;
+        let mut written = export.write(found, options.clone(), progress).await?;
+        for (kind, log) in logs {
+            export.write(log, written.plan_log(kind.ending(), &options), progress).await?;
         }
         if let Some((name, base)) = &written.base
             && let Some(folder) = folder_base::identify_async(&written.path).await

@@ -1,7 +1,5 @@
 //! Forecasts what the loss of some machines would cost, from the holders of every chunk, and runs restore tests.
 
-mod files;
-
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use futures::TryStreamExt as _;
@@ -9,7 +7,7 @@ use p2p_node_cluster::{
     copies::{holders::HolderFinder, repair::pins::load_pins},
     names::catalogue::FirstCatalogueSync,
 };
-use p2p_node_content::inspect::{RESTORE_TEST_FILES, RestoreTestOutcome};
+use p2p_node_content::inspect::{LostFiles, MissingChunks, RESTORE_TEST_FILES, RestoreTestOutcome, find_lost_files};
 use p2p_node_util::{boxed, progress::JobProgress};
 use p2p_protocol::{ChunkRef, PeerId, catalogue::Publication, manifest::ManifestRef};
 use rand::seq::SliceRandom as _;
@@ -20,6 +18,9 @@ use crate::{
     past::short_id,
     replica_count::{ListedChunks, LiveName},
 };
+
+/// Maximum number of paths listed in a forecast. The counts still include all lost files.
+const MAX_PATHS: usize = 1000;
 
 /// What would happen if some machines died now.
 #[derive(Clone, Default, Debug)]
@@ -53,7 +54,7 @@ struct SurvivorCount {
     full: BTreeSet<PeerId>,
     finder: HolderFinder,
     progress: Sender<JobProgress>,
-    lost: HashSet<[u8; 8]>,
+    lost: MissingChunks,
     copied: HashSet<[u8; 8]>,
     forecast: LossForecast,
 }
@@ -67,6 +68,23 @@ enum VersionFate {
 }
 
 impl SurvivorCount {
+    /// Adds the files of `version` that need a lost chunk. The version counts as one file if they cannot be listed,
+    /// for example because only the content's owner has the key.
+    async fn add_files(&mut self, version: &Publication, fate: VersionFate) {
+        let top = if version.name.is_some() { self.fs.short_reference(version) } else { version.label.clone() };
+        let listing = async {
+            let reference = Some(self.fs.exact_reference(version)).filter(|_| fate != VersionFate::Unlisted)?;
+            let root = self.fs.deps.inspect.resolve(&reference).await.ok()?;
+            find_lost_files(&root, version.chunks, &self.lost, &reference).await.ok()
+        };
+        let lost = listing.await.unwrap_or(LostFiles { count: 1, bytes: version.size, paths: vec![String::new()] });
+        let forecast = &mut self.forecast;
+        forecast.lost_files += lost.count;
+        forecast.lost_bytes = forecast.lost_bytes.saturating_add(lost.bytes);
+        let paths = lost.paths.iter().map(|path| if path.is_empty() { top.clone() } else { format!("{top}/{path}") });
+        forecast.lost_paths.extend(paths.take(MAX_PATHS - forecast.lost_paths.len()));
+    }
+
     async fn add_name(&mut self, live: LiveName) {
         let mut base = None;
         let mut is_lost = false;
@@ -80,11 +98,7 @@ impl SurvivorCount {
             }
             is_lost = true;
             self.forecast.lost.push(self.fs.short_reference(head));
-            if fate == VersionFate::Unlisted {
-                self.forecast.add_file(live.name.clone(), head.size);
-            } else {
-                self.forecast.add_files(&self.fs, head, &self.lost).await;
-            }
+            self.add_files(head, fate).await;
         }
         let mut loses_history = false;
         for version in &live.earlier {
@@ -131,7 +145,7 @@ impl SurvivorCount {
             for (chunk, mut holders) in chunks.iter().zip(found) {
                 holders.retain(|holder| !self.dead.contains(holder));
                 if holders.is_empty() {
-                    self.lost.insert(short_id(chunk.cid));
+                    self.lost.insert(&chunk.cid.hash);
                     fate = VersionFate::LosesChunks;
                 } else {
                     self.count_repair(chunk, &holders, version.replicas);
@@ -181,7 +195,7 @@ impl Fs {
             full: full.chain(self.deps.store.usage().full.then(|| self.local())).collect(),
             finder: finder.without(dead.clone()),
             progress: progress.clone(),
-            lost: HashSet::new(),
+            lost: MissingChunks::assumed(),
             copied: HashSet::new(),
             forecast: LossForecast::default(),
         };

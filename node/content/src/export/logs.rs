@@ -31,14 +31,19 @@ impl ReferencedLogs {
             database.notes.push(format!("{path} changed in the meantime, and its log is missing: get it again"));
             return Vec::new();
         }
-        let mut downloads = Vec::new();
         // Only known suffixes are accepted, so that a daemon's response cannot redirect the write to another path.
-        for log in self.logs.iter().filter(|log| crate::scanner::companion_endings().any(|known| known == log.ending)) {
-            let mut path = database.path.clone();
-            path.as_mut_os_string().push(&log.ending);
-            database.notes.push(format!("{} is part of this database: keep the two files together", path.display()));
-            downloads.push(GetOptions { reference: log.reference.clone(), output: Some(path), ..options.clone() });
-        }
-        downloads
+        let logs = self.logs.iter().filter(|log| crate::scanner::companion_endings().any(|known| known == log.ending));
+        logs.map(|log| GetOptions { reference: log.reference.clone(), ..database.plan_log(&log.ending, options) })
+            .collect()
+    }
+}
+
+impl ExportOutcome {
+    /// Returns the options for writing the log with this `ending` beside the database, and adds a note about it.
+    pub fn plan_log(&mut self, ending: &str, options: &GetOptions) -> GetOptions {
+        let mut path = self.path.clone();
+        path.as_mut_os_string().push(ending);
+        self.notes.push(format!("{} is part of this database: keep the two files together", path.display()));
+        GetOptions { output: Some(path), ..options.clone() }
     }
 }

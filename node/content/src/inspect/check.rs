@@ -20,7 +20,7 @@ use super::{
     BATCH, Inspect, ReadError, Result, fetch_error,
     level_walk::{LevelScope, walk},
     listing::{ListingCursor, PublicationChunks},
-    lost::{self, LostFiles, MissingChunks},
+    lost::{LostFiles, MissingChunks, find_lost_files},
 };
 use crate::distinct_chunks::{DistinctChunks, SortedChunks};
 
@@ -168,8 +168,7 @@ impl Inspect {
             diff.surplus = 0;
         }
         if checker.report.missing > 0 || !complete {
-            checker.report.lost =
-                lost::find(&found.source, root, checker.report.chunks, &checker.missing, reference).await?;
+            checker.report.lost = find_lost_files(&found, checker.report.chunks, &checker.missing, reference).await?;
         }
         Ok(checker.report)
     }

@@ -6,11 +6,11 @@ use futures::{StreamExt as _, stream::FuturesUnordered};
 use p2p_node_cluster::copies::fetch::{ChunkSource, FetchError};
 use p2p_protocol::{
     Chunk, Cid, Codec, Multihash,
-    dag::{DagNode, decode},
+    dag::{DagNode, DirectoryEntry, ShardLink, decode},
 };
 
 use super::{
-    FETCH_CONCURRENCY, Result, dag_error, fetch_error,
+    FETCH_CONCURRENCY, ResolvedNode, Result, dag_error, fetch_error,
     level_walk::{MAX_LEVEL_WIDTH, NODE_BYTES},
 };
 
@@ -26,39 +26,68 @@ const LINKS_PER_CHUNK: u64 = 16;
 pub struct LostFiles {
     /// The number of lost files. A folder whose directory node is lost counts as one.
     pub count: u64,
+    /// The total size of those files.
+    pub bytes: u64,
     /// The sorted paths of the first lost files that were found. The root has the empty path.
     pub paths: Vec<String>,
 }
 
-/// A set of missing chunks, keyed by hash prefix at about 16 bytes each. A false positive only costs a fetch.
+/// A set of missing chunks, keyed by hash prefix at about 16 bytes each.
 #[derive(Default, Debug)]
-pub(super) struct MissingChunks(HashSet<[u8; 8]>);
+pub struct MissingChunks {
+    prefixes: HashSet<[u8; 8]>,
+    /// Whether the chunks are only assumed to be lost, so that they count as lost even though they can be fetched.
+    is_assumed: bool,
+}
 
 impl MissingChunks {
-    pub(super) fn insert(&mut self, hash: &Multihash) {
-        self.0.extend(hash.digest.first_chunk::<8>());
+    /// Returns an empty set for a forecast.
+    pub fn assumed() -> Self {
+        Self { is_assumed: true, ..Self::default() }
+    }
+
+    /// Adds a chunk.
+    pub fn insert(&mut self, hash: &Multihash) {
+        self.prefixes.extend(hash.digest.first_chunk::<8>());
+    }
+
+    fn contains(&self, hash: &Multihash) -> bool {
+        hash.digest.first_chunk::<8>().is_some_and(|prefix| self.prefixes.contains(prefix))
     }
 
     /// Returns whether the DAG at `cid` may contain a missing chunk. Only a raw leaf that is not in this set is known
     /// to be intact.
     fn may_affect(&self, cid: Cid) -> bool {
-        cid.codec != Codec::Raw || cid.hash.digest.first_chunk::<8>().is_some_and(|start| self.0.contains(start))
+        cid.codec != Codec::Raw || self.contains(&cid.hash)
     }
+}
+
+/// A file or folder that may be lost.
+struct SuspectEntry {
+    /// Its link. The name is replaced by the whole path once the entry is queued.
+    link: DirectoryEntry,
+    /// Whether a directory above it is assumed to be lost.
+    is_cut_off: bool,
 }
 
 /// The result of examining one file or folder.
 #[derive(Default)]
 struct ExaminedEntry {
     is_lost: bool,
+    /// The size, if it is a file whose root could be read.
+    size: Option<u64>,
     /// For a folder, the children that may be lost.
-    children: Vec<(String, Cid)>,
+    children: Vec<SuspectEntry>,
     links: u64,
 }
 
-/// Finds the files below `root` that cannot be read. `chunks` is the number of distinct chunks in the tree.
-pub(super) async fn find<S: ChunkSource>(
-    source: &S,
-    root: Cid,
+/// Finds the files at or below `top` that need one of the `missing` chunks. `chunks` is the number of distinct chunks
+/// in the tree.
+///
+/// # Errors
+/// Fails if a chunk is malformed, or if fetching fails for another reason than that no machine has the chunk.
+pub async fn find_lost_files<S: ChunkSource>(
+    top: &ResolvedNode<S>,
     chunks: u64,
     missing: &MissingChunks,
     reference: &str,
@@ -66,25 +95,31 @@ pub(super) async fn find<S: ChunkSource>(
     let mut lost = LostFiles::default();
     let mut listed_bytes = 0;
     let mut links_left = BASE_LINKS + LINKS_PER_CHUNK * chunks;
-    let mut waiting = vec![(String::new(), root)];
+    let link = DirectoryEntry { name: String::new(), cid: *top.chunk.cid(), tsize: top.stated_bytes.unwrap_or(0) };
+    let mut waiting = vec![SuspectEntry { link, is_cut_off: false }];
     let mut running = FuturesUnordered::new();
     while links_left > 0 {
         // While the queue is long, entries are examined one at a time, because each may be a large folder that
         // lengthens it further.
         let concurrency = if waiting.len() > MAX_LEVEL_WIDTH { 1 } else { FETCH_CONCURRENCY };
         while running.len() < concurrency
-            && let Some((path, cid)) = waiting.pop()
+            && let Some(suspect) = waiting.pop()
         {
-            running.push(async move { (path, examine(source, cid, missing, reference).await) });
+            running.push(async move { (examine(&top.source, &suspect, missing, reference).await, suspect.link) });
         }
-        let Some((path, entry)) = running.next().await else { break };
+        tokio::task::coop::consume_budget().await;
+        let Some((entry, DirectoryEntry { name: path, tsize, .. })) = running.next().await else { break };
         let entry = entry?;
         links_left = links_left.saturating_sub(entry.links);
-        for (name, cid) in entry.children {
-            waiting.push((if path.is_empty() { name } else { format!("{path}/{name}") }, cid));
+        for mut child in entry.children {
+            if !path.is_empty() {
+                child.link.name = format!("{path}/{}", child.link.name);
+            }
+            waiting.push(child);
         }
         if entry.is_lost {
             lost.count += 1;
+            lost.bytes = lost.bytes.saturating_add(entry.size.unwrap_or(tsize));
             listed_bytes += path.len();
             if listed_bytes <= MAX_LISTED_BYTES {
                 lost.paths.push(path);
@@ -98,49 +133,50 @@ pub(super) async fn find<S: ChunkSource>(
 /// Reads the nodes of one file, or the shards of one folder.
 async fn examine<S: ChunkSource>(
     source: &S,
-    root: Cid,
+    suspect: &SuspectEntry,
     missing: &MissingChunks,
     reference: &str,
 ) -> Result<ExaminedEntry> {
     let mut entry = ExaminedEntry::default();
-    let mut is_file = false;
     let mut seen = HashSet::new();
-    let mut unread = vec![root];
-    while let Some(cid) = unread.pop() {
+    let mut unread = vec![(suspect.link.cid, suspect.is_cut_off)];
+    while let Some((cid, is_cut_off)) = unread.pop() {
         entry.links += 1;
-        if !missing.may_affect(cid) || !seen.insert(cid) {
+        let is_cut_off = is_cut_off || missing.is_assumed && missing.contains(&cid.hash);
+        if !is_cut_off && !missing.may_affect(cid) || !seen.insert(cid) {
             continue;
         }
         // Even a leaf that was reported missing is fetched: cached chunks do not count as copies, but `get` can read
-        // them.
-        let Some(chunk) = fetch(source, cid, reference).await? else {
-            entry.is_lost = true;
-            if is_file {
-                break;
+        // them. A node that is assumed lost is fetched, to find the files below it.
+        let chunk = if is_cut_off && cid.codec == Codec::Raw { None } else { fetch(source, cid, reference).await? };
+        let node = chunk.map(|chunk| decode(&chunk)).transpose().map_err(|why| dag_error(reference, why))?;
+        entry.size = entry.size.or(node.as_ref().and_then(DagNode::file_size));
+        match node {
+            Some(DagNode::Directory { entries, .. }) => {
+                entry.children.extend(entries.into_iter().map(|link| SuspectEntry { link, is_cut_off }));
             }
-            continue;
-        };
-        match decode(&chunk).map_err(|why| dag_error(reference, why))? {
-            DagNode::Leaf(_) | DagNode::Symlink { .. } => {}
-            DagNode::File { parts, .. } => {
-                is_file = true;
-                unread.extend(parts.iter().map(|part| part.cid));
-            }
-            DagNode::Directory { entries, .. } => {
-                entry.children.extend(entries.into_iter().map(|child| (child.name, child.cid)));
-            }
-            DagNode::Shard { links, .. } => {
-                for link in links {
-                    match link.name {
-                        Some(name) => entry.children.push((name, link.cid)),
-                        None => unread.push(link.cid),
+            Some(DagNode::Shard { links, .. }) => {
+                for ShardLink { name, cid, tsize, .. } in links {
+                    match name {
+                        Some(name) => {
+                            entry.children.push(SuspectEntry { link: DirectoryEntry { name, cid, tsize }, is_cut_off })
+                        }
+                        None => unread.push((cid, is_cut_off)),
                     }
                 }
             }
+            Some(DagNode::File { parts, .. }) if !is_cut_off => {
+                unread.extend(parts.iter().map(|part| (part.cid, false)))
+            }
+            Some(_) => entry.is_lost |= is_cut_off,
+            None => entry.is_lost = true,
+        }
+        if entry.is_lost && entry.size.is_some() {
+            break;
         }
     }
     entry.links += entry.children.len() as u64;
-    entry.children.retain(|(_, cid)| missing.may_affect(*cid));
+    entry.children.retain(|child| child.is_cut_off || missing.may_affect(child.link.cid));
     Ok(entry)
 }
 

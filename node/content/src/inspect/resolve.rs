@@ -55,6 +55,8 @@ pub struct ResolvedNode<S = FetchJob> {
     /// For a directory entry, the total size of its chunks as stated by the directory.
     pub entry_tsize: Option<u64>,
     node: Arc<DagNode>,
+    /// The directory that contains the node, if the reference has a path.
+    parent: Option<Chunk>,
 }
 
 impl<S> ResolvedNode<S> {
@@ -91,6 +93,7 @@ impl<S> ResolvedNode<S> {
             path_chunks: Vec::new(),
             entry_tsize: None,
             node,
+            parent: None,
         }
     }
 
@@ -436,6 +439,7 @@ pub(super) async fn follow_path<S: ChunkSource>(
 ) -> Result<ResolvedNode<S>> {
     let ReferenceTarget { root, wanted, mut label, mut origin, mut stated_bytes, path, base, attributes, .. } = target;
     let mut spelled = Vec::new();
+    let mut parent = None;
     let base = base.filter(|_| path.is_empty());
     let mut at = fetch_node(reference, root, &source).await?;
     let (mut roots, mut path_chunks, mut entry_tsize) = (vec![root], Vec::new(), None);
@@ -466,6 +470,7 @@ pub(super) async fn follow_path<S: ChunkSource>(
             found = entries.unwrap_or_default().into_iter().find(|entry| plain_text::composed(&entry.name) == name);
         }
         let entry = found.ok_or_else(|| ReadError::NoEntry { name: name.clone(), above: here() })?;
+        parent = Some(at.chunk);
         at = fetch_node(reference, entry.cid, &source).await?;
         roots.push(entry.cid);
         entry_tsize = Some(entry.tsize);
@@ -485,6 +490,7 @@ pub(super) async fn follow_path<S: ChunkSource>(
         roots,
         path_chunks,
         entry_tsize,
+        parent,
         ..ResolvedNode::of_decoded(at, label, source)
     })
 }
@@ -544,8 +550,28 @@ impl Inspect {
             path,
             roots: vec![entry.cid],
             entry_tsize: Some(entry.tsize),
+            parent: Some(parent.chunk.clone()),
             ..ResolvedNode::of_decoded(child, entry.name, source)
         })
+    }
+
+    /// Resolves the entry beside `node` whose name has this further `ending`, if the same version has one.
+    ///
+    /// # Errors
+    /// Fails if the directory or that entry's root is unavailable.
+    #[boxed]
+    pub async fn resolve_beside(
+        &self,
+        node: &ResolvedNode,
+        ending: &str,
+        reference: &str,
+    ) -> Result<Option<ResolvedNode>> {
+        let (Some(parent), Some((name, above))) = (&node.parent, node.path.split_last()) else { return Ok(None) };
+        let found = look_up(reference, parent, &format!("{name}{ending}"), &node.source, &mut Vec::new()).await?;
+        let Some(entry) = found else { return Ok(None) };
+        let path = [above, std::slice::from_ref(&entry.name)].concat();
+        let origin = node.origin.as_ref().map(|origin| format!("{origin}{ending}"));
+        Ok(Some(ResolvedNode { path, origin, parent: None, ..self.resolve_child(node, entry, reference).await? }))
     }
 }
 

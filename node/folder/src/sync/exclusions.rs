@@ -98,7 +98,7 @@ impl SyncService {
         };
         let mut folders = lock(&self.folders);
         let folder = folders.get_mut(path).ok_or(FolderSyncError::Stopped)?;
-        let earlier = folder.record().options;
+        let earlier = folder.record().setup.options;
         let confirms = command.decision == SyncDecision::Confirm;
         if confirms
             && asks_about_omitted

@@ -20,8 +20,11 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
 use super::{
-    Result, SyncDeps, SyncOptions, long_patterns, memory_file::PatternMemoryFile, options::with_relative_forms,
-    record::SyncRecord, short_hex, unblock,
+    Result, SyncDeps, SyncOptions, long_patterns,
+    memory_file::PatternMemoryFile,
+    options::with_relative_forms,
+    record::{FolderSetup, SyncRecord},
+    short_hex, unblock,
 };
 
 /// The stopped folders, keyed by the hash of the path followed by the time of the stop.
@@ -35,22 +38,12 @@ const MAX_PER_PATH: usize = 16;
 const RENAME_PAUSE: Duration = Duration::from_millis(100);
 
 /// The options of a folder, with the three keys by which it is recognised: path, name and identity on disk.
-#[derive(Clone, Default, Debug, Serialize, Deserialize)]
+#[derive(Clone, Default, Debug, Serialize, Deserialize, derive_more::Deref, derive_more::DerefMut)]
 struct KnownFolder {
-    /// The path, in the operating system's encoding.
-    path: Vec<u8>,
-    /// The name in the store. Empty if the folder's first command was refused, because the name may then belong to
-    /// another folder.
-    name: String,
-    /// See [`lasting_identity`](p2p_node_content::scanner::lasting_identity).
-    identity: Option<u64>,
-    options: SyncOptions,
-    /// See [`SyncRecord::long_patterns`].
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    long_patterns: Option<String>,
-    /// See [`SyncRecord::has_new_copy_count`].
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    has_new_copy_count: bool,
+    #[deref]
+    #[deref_mut]
+    #[serde(flatten)]
+    setup: FolderSetup,
     /// The name of the file that stores the folder's held patterns (patterns that it no longer has, but that still
     /// apply). They can be too large for a record.
     held: String,
@@ -63,28 +56,14 @@ struct KnownFolder {
 
 impl KnownFolder {
     fn of(record: &SyncRecord) -> Self {
-        let path = record.path().into_os_string().into_encoded_bytes();
-        Self {
-            held: short_hex(&path),
-            path,
-            name: composed(&record.name).into_owned(),
-            identity: record.identity,
-            options: record.options.clone(),
-            long_patterns: None,
-            has_new_copy_count: record.has_new_copy_count,
-            saved_at: record.time_milliseconds,
-            stopped_at: None,
-        }
-    }
-
-    fn top(&self) -> PathBuf {
-        p2p_node_platform::os_str(&self.path).into_owned().into()
+        let setup = FolderSetup { name: composed(&record.name).into_owned(), ..record.setup.clone() };
+        Self { held: short_hex(&setup.path), setup, saved_at: record.time_milliseconds, stopped_at: None }
     }
 
     /// Returns the options, adapted for a folder that is now located at `top`.
     fn options_at(&self, top: &Path) -> SyncOptions {
         let mut options = self.options.clone();
-        let old_top = self.top();
+        let old_top = self.path();
         if old_top != top {
             options.exclude = with_relative_forms(&options.exclude, &old_top);
             options.omitted = with_relative_forms(&options.omitted, &old_top);
@@ -141,13 +120,13 @@ pub(super) async fn recall(deps: &SyncDeps, running: &[SyncRecord], new: &SyncRe
 pub(super) fn stopped_after(deps: &SyncDeps, time: Option<u64>) -> Result<Vec<(PathBuf, SyncOptions)>> {
     let is_later = |folder: &KnownFolder| time.is_none() || folder.stopped_at > time;
     let folders = list_stopped(deps)?.into_iter().filter(|folder| !folder.name.is_empty() && is_later(folder));
-    Ok(folders.map(|folder| (folder.top(), folder.options)).collect())
+    Ok(folders.map(|folder| (folder.path(), folder.setup.options)).collect())
 }
 
 fn list_stopped(deps: &SyncDeps) -> Result<Vec<KnownFolder>> {
     let mut folders = Vec::new();
     for (_, mut folder) in STOPPED.list_readable(&deps.store, STOPPED.prefix())? {
-        long_patterns::put_back(&deps.store, folder.long_patterns.take(), &mut folder.options)?;
+        long_patterns::put_back(&deps.store, &mut folder)?;
         folders.push(folder);
     }
     Ok(folders)
@@ -156,7 +135,7 @@ fn list_stopped(deps: &SyncDeps) -> Result<Vec<KnownFolder>> {
 /// Returns the ids of the long pattern lists that stopped folders use.
 pub(super) fn long_patterns(store: &Store) -> Result<Vec<String>, StoreError> {
     let folders = STOPPED.list(store, STOPPED.prefix())?;
-    Ok(folders.into_iter().filter_map(|(_, folder)| folder.long_patterns).collect())
+    Ok(folders.into_iter().filter_map(|(_, folder)| folder.setup.long_patterns).collect())
 }
 
 /// Saves the `held` patterns for a folder that is about to be synced, so that they stay in force.
@@ -174,7 +153,7 @@ pub(super) async fn remember(deps: &SyncDeps, record: &SyncRecord) -> Result<()>
     let key = Bytes::from([&record.key_in(&STOPPED)[..], &stopped_at.to_be_bytes()].concat());
     let held = short_hex(&key);
     let mut new = KnownFolder { held, stopped_at: Some(stopped_at), ..KnownFolder::of(record) };
-    new.long_patterns = long_patterns::take_out(&deps.store, &mut new.options).await?;
+    long_patterns::take_out(&deps.store, &mut new).await?;
 
     let source = PatternMemoryFile::of(deps, record);
     let target = PatternMemoryFile::named(deps, &new.held);

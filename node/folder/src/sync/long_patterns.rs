@@ -6,7 +6,11 @@
 use bytes::Bytes;
 use p2p_node_store::{RecordKind, RecordTable, Store, StoreError, StoredFormats};
 
-use super::{SyncOptions, known, record::SyncRecord, short_hex};
+use super::{
+    known,
+    record::{FolderSetup, SyncRecord},
+    short_hex,
+};
 
 /// The pieces of each list's JSON text, keyed by the list's id and the number of the piece.
 const PIECES: RecordTable<Bytes> =
@@ -24,11 +28,12 @@ fn read(store: &Store, id: &str) -> Result<Vec<u8>, StoreError> {
     Ok(PIECES.list_readable(store, &prefix_of(id))?.into_iter().flat_map(|(_, piece)| piece).collect())
 }
 
-/// If the patterns of `options` are long, moves them into the store and returns their id.
-pub(super) async fn take_out(store: &Store, options: &mut SyncOptions) -> Result<Option<String>, StoreError> {
+/// If a folder's patterns are long, moves them into the store and leaves their id.
+pub(super) async fn take_out(store: &Store, setup: &mut FolderSetup) -> Result<(), StoreError> {
+    let options = &mut setup.options;
     let text = serde_json::json!([options.exclude, options.omitted]).to_string().into_bytes();
     if text.len() <= PIECE_BYTES {
-        return Ok(None);
+        return Ok(());
     }
     let id = short_hex(&text);
     if read(store, &id)? != text {
@@ -39,13 +44,15 @@ pub(super) async fn take_out(store: &Store, options: &mut SyncOptions) -> Result
     }
     options.exclude.clear();
     options.omitted.clear();
-    Ok(Some(id))
+    setup.long_patterns = Some(id);
+    Ok(())
 }
 
-/// Gives `options` the patterns with this `id`, if any. If they are damaged, everything is withheld, because it is
+/// Undoes [`take_out`]. If the patterns are damaged, everything is withheld, because it is
 /// unknown what they excluded.
-pub(super) fn put_back(store: &Store, id: Option<String>, options: &mut SyncOptions) -> Result<(), StoreError> {
-    let Some(id) = id else { return Ok(()) };
+pub(super) fn put_back(store: &Store, setup: &mut FolderSetup) -> Result<(), StoreError> {
+    let Some(id) = setup.long_patterns.take() else { return Ok(()) };
+    let options = &mut setup.options;
     let everything = |_| (vec![String::new(), "*".to_owned()], vec!["*".to_owned()]);
     (options.exclude, options.omitted) = serde_json::from_slice(&read(store, &id)?).unwrap_or_else(everything);
     Ok(())

@@ -96,7 +96,7 @@ impl FolderWorker<OneWayRounds> {
     async fn answer(&mut self, command: SyncCommand, progress: watch::Sender<JobProgress>) -> Result<RoundReport> {
         let decision = self.answer_patterns(command.decision);
         self.record.options.update(command.options);
-        self.record.is_paused = command.paused.unwrap_or(self.record.is_paused);
+        self.set_paused(command.paused);
         // A new folder must load its `.stignore` before its record is saved, because from then on a restart resumes the
         // folder.
         if !self.record.is_saved() {
@@ -106,7 +106,7 @@ impl FolderWorker<OneWayRounds> {
         self.save().await?;
         self.save_patterns().await?;
         let mut receipt = None;
-        if !self.record.is_paused {
+        if !self.record.is_paused() {
             let mut order = RoundOrder {
                 changed: ChangedPaths::everything(),
                 closed: self.take_changes().closed,
@@ -128,7 +128,7 @@ impl FolderWorker<OneWayRounds> {
             }
         }
         let OneWayRounds { notes, unmatched, .. } = &self.direction;
-        let withheld = if self.record.is_paused { Vec::new() } else { self.inbox.filter.withheld_repositories() };
+        let withheld = if self.record.is_paused() { Vec::new() } else { self.inbox.filter.withheld_repositories() };
         Ok(RoundReport {
             receipt,
             notes: notes.clone(),
@@ -185,7 +185,7 @@ impl FolderWorker<OneWayRounds> {
         let condition = match &outcome {
             Err(why) if self.deps.store.takes_copies() => FolderCondition::Failed(why.clone()),
             Err(why) => FolderCondition::Failed(self.deps.explain(why.clone())),
-            Ok(_) if self.record.deletions_wait => FolderCondition::DeletionsWait(self.vanished.clone()),
+            Ok(_) if self.record.deletions_wait() => FolderCondition::DeletionsWait(self.vanished.clone()),
             Ok(_) => match &self.direction.withheld {
                 Some(withheld) => FolderCondition::Withholds(withheld.clone()),
                 None if self.busy.is_empty() && !self.direction.has_changed_link && !self.direction.has_more => {

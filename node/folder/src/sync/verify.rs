@@ -35,7 +35,7 @@ use self::{
 };
 use super::{
     FolderCondition, FolderSyncError, Result, SyncCommand, SyncDeps, SyncedFolder, WaitCause, changes::ChangedPaths,
-    unblock, view::WorkerView, worker::RoundRequest,
+    record::FolderActivity, unblock, view::WorkerView, worker::RoundRequest,
 };
 
 /// The verification period is split into slices of about a day. Each slice reads its share of the files, so a restart
@@ -191,7 +191,8 @@ impl FolderVerifier {
 
     /// Returns whether the folder has unsaved changes, or cannot be compared with the store. Sends nothing.
     pub(super) async fn may_have_changed(&self) -> bool {
-        let since = Reading::ChangedSince(self.view.borrow().record.saved_until.unwrap_or(0));
+        let activity = self.view.borrow().record.activity;
+        let since = Reading::ChangedSince(if let FolderActivity::Paused(Some(time)) = activity { time } else { 0 });
         let compared = self.compare(ChangedPaths::everything(), since, &watch::Sender::default()).await;
         !compared.is_ok_and(|totals| totals.differences.is_empty())
     }

@@ -156,11 +156,11 @@ impl WorkerView {
     }
 
     pub(super) fn describe_condition(&self, fs: &Fs) -> SyncedFolder {
-        let dispute = if self.record.is_two_way { None } else { FolderStanding::of(fs, &self.record, None).dispute };
+        let dispute = if self.record.is_two_way() { None } else { FolderStanding::of(fs, &self.record, None).dispute };
         let (condition, since_milliseconds) = match (dispute, &self.condition) {
-            _ if self.record.is_paused => (FolderCondition::Paused, self.since_milliseconds),
+            _ if self.record.is_paused() => (FolderCondition::Paused, self.since_milliseconds),
             _ if self.is_stalled() => (FolderCondition::Failed(FolderSyncError::Stalled), self.since_milliseconds),
-            _ if self.record.is_two_way => (self.two_way_condition(fs), self.since_milliseconds),
+            _ if self.record.is_two_way() => (self.two_way_condition(fs), self.since_milliseconds),
             (Some(NameDispute::Removed(time)), _) => (FolderCondition::Removed, time),
             (Some(NameDispute::Apart(current)), FolderCondition::InStep) => {
                 let time = current.time_milliseconds;
@@ -189,7 +189,7 @@ impl WorkerView {
             unwatched: self.unwatched.clone(),
             warnings: self.pattern_warnings.iter().chain(&self.mode_warnings).cloned().collect(),
             obeys_syncthing: self.obeys_syncthing,
-            is_two_way: self.record.is_two_way,
+            is_two_way: self.record.is_two_way(),
             only: self.record.options.only.iter().map(|path| path.join("/")).collect(),
             conflicts: self.conflicts,
             pending: self.pending,

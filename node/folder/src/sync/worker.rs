@@ -32,7 +32,7 @@ use super::{
     memory_file::PatternMemoryFile,
     options::MAX_LISTED,
     plan::VanishedFiles,
-    record::SyncRecord,
+    record::{FolderActivity, SyncRecord},
     save_watch::{RoundAccount, SaveWatch},
     schedule::{MAX_RETRY_PAUSE, RoundPace, RoundSchedule, WorkLeft},
     verify::ReportedDifferences,
@@ -209,7 +209,7 @@ impl<D: SyncDirection> FolderWorker<D> {
 
     async fn run(mut self, requests: &mut RequestQueue) {
         lock(&self.save_watch).begin_work();
-        if self.record.is_paused {
+        if self.record.is_paused() {
             self.learn_patterns().await;
         }
         self.deps.locate.discovered().await;
@@ -218,7 +218,7 @@ impl<D: SyncDirection> FolderWorker<D> {
         loop {
             lock(&self.save_watch).end_work();
             // A new folder has no options until its command arrives.
-            let is_active = self.record.is_saved() && !self.record.is_paused;
+            let is_active = self.record.is_saved() && !self.record.is_paused();
             let is_linked = self.watcher.root != self.record.path();
             let check_interval = if is_linked { LINK_CHECK_INTERVAL } else { PLACE_CHECK_INTERVAL };
             tokio::select! {
@@ -288,20 +288,15 @@ impl<D: SyncDirection> FolderWorker<D> {
         let interrupter = self.interrupter(&exclude);
         let ended = self.record.options.patterns_ended_by(&request.command.options);
         let rounds_before = self.finished_rounds;
-        let deletions_waited = self.record.deletions_wait;
+        let deletions_waited = self.record.deletions_wait();
         let closed = self.distrust_open_files(true).await;
         self.record.has_new_copy_count |= request.command.options.replicas.is_some();
-        match request.command.paused {
-            Some(true) if !self.record.is_paused => self.record.saved_until = self.saved_until(),
-            Some(false) => self.record.saved_until = None,
-            _ => {}
-        }
         let answering = D::answer(self, request.command.clone(), request.progress.clone());
         let Some(mut outcome) = interrupter.run(requests, answering).await else {
             self.note_dropped_round();
             // A confirmation answers the question that the user saw. If the folder has progressed, it may now show a
             // different question.
-            let has_gone_on = self.finished_rounds != rounds_before || self.record.deletions_wait != deletions_waited;
+            let has_gone_on = self.finished_rounds != rounds_before || self.record.deletions_wait() != deletions_waited;
             if has_gone_on && request.command.decision == SyncDecision::Confirm {
                 request.command.decision = SyncDecision::Scan;
             }
@@ -317,10 +312,19 @@ impl<D: SyncDirection> FolderWorker<D> {
             }
         }
         // On Windows, a watch prevents its disk from being ejected.
-        if self.record.is_paused {
+        if self.record.is_paused() {
             self.end_watches();
         }
         let _cancelled = request.reply.send(outcome);
+    }
+
+    /// Pauses or resumes the folder, if a command asks for that.
+    pub(super) fn set_paused(&mut self, paused: Option<bool>) {
+        match paused {
+            Some(true) if !self.record.is_paused() => self.record.activity = FolderActivity::Paused(self.saved_until()),
+            Some(false) => self.record.activity = FolderActivity::Running,
+            _ => {}
+        }
     }
 
     /// Returns the Unix time before which all changes of the folder were saved, if that is known.
@@ -375,7 +379,7 @@ impl<D: SyncDirection> FolderWorker<D> {
 
     /// Waits until a round is due. Cancel-safe.
     pub(super) async fn wait_for(&mut self, work: AwaitedWork) -> RoundCause {
-        let receives = self.record.is_two_way;
+        let receives = self.record.is_two_way();
         let name = &self.record.name;
         let is_own = |version: &Publication| version.name.as_ref().is_some_and(|it| composed(it) == composed(name));
         let cause = loop {
@@ -453,7 +457,7 @@ impl<D: SyncDirection> FolderWorker<D> {
         if unwatched.is_some() && !matches!(end.condition, FolderCondition::Failed(_)) {
             self.schedule.hasten_scan();
         }
-        if !self.watcher.sees_everything(&self.record.mounts) {
+        if !self.watcher.sees_everything(&self.record.one_way().mounts) {
             self.schedule.end_rest(now);
         } else if end.has_scanned_all && unwatched.is_none() && end.left == WorkLeft::Nothing {
             self.schedule.rest(now);
@@ -465,7 +469,7 @@ impl<D: SyncDirection> FolderWorker<D> {
         self.report_busy();
         let lacks_room = lock(&self.intake).space.is_short;
         let seems_well = matches!(end.condition, FolderCondition::Saving | FolderCondition::InStep);
-        if unwatched.is_some() || !self.watcher.sees_everything(&self.record.mounts) {
+        if unwatched.is_some() || !self.watcher.sees_everything(&self.record.one_way().mounts) {
             lock(&self.inbox.handled).note_written(&[]);
         } else if seems_well && !end.has_failed && end.left != WorkLeft::More {
             self.note_all_saved(end.has_scanned_all.then(|| now - end.began));

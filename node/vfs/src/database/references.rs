@@ -3,7 +3,7 @@
 use p2p_node_cluster::copies::fetch::ChunkSource as _;
 use p2p_node_content::{
     export::{ReferencedLog, ReferencedLogs},
-    inspect::{ContentPathForm, ReadError},
+    inspect::{ReadError, ResolvedNode},
     scanner::is_database_size,
 };
 use p2p_node_util::boxed;
@@ -21,58 +21,53 @@ fn split_key(reference: &str) -> (&str, &str) {
 }
 
 impl Fs {
-    /// Returns the non-empty logs of the file at `reference`, if it is a database and has any. The returned references
-    /// are fixed to the database's version. Cancel-safe.
+    /// Returns the non-empty logs of a resolved `file`, if it is a database. `reference` names it in errors.
+    #[boxed]
+    pub(crate) async fn logs_beside(
+        &self,
+        file: &ResolvedNode,
+        reference: &str,
+    ) -> Result<Vec<(DatabaseLog, ResolvedNode)>, ReadError> {
+        let mut logs = Vec::new();
+        if !file.node().file_size().is_some_and(is_database_size) {
+            return Ok(logs);
+        }
+        for log in DatabaseLog::ALL {
+            let found = self.deps.inspect.resolve_beside(file, log.ending(), reference).await?;
+            logs.extend(found.filter(|found| found.node().file_size() > Some(0)).map(|found| (log, found)));
+        }
+        if logs.is_empty() {
+            return Ok(logs);
+        }
+        let files = Vec::from_iter([file].into_iter().chain(logs.iter().map(|(_, log)| log)).map(|of| *of.chunk.cid()));
+        let nodes = DraftNodes::new(file.source.clone(), reference, DagProfile::STANDARD, None);
+        match self.are_database(&nodes, &files).await {
+            Ok(true) => Ok(logs),
+            Err(FsError::Read(why)) => Err(why),
+            Ok(false) | Err(_) => Ok(Vec::new()),
+        }
+    }
+
+    /// Returns references to the logs of the file at `reference`, for a client that writes the files itself. They are
+    /// fixed to the database's version. Cancel-safe.
     ///
     /// # Errors
     /// Fails as [`resolve`](Self::resolve) does.
     #[boxed]
     pub async fn database_logs(&self, reference: &str) -> Result<Option<ReferencedLogs>, ReadError> {
-        let inspect = &self.deps.inspect;
         let reference = self.with_fixed_version(&self.past().readable_reference(reference).await);
+        let file = self.deps.inspect.resolve(&reference).await?;
         let (path, key) = split_key(&reference);
-        if !matches!(inspect.reference_form(path), Ok(ContentPathForm::Inside)) {
-            return Ok(None);
-        }
-        // Look for logs first: most files have none, and then need not be read.
-        let mut neighbours = Vec::new();
-        for log in DatabaseLog::ALL {
-            let reference = [path.trim_end_matches('/'), log.ending(), key].concat();
-            let found = inspect.resolve(&reference).await;
-            if matches!(found, Ok(_) | Err(ReadError::Missing { .. })) {
-                neighbours.push((ReferencedLog { ending: log.ending().to_owned(), reference }, found));
-            }
-        }
-        if neighbours.is_empty() {
-            return Ok(None);
-        }
-        let database = inspect.resolve(&reference).await?;
-        if database.path.is_empty() || !database.node().file_size().is_some_and(is_database_size) {
-            return Ok(None);
-        }
-        let mut files = vec![*database.chunk.cid()];
-        let mut logs = Vec::new();
-        for (log, found) in neighbours {
-            let found = found?;
-            if found.node().file_size().is_some_and(|size| size > 0) {
-                files.push(*found.chunk.cid());
-                logs.push(log);
-            }
-        }
-        if logs.is_empty() {
-            return Ok(None);
-        }
-        let root = database.source.stored_cid(files[0]);
-        let nodes = DraftNodes::new(database.source, &reference, DagProfile::STANDARD, None);
-        match self.are_database(&nodes, &files).await {
-            Ok(true) => Ok(Some(ReferencedLogs { database: root.to_string(), logs })),
-            Err(FsError::Read(why)) => Err(why),
-            Ok(false) | Err(_) => Ok(None),
-        }
+        let logs = Vec::from_iter(self.logs_beside(&file, &reference).await?.iter().map(|(log, _)| ReferencedLog {
+            ending: log.ending().to_owned(),
+            reference: [path.trim_end_matches('/'), log.ending(), key].concat(),
+        }));
+        let database = file.source.stored_cid(*file.chunk.cid()).to_string();
+        Ok((!logs.is_empty()).then_some(ReferencedLogs { database, logs }))
     }
 
     /// Returns a reference to the same content that is fixed to its version, so that later versions do not affect it.
-    pub(super) fn with_fixed_version(&self, reference: &str) -> String {
+    fn with_fixed_version(&self, reference: &str) -> String {
         let reference = self.deps.inspect.normalise(reference);
         let has_key = !split_key(&reference).1.is_empty();
         match self.find_version(&reference) {

@@ -49,14 +49,10 @@ impl Fs {
     /// Fails if it is a database whose log cannot be fetched.
     #[boxed]
     pub async fn whole_file(&self, file: ResolvedNode, reference: &str) -> Result<WholeFile> {
-        if file.path.is_empty() || !file.node().file_size().is_some_and(is_database_size) {
-            return Ok(self.plain_file(file, reference));
-        }
-        // Resolve the file again, so that it comes from the same version as its logs.
-        let fixed = self.with_fixed_version(&self.past().readable_reference(reference).await);
-        let mut whole = self.plain_file(self.deps.inspect.resolve(&fixed).await?, reference);
-        for log in self.database_logs(&fixed).await?.into_iter().flat_map(|found| found.logs) {
-            whole.add_log(&log.ending, self.deps.inspect.resolve(&log.reference).await?).await?;
+        let logs = self.logs_beside(&file, reference).await?;
+        let mut whole = self.plain_file(file, reference);
+        for (kind, log) in logs {
+            whole.add_log(kind, log).await?;
         }
         Ok(whole)
     }
@@ -85,16 +81,15 @@ impl ViewedEntry {
         let logs = self.view.logs_of(&self.path).await.map_err(unreadable)?;
         for (kind, link) in logs.0 {
             let log = self.view.describe(kind.beside(&self.entry.name), link).await.map_err(unreadable)?;
-            whole.add_log(kind.ending(), log.resolve().await?).await?;
+            whole.add_log(kind, log.resolve().await?).await?;
         }
         Ok(whole)
     }
 }
 
 impl WholeFile {
-    /// Fetches the log with this `ending`, unless another log applies.
-    async fn add_log(&mut self, ending: &str, log: ResolvedNode) -> Result<()> {
-        let Some(kind) = DatabaseLog::ALL.into_iter().find(|kind| kind.ending() == ending) else { return Ok(()) };
+    /// Fetches a log of this `kind`, unless another log applies.
+    async fn add_log(&mut self, kind: DatabaseLog, log: ResolvedNode) -> Result<()> {
         if self.log.is_some() {
             return Ok(());
         }

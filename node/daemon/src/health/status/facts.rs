@@ -25,7 +25,7 @@ impl NodeStatus<'_> {
         let dismissed = monitor.dismissed();
         let mut facts =
             Facts { now: crate::report::timestamp_now(), status, check, overruled, dismissed, ..Facts::default() };
-        facts.gaps = known_gaps(&self.services.fs, &facts.status.folders, None);
+        facts.gaps = known_gaps(&self.services.fs, &self.services.sync.list(), None);
         for backup in self.node.backups().service.standings() {
             if backup.failure.is_none() && !backup.unsaved.is_empty() {
                 facts.missed_by_backup.insert(backup.name, backup.unsaved);

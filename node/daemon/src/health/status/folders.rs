@@ -14,15 +14,9 @@ use crate::{
     report::{SkippedFile, SyncLine, SyncState, WaitingLine, WaitingReason, rfc3339},
 };
 
-/// Builds the user-facing report of a synced folder, listing up to `max_skipped` unreadable files.
-pub fn sync_line(fs: &Fs, folder: SyncedFolder, max_skipped: usize) -> SyncLine {
-    let offline = matches!(folder.condition, FolderCondition::Failed(FolderSyncError::Offline));
-    let lacks_room = folder.lacks_room
-        || matches!(&folder.condition, FolderCondition::Failed(FolderSyncError::Tree(why)) if why.is_out_of_space());
-    let stalled =
-        matches!(folder.condition, FolderCondition::Failed(FolderSyncError::Stalled | FolderSyncError::Panicked));
-    let missing = matches!(folder.condition, FolderCondition::Failed(FolderSyncError::Missing(_)));
-    let (state, summary, confirm) = match folder.condition {
+/// Returns a folder's state, a summary, and the label of the button that answers its question.
+pub(super) fn describe_condition(fs: &Fs, folder: &SyncedFolder) -> (SyncState, String, Option<String>) {
+    match folder.condition.clone() {
         FolderCondition::Saving if folder.is_two_way => (SyncState::Saving, "syncing".to_owned(), None),
         FolderCondition::InStep if folder.is_two_way => (SyncState::InStep, "up to date".to_owned(), None),
         FolderCondition::Paused => (SyncState::Paused, "paused".to_owned(), None),
@@ -104,7 +98,18 @@ pub fn sync_line(fs: &Fs, folder: SyncedFolder, max_skipped: usize) -> SyncLine 
             (SyncState::Removed, question.to_owned(), Some("Add it again".to_owned()))
         }
         FolderCondition::Failed(why) => (SyncState::Failed, format!("not being saved: {}", Error::from(why)), None),
-    };
+    }
+}
+
+/// Builds the user-facing report of a synced folder, listing up to `max_skipped` unreadable files.
+pub fn sync_line(fs: &Fs, folder: SyncedFolder, max_skipped: usize) -> SyncLine {
+    let offline = matches!(folder.condition, FolderCondition::Failed(FolderSyncError::Offline));
+    let lacks_room = folder.lacks_room
+        || matches!(&folder.condition, FolderCondition::Failed(FolderSyncError::Tree(why)) if why.is_out_of_space());
+    let stalled =
+        matches!(folder.condition, FolderCondition::Failed(FolderSyncError::Stalled | FolderSyncError::Panicked));
+    let missing = matches!(folder.condition, FolderCondition::Failed(FolderSyncError::Missing(_)));
+    let (state, summary, confirm) = describe_condition(fs, &folder);
     let mut notes = Vec::new();
     if folder.obeys_syncthing {
         let quoted = p2p_node_platform::shell::quote(&folder.path);

@@ -6,12 +6,12 @@
 
 use std::{path::Path, pin::pin, time::Duration};
 
-use p2p_node_folder::sync::{FolderCondition, FolderSyncError, SyncCommand, SyncedFolder};
+use p2p_node_folder::sync::{FolderCondition, FolderSyncError, SyncCommand, SyncedFolder, WaitCause};
 use p2p_node_vfs::{Fs, GapKind, SaveCheck, SaveGap, SaveState};
 use tokio::{sync::watch::Sender, time::timeout};
 
-use super::{NodeStatus, sync_line};
-use crate::report::{SyncLine, SyncState, WaitingReason};
+use super::{NodeStatus, difference_line, folders::describe_condition};
+use crate::report::SkippedFile;
 
 /// The time limit for a brief save. After a signal, a shutdown has 5 s for this save and its last status report
 /// together.
@@ -23,8 +23,9 @@ impl NodeStatus<'_> {
     /// Returns the save state of the stored name `name`, or of the whole machine if it is `None`. `folders` is the
     /// caller's snapshot of the synced folders, because a command is responsible only for the changes made before it
     /// began.
-    pub async fn save_state(self, folders: &[SyncLine], name: Option<&str>, check: SaveCheck) -> SaveState {
-        self.services.fs.save_state(name, check).await.with_gaps(folder_gaps(folders, name))
+    pub async fn save_state(self, folders: &[SyncedFolder], name: Option<&str>, check: SaveCheck) -> SaveState {
+        let fs = &self.services.fs;
+        fs.save_state(name, check).await.with_gaps(folder_gaps(fs, folders, name))
     }
 
     /// Saves and sends the known changes to `name`, or to all names, giving up after `BRIEF_SAVE_TIME`. For commands
@@ -40,20 +41,20 @@ impl NodeStatus<'_> {
             self.save_state(&folders, name, SaveCheck::Send).await
         };
         timeout(BRIEF_SAVE_TIME, saving).await.unwrap_or_else(|_| {
-            let known = known_gaps(&self.services.fs, &self.folder_lines(), name);
+            let known = known_gaps(&self.services.fs, &self.services.sync.list(), name);
             SaveState::Unknown("the last changes were not confirmed in time".to_owned()).with_gaps(known)
         })
     }
 
     /// Returns the save state of one synced folder after a command has scanned it. The changes of a paused folder count
     /// as [`GapKind::Changed`], and a pause without changes is not a gap.
-    pub async fn folder_save_state(self, folder: &SyncLine, path: &Path) -> SaveState {
+    pub async fn folder_save_state(self, folder: &SyncedFolder) -> SaveState {
         let name = Some(folder.name.as_str());
-        if folder.state != SyncState::Paused {
+        if !matches!(folder.condition, FolderCondition::Paused) {
             return self.save_state(std::slice::from_ref(folder), name, SaveCheck::Send).await;
         }
         let mut gaps = Vec::new();
-        if self.services.sync.may_have_changed(path).await {
+        if self.services.sync.may_have_changed(&folder.path).await {
             let reason = "the folder is paused".to_owned();
             gaps.push(SaveGap { name: folder.name.clone(), kind: GapKind::Changed, reason });
         }
@@ -64,15 +65,21 @@ impl NodeStatus<'_> {
     pub async fn save_before_stop(self, path: &Path) -> SaveState {
         let late = || SaveState::Unknown("they were not saved in time".to_owned());
         let Some(folder) = self.scan_before_stop(path).await else { return late() };
-        let path = folder.path.clone();
-        let line = sync_line(&self.services.fs, folder, 1);
-        let Ok(mut state) = timeout(LAST_SAVE_TIME, self.folder_save_state(&line, &path)).await else { return late() };
+        let Ok(mut state) = timeout(LAST_SAVE_TIME, self.folder_save_state(&folder)).await else { return late() };
         // No later round will save what a question, a failure or a skipped file has left unsaved. A folder whose name
         // is gone or taken is not scanned, so its changes are unknown.
-        let is_unscanned = matches!(line.state, SyncState::Removed | SyncState::Apart | SyncState::Waiting);
+        let is_unscanned = matches!(
+            folder.condition,
+            FolderCondition::Removed
+                | FolderCondition::Withholds(_)
+                | FolderCondition::Apart(_)
+                | FolderCondition::Unmerged(..)
+                | FolderCondition::BegunAnew
+                | FolderCondition::Ahead
+        );
         if let SaveState::LocalOnly(gaps) = &mut state
-            && (line.unsaved && tokio::fs::try_exists(&path).await.unwrap_or(true)
-                || is_unscanned && self.services.sync.may_have_changed(&path).await)
+            && (folder.has_unsaved && tokio::fs::try_exists(&folder.path).await.unwrap_or(true)
+                || is_unscanned && self.services.sync.may_have_changed(&folder.path).await)
         {
             gaps.iter_mut().filter(|gap| gap.kind == GapKind::Blocked).for_each(|gap| gap.kind = GapKind::Changed);
         }
@@ -95,62 +102,50 @@ impl NodeStatus<'_> {
         }
     }
 
-    /// Returns the synced folders as they are now.
-    pub(crate) fn folder_lines(self) -> Vec<SyncLine> {
-        self.services.sync.list().into_iter().map(|folder| sync_line(&self.services.fs, folder, 1)).collect()
-    }
-
     /// Scans the synced folders that match `wanted`, and then returns the state of all synced folders.
-    pub(crate) async fn scan_folders(self, wanted: impl Fn(&SyncedFolder) -> bool) -> Vec<SyncLine> {
+    pub(crate) async fn scan_folders(self, wanted: impl Fn(&SyncedFolder) -> bool) -> Vec<SyncedFolder> {
         let sync = &self.services.sync;
-        let mut lines = Vec::new();
-        for mut folder in sync.list() {
+        let mut folders = sync.list();
+        for folder in &mut folders {
             // Skip stalled folders, because a hung worker would never answer.
-            if wanted(&folder) && !matches!(folder.condition, FolderCondition::Failed(FolderSyncError::Stalled)) {
+            if wanted(folder) && !matches!(folder.condition, FolderCondition::Failed(FolderSyncError::Stalled)) {
                 let place = (folder.path.as_path(), folder.name.clone());
                 match sync.keep(place, SyncCommand::default(), Sender::default()).await {
-                    Ok((scanned, _)) => folder = scanned,
+                    Ok((scanned, _)) => *folder = scanned,
                     Err(why) => folder.condition = FolderCondition::Failed(why),
                 }
             }
-            lines.push(sync_line(&self.services.fs, folder, 1));
         }
-        lines
+        folders
     }
 }
 
 /// Returns the unsaved changes that [`NodeStatus::save_state`] would report, as far as they are known without network
 /// traffic.
-pub(crate) fn known_gaps(fs: &Fs, folders: &[SyncLine], name: Option<&str>) -> Vec<SaveGap> {
-    [folder_gaps(folders, name), fs.known_gaps(name)].concat()
+pub(crate) fn known_gaps(fs: &Fs, folders: &[SyncedFolder], name: Option<&str>) -> Vec<SaveGap> {
+    [folder_gaps(fs, folders, name), fs.known_gaps(name)].concat()
 }
 
-fn folder_gaps(folders: &[SyncLine], name: Option<&str>) -> Vec<SaveGap> {
-    folders.iter().filter(|folder| name.is_none_or(|name| name == folder.name)).filter_map(folder_gap).collect()
+fn folder_gaps(fs: &Fs, folders: &[SyncedFolder], name: Option<&str>) -> Vec<SaveGap> {
+    let named = folders.iter().filter(|folder| name.is_none_or(|name| name == folder.name));
+    named.filter_map(|folder| folder_gap(fs, folder)).collect()
 }
 
-fn folder_gap(folder: &SyncLine) -> Option<SaveGap> {
+fn folder_gap(fs: &Fs, folder: &SyncedFolder) -> Option<SaveGap> {
     let gap = |kind, reason: String| Some(SaveGap { name: folder.name.clone(), kind, reason });
-    match folder.state {
-        SyncState::InStep | SyncState::Saving => {}
-        SyncState::DeletionsWait
-        | SyncState::Apart
-        | SyncState::Waiting
-        | SyncState::Paused
-        | SyncState::Removed
-        | SyncState::Failed
-        | SyncState::Stopped => return gap(GapKind::Blocked, folder.summary.clone()),
+    let is_saving = matches!(folder.condition, FolderCondition::Saving);
+    if !is_saving && !matches!(folder.condition, FolderCondition::InStep) {
+        return gap(GapKind::Blocked, describe_condition(fs, folder).1);
     }
     // Count skipped files only if the folder has unsaved changes. A two-way folder also skips incoming files that it
     // cannot write, which are not local changes.
-    let skipped = folder.skipped.first().filter(|_| folder.unsaved);
-    if let Some(file) = folder.differing.first().or(skipped) {
+    let skipped = folder.skipped.first().filter(|_| folder.has_unsaved).cloned().map(SkippedFile::of);
+    if let Some(file) = folder.differences.first().map(|found| difference_line(&folder.path, found)).or(skipped) {
         return gap(GapKind::Blocked, format!("{}: {}", file.path, file.reason));
     }
-    let is_sending =
-        folder.version.is_none() || folder.waiting.iter().any(|file| file.reason == WaitingReason::Sending);
-    let kind = if is_sending && folder.state == SyncState::Saving { GapKind::Sending } else { GapKind::Changed };
-    gap(kind, "its last changes are still being saved".to_owned()).filter(|_| folder.unsaved)
+    let is_sending = folder.version.is_none() || folder.waiting.iter().any(|file| file.cause == WaitCause::Sending);
+    let kind = if is_sending && is_saving { GapKind::Sending } else { GapKind::Changed };
+    gap(kind, "its last changes are still being saved".to_owned()).filter(|_| folder.has_unsaved)
 }
 
 /// Returns a line for each unsaved change in `state`, or one line that says why the state is unknown. The result is

@@ -68,7 +68,7 @@ impl NodeStatus<'_> {
         let machine = with_labels(self.node, &BTreeSet::from([peer])).remove(0);
         let mut unsaved = UnsavedMachine { machine, folders: Vec::new(), doubt: None, seconds: Some(0) };
         if peer == self.services.fs.local() {
-            match self.save_state(&self.folder_lines(), None, SaveCheck::Forecast).await {
+            match self.save_state(&self.services.sync.list(), None, SaveCheck::Forecast).await {
                 SaveState::Replicated(_) => {}
                 SaveState::LocalOnly(gaps) => {
                     unsaved.folders.extend(BTreeSet::from_iter(gaps.into_iter().map(|gap| gap.name)))

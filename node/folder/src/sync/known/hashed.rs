@@ -6,7 +6,7 @@ use p2p_node_content::scanner::{HoldCause, PatternMemory};
 use p2p_node_store::{RecordKind, RecordTable, Store, StoreError};
 
 use super::KnownFolder;
-use crate::sync::{SyncDeps, SyncOptions, short_hex};
+use crate::sync::{SyncDeps, record::FolderSetup, short_hex};
 
 /// Exclude patterns, by the hash of a path, of a name or of an identity.
 pub(super) const STOPPED: RecordTable<Vec<String>> = RecordTable::json(RecordKind::StoppedFolder);
@@ -22,21 +22,17 @@ pub(super) fn key(text: &[u8]) -> Bytes {
 
 /// Returns the records stored under the path, the name and the identity of `folder`, one for each.
 pub(super) fn find(store: &Store, folder: &KnownFolder) -> Result<Vec<KnownFolder>, StoreError> {
-    let under = |text: &[u8]| {
-        let exclude = STOPPED.get(store, &key(text))?.unwrap_or_default();
-        Ok::<_, StoreError>(KnownFolder {
-            options: SyncOptions { exclude, ..SyncOptions::default() },
-            held: short_hex(text),
-            stopped_at: STOPPED_AT,
-            ..KnownFolder::default()
-        })
+    let under = |text: &[u8], mut setup: FolderSetup| {
+        setup.options.exclude = STOPPED.get(store, &key(text))?.unwrap_or_default();
+        Ok::<_, StoreError>(KnownFolder { setup, held: short_hex(text), saved_at: 0, stopped_at: STOPPED_AT })
     };
     let mut found = vec![
-        KnownFolder { path: folder.path.clone(), ..under(&folder.path)? },
-        KnownFolder { name: folder.name.clone(), ..under(folder.name.as_bytes())? },
+        under(&folder.path, FolderSetup { path: folder.path.clone(), ..FolderSetup::default() })?,
+        under(folder.name.as_bytes(), FolderSetup { name: folder.name.clone(), ..FolderSetup::default() })?,
     ];
     if let Some(identity) = folder.identity {
-        let mut by_identity = KnownFolder { identity: Some(identity), ..under(format!("{identity}/").as_bytes())? };
+        let setup = FolderSetup { identity: Some(identity), ..FolderSetup::default() };
+        let mut by_identity = under(format!("{identity}/").as_bytes(), setup)?;
         by_identity.options.encrypt = STOPPED.get(store, &key(format!("{identity}/encrypted").as_bytes()))?.is_some();
         found.push(by_identity);
     }

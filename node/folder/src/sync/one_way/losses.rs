@@ -28,7 +28,7 @@ pub(super) struct RoundRights {
 pub(super) fn rights(decision: Option<SyncDecision>, record: &SyncRecord, is_disputed: bool) -> RoundRights {
     let (takes_over, deletes, accepts_mounts) = match decision {
         Some(SyncDecision::Replace) => (true, true, true),
-        Some(SyncDecision::Confirm) if record.deletions_wait => (false, true, false),
+        Some(SyncDecision::Confirm) if record.deletions_wait() => (false, true, false),
         Some(SyncDecision::Confirm) if is_disputed => (true, false, false),
         Some(SyncDecision::Confirm) => (false, true, true),
         Some(SyncDecision::Scan | SyncDecision::Undo) | None => (false, false, false),
@@ -75,12 +75,12 @@ pub(super) fn decide(record: &SyncRecord, changes: LocalChanges) -> Option<Retai
         database_of(name).is_some_and(|name| !paths.contains(&[above, &[name.to_owned()]].concat()))
     };
     let in_work_trees = lost.iter().filter_map(|entry| Some((entry.checkout.clone()?, entry.files)));
-    let checkouts = ordinary_checkouts(in_work_trees, record.files);
+    let checkouts = ordinary_checkouts(in_work_trees, record.one_way().files);
     let mut losses = LocalLosses::default();
     for entry in lost {
         let LostEntry { path, files, .. } = entry.clone();
         // Some systems remove the mount point together with the disk.
-        let cause = if record.mounts.iter().any(|mount| mount.starts_with(&path)) {
+        let cause = if record.one_way().mounts.iter().any(|mount| mount.starts_with(&path)) {
             LossCause::Unseen
         } else if has_database(&path) || (0..path.len()).any(|end| repositories.contains(&path[..end])) {
             LossCause::PartOfGroup
@@ -96,11 +96,11 @@ pub(super) fn decide(record: &SyncRecord, changes: LocalChanges) -> Option<Retai
     let emptied = losses.guarded.iter().filter(|entry| entry.kind == LossKind::Emptied).map(|entry| entry.files).sum();
     let files = match counted {
         Some(counted) => counted.saturating_sub(emptied) + gone,
-        None if !has_unread && vanished.count > 0 && gone >= record.files => return None,
-        None => record.files,
+        None if !has_unread && vanished.count > 0 && gone >= record.one_way().files => return None,
+        None => record.one_way().files,
     };
     let left = files.saturating_sub(gone);
-    let is_asking = record.deletions_wait || has_unread;
+    let is_asking = record.deletions_wait() || has_unread;
     let handling = losses.handling(GuardFacts { left, deleted_lately, is_asking, answer: None });
     let DeletionPlan { waiting, kept: unmounted, .. } = losses.plan(handling);
     Some(RetainedEntries { waiting, unmounted, vanished, files })
@@ -130,7 +130,9 @@ mod tests {
 
     fn record(files: u64, deletions_wait: bool) -> SyncRecord {
         let mut record = SyncRecord::default();
-        (record.files, record.deletions_wait, record.mounts) = (files, deletions_wait, [split("media/disk")].into());
+        record.one_way_mut().files = files;
+        record.one_way_mut().mounts = [split("media/disk")].into();
+        record.hold_deletions(deletions_wait);
         record
     }
 
@@ -171,7 +173,7 @@ mod tests {
         record.base = Some(Vec::new());
         let confirm = |record: &SyncRecord| rights(Some(SyncDecision::Confirm), record, true);
         assert_eq!(confirm(&record), RoundRights { takes_over: false, deletes: true, accepts_mounts: false });
-        record.deletions_wait = false;
+        record.hold_deletions(false);
         assert_eq!(confirm(&record), RoundRights { takes_over: true, deletes: false, accepts_mounts: false });
     }
 

@@ -204,7 +204,7 @@ impl FolderWorker<OneWayRounds> {
         if has_unread && !found.has_read && !is_overtaken {
             // There is nothing to publish yet. The directory nodes built by this walk are then in no version, so the
             // next walk must resend them.
-            self.record.has_put_back = true;
+            self.record.one_way_mut().has_put_back = true;
             self.revisit.merge(order.changed.clone());
             self.end_intake(&order, &found);
             self.save().await?;
@@ -237,7 +237,7 @@ impl FolderWorker<OneWayRounds> {
         };
         // If the previous version is unavailable, only a drop in the file count shows that files were deleted.
         let had_folder = standing.previous.as_ref().is_some_and(|old| old.kind != ContentKind::File);
-        let has_shrunk = is_unusual(self.record.files.saturating_sub(files), self.record.files);
+        let has_shrunk = is_unusual(self.record.one_way().files.saturating_sub(files), self.record.one_way().files);
         if lost.is_none() && had_folder && (!skipped.is_empty() || has_unread || has_shrunk) {
             return Err(FolderSyncError::NewKey(name));
         }
@@ -247,7 +247,8 @@ impl FolderWorker<OneWayRounds> {
         // Files from uploads and in-place edits were never in a new folder, so their absence needs confirmation before
         // it counts as a deletion.
         if is_first && previous.as_ref().is_some_and(|old| super::standing::is_edited(&old.head)) {
-            self.record.deletions_wait |= lost.as_ref().is_some_and(|lost| !lost.is_empty());
+            self.record
+                .hold_deletions(self.record.deletions_wait() || lost.as_ref().is_some_and(|lost| !lost.is_empty()));
         }
         let changes = LocalChanges {
             lost: lost.unwrap_or_default(),
@@ -258,14 +259,14 @@ impl FolderWorker<OneWayRounds> {
         };
         let Some(deletions) = losses::decide(&self.record, changes) else {
             // The directory nodes built by this walk are in no version, so the next walk must resend them.
-            self.record.has_put_back = true;
+            self.record.one_way_mut().has_put_back = true;
             return Box::pin(self.round(RoundOrder { changed: ChangedPaths::everything(), ..order })).await;
         };
         if !has_unread {
             self.count_deletions(&deletions);
         }
         self.put_back(deletions, previous.as_ref(), &mut transaction, &mut skipped).await?;
-        self.record.has_put_back |= is_overtaken || order.overtakes;
+        self.record.one_way_mut().has_put_back |= is_overtaken || order.overtakes;
         self.revisit.merge(found.later.clone());
         self.revisit.extend(skipped.iter().map(|entry| changed_path(&path, Path::new(&entry.path))));
         if !order.overtakes {
@@ -295,7 +296,7 @@ impl FolderWorker<OneWayRounds> {
         let publication = &version.publication;
         self.record.base = Some(BaseVersion::of(publication).to_bytes());
         // Resending an unchanged tree makes no new version, so take the sequence number from the publication.
-        self.record.base_sequence = publication.lineage.writer.map_or(sequence, |writer| writer.sequence);
+        self.record.one_way_mut().base_sequence = publication.lineage.writer.map_or(sequence, |writer| writer.sequence);
         self.direction.base_began = Some(began);
         (self.record.version, self.record.time_milliseconds) =
             (Some(publication.version), publication.time_milliseconds);
@@ -403,13 +404,13 @@ impl FolderWorker<OneWayRounds> {
             changed: order.changed.clone(),
             watcher: self.watcher.clone(),
             save_watch: self.save_watch.clone(),
-            resends_directories: self.record.has_put_back,
+            resends_directories: self.record.one_way().has_put_back,
             accepts_mounts,
-            accepts_new_mounts: !self.record.has_all_mounts,
+            accepts_new_mounts: !self.record.one_way().has_all_mounts,
             inbox: self.inbox.clone(),
             closed: order.closed.clone(),
             differences,
-            mounts: if accepts_mounts { BTreeSet::new() } else { self.record.mounts.clone() }.into(),
+            mounts: if accepts_mounts { BTreeSet::new() } else { self.record.one_way().mounts.clone() }.into(),
             postponed_before: (order.decision.is_none() && previous.is_some()).then(|| self.busy.clone()),
             intake: self.intake.clone(),
             scope,
@@ -478,8 +479,8 @@ impl FolderWorker<OneWayRounds> {
             }
             staged => staged?,
         };
-        self.record.mounts = lock(&guide.mounts).clone();
-        self.record.has_all_mounts |= order.changed.is_everything();
+        self.record.one_way_mut().mounts = lock(&guide.mounts).clone();
+        self.record.one_way_mut().has_all_mounts |= order.changed.is_everything();
         let mut found = std::mem::take(&mut *lock(&guide.found));
         self.busy = std::mem::take(&mut found.postponed);
         Ok(FinishedWalk { staged, found, is_overtaken })
@@ -490,7 +491,7 @@ impl FolderWorker<OneWayRounds> {
         if deletions.waiting.is_empty() {
             self.record.deleted.add(deletions.vanished.count, self.deps.fs.running_seconds());
         }
-        self.record.deletions_wait = !deletions.waiting.is_empty();
+        self.record.hold_deletions(!deletions.waiting.is_empty());
         self.vanished = deletions.vanished.clone();
     }
 
@@ -507,8 +508,8 @@ impl FolderWorker<OneWayRounds> {
             let reason = format!("{UNMOUNTED}; its previous version is kept");
             skipped.push(SkippedEntry { path, reason, cause: SkipCause::Other });
         }
-        self.record.files = files;
-        self.record.has_put_back = !waiting.is_empty() || !unmounted.is_empty();
+        self.record.one_way_mut().files = files;
+        self.record.one_way_mut().has_put_back = !waiting.is_empty() || !unmounted.is_empty();
         let links = previous.map(|tree| PreviousLinks::new(&self.deps.fs, tree));
         for entry in waiting.into_iter().chain(unmounted) {
             if entry.kind != LossKind::Vanished {

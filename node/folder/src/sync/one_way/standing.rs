@@ -68,7 +68,7 @@ impl FolderStanding {
             mark.map(|mark| mark.sequence)
         };
         let is_from_round = |version: &Publication| {
-            sequence_of(version).is_some_and(|of| [record.sequence, record.base_sequence].contains(&of))
+            sequence_of(version).is_some_and(|of| [record.sequence, record.one_way().base_sequence].contains(&of))
         };
         let is_known = |version: &Publication| is_from_round(version) || Some(version.root) == root;
 

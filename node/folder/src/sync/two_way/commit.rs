@@ -23,6 +23,7 @@ use super::{
 use crate::sync::{
     Result,
     plan::{GuardFacts, LossHandling},
+    record::DeletionState,
 };
 
 /// The result of the sending half of a round.
@@ -44,15 +45,14 @@ fn guard(round: &mut RoundContext<'_>, losses: &FolderLosses, found: &FoundChang
     let handling = losses.files.handling(GuardFacts {
         left: losses.left,
         deleted_lately: worker.record.deleted.count(worker.deps.fs.running_seconds()),
-        is_asking: worker.record.deletions_wait,
+        is_asking: worker.record.deletions_wait(),
         answer: match round.order.answer {
             Some(UserAnswer::Undo) => Some(LossHandling::Undo),
             Some(UserAnswer::Delete) => Some(LossHandling::Commit),
             _ => None,
         },
     });
-    worker.record.deletions_wait = handling == LossHandling::Wait;
-    worker.record.may_be_partial &= worker.record.deletions_wait;
+    worker.record.hold_deletions(handling == LossHandling::Wait);
     handling
 }
 
@@ -73,7 +73,7 @@ pub(crate) async fn commit(round: &mut RoundContext<'_>, stored: StoredChanges) 
     }
     let layout = now.layout.clone();
     let renames = lock(&round.worker.intake).renames.clone();
-    let is_complete = !found.has_more && !round.worker.record.may_be_partial;
+    let is_complete = !found.has_more && round.worker.record.deletions != DeletionState::WaitingInCopy;
     let counted = round.folder.with(move |folder| {
         let renamed = follow_renames(folder, &mut found, &renames, &layout);
         Ok((FolderLosses::of(&folder.record, &found.scan, &layout, is_complete), found, renamed))

@@ -135,7 +135,7 @@ impl<'a> RoundContext<'a> {
         let may_be_lost = !self.snapshot.is_published && self.worker.deps.locate.connected().is_empty();
         // If the record may come from another network, the absence of its name in this network does not prove that its
         // versions are lost.
-        let may_be_foreign = !self.snapshot.is_published && self.worker.record.is_stranger;
+        let may_be_foreign = !self.snapshot.is_published && self.worker.record.two_way().is_stranger;
         if is_ahead && self.snapshot.is_complete && !may_be_lost && !may_be_foreign {
             let has_heard_all = self.worker.direction.name.hear_all().await;
             self.snapshot = self.worker.direction.name.snapshot(&self.order.wishes).await?;

@@ -52,7 +52,7 @@ impl SyncDirection for TwoWayRounds {
         let mut order = match cause {
             // While deletions await confirmation, scan after each new version too: if it deletes the same files, the
             // question is moot.
-            RoundCause::Version if !worker.record.deletions_wait => TwoWayOrder::background(),
+            RoundCause::Version if !worker.record.deletions_wait() => TwoWayOrder::background(),
             RoundCause::Version | RoundCause::Changes => worker.due_order(),
         };
         async move { drop(worker.run_round(&mut order).await) }.boxed()
@@ -88,7 +88,7 @@ impl TwoWayWorker {
     fn due_order(&mut self) -> TwoWayOrder {
         let (mut due, batch) = self.take_changes_and_batch();
         due.paths.extend(self.direction.unread.keys().cloned());
-        if self.record.deletions_wait {
+        if self.record.deletions_wait() {
             due.paths = ChangedPaths::everything();
         }
         if due.is_retry {
@@ -135,7 +135,7 @@ impl TwoWayWorker {
             Err(why) => FolderCondition::Failed(why.clone()),
             Ok(TwoWayOutcome::Unrelated) => FolderCondition::BegunAnew,
             Ok(TwoWayOutcome::Ahead) => FolderCondition::Ahead,
-            Ok(_) if self.record.deletions_wait && self.vanished.count > 0 => {
+            Ok(_) if self.record.deletions_wait() && self.vanished.count > 0 => {
                 FolderCondition::DeletionsWait(self.vanished.clone())
             }
             Ok(_) if pending > self.view.borrow().skipped.len() as u64 || !is_done => FolderCondition::Saving,
@@ -179,8 +179,8 @@ impl TwoWayWorker {
             lock(&folder.0).findings.skipped = self.direction.unread.clone();
         }
         let outcome = round::run(&mut RoundContext::new(self, &folder, order, snapshot)).await;
-        if self.record.is_stranger && finished(&outcome).is_some() {
-            self.record.is_stranger = false;
+        if self.record.two_way().is_stranger && finished(&outcome).is_some() {
+            self.record.two_way().is_stranger = false;
             lock(&folder.0).settings.now.network = Some(mark_of(&self.deps));
         }
         // After a disk error, discard the in-memory record: only the record file and the disk can show how far a step

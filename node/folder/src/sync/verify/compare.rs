@@ -182,7 +182,7 @@ impl FolderWalk {
             stored: deps.fs.view_in(version, Vec::new()).await?,
             filter: FolderFilter::default(),
             engine_filter: view.filter.clone(),
-            stand_ins: (record.is_two_way && !view.takes_all_names).then(|| view.record_access.clone()),
+            stand_ins: (record.is_two_way() && !view.takes_all_names).then(|| view.record_access.clone()),
             never_read: Vec::new(),
             scope,
             reading,
@@ -193,7 +193,7 @@ impl FolderWalk {
             walk.never_read.extend(deps.ingest.data_dir().and_then(|path| platform::status(path).ok()).map(|of| of.id));
             deps.configure(&walk.filter, &record.options, &walk.top)?;
             walk.filter.set_synced();
-            if record.is_two_way {
+            if record.is_two_way() {
                 walk.never_read.extend(deps.folders_inside(&walk.top));
                 walk.filter.set_two_way(&record.options.only);
             }

@@ -166,15 +166,11 @@ async fn keep(
         path: folder.path.join(repository).to_string_lossy().into_owned(),
         reason: "it is not saved until you answer the question about its git stash".to_owned(),
     }));
-    let path = folder.path.clone();
-    let mut line = SyncLine { unmatched, ..sync_line(fs, folder, usize::MAX) };
+    let short = if is_pausing { None } else { shortfall(node.status().folder_save_state(&folder).await) };
+    let mut line = SyncLine { unmatched, short, ..sync_line(fs, folder, usize::MAX) };
     line.skipped.extend(unsaved);
     line.notes.extend(notes);
     line.warnings.extend(warnings);
-    if !is_pausing {
-        line.short = shortfall(node.status().folder_save_state(&line, &path).await);
-        line.local_only = fs.known_gaps(Some(&line.name)).iter().any(|gap| gap.kind == GapKind::Unacknowledged);
-    }
     let Some(mut receipt) = receipt else { return Ok(line) };
     // Drop the notice that another version is still current, because the folder's state already reports this.
     receipt.remarks.retain(|remark| !matches!(remark, VersionRemark::Yields(_)));

@@ -32,11 +32,11 @@ impl TwoWayWorker {
         let notes = self.set_options(command.options.clone()).await?;
         let has_stranded = !notes.is_empty();
         let mut report = RoundReport { notes, ..RoundReport::default() };
-        self.record.is_paused = command.paused.unwrap_or(self.record.is_paused);
+        self.set_paused(command.paused);
         if self.record.is_saved() {
             self.save().await?;
         }
-        if self.record.is_paused {
+        if self.record.is_paused() {
             return Ok(report);
         }
         if self.record.version.is_none() {
@@ -65,7 +65,7 @@ impl TwoWayWorker {
             // The user's consent to send withheld files does not cover patterns that arrive later.
             order.answer.take_if(|answer| matches!(answer, UserAnswer::Send(_)));
             let is_overtaken = match &outcome {
-                Ok(TwoWayOutcome::Finished(_)) => !self.revisit.is_empty() && !self.record.deletions_wait,
+                Ok(TwoWayOutcome::Finished(_)) => !self.revisit.is_empty() && !self.record.deletions_wait(),
                 Ok(_) => false,
                 Err(why) => is_concurrent_change(why),
             };
@@ -73,7 +73,7 @@ impl TwoWayWorker {
             report.receipt = finished(&outcome).and_then(|finished| finished.receipt.clone()).or(report.receipt);
             repeats += usize::from(!has_more);
             if !has_more && (!is_overtaken || repeats > MAX_REPEATS) {
-                if !self.record.deletions_wait {
+                if !self.record.deletions_wait() {
                     report.notes.extend(self.missing_choices().await);
                 }
                 report.withheld = self.inbox.filter.withheld_repositories();

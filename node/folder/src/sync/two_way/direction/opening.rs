@@ -16,7 +16,7 @@ use crate::sync::{
     changes::FolderWatcher,
     memory_file::PatternMemoryFile,
     network_mark::{NetworkClaim, mark_of},
-    record::SyncRecord,
+    record::{DeletionState, FolderSetup},
     two_way::{
         apply::swap::recover,
         backlog::SendBacklog,
@@ -34,21 +34,21 @@ use crate::sync::{
 impl TwoWayWorker {
     /// Opens the folder and its record, and completes any step that a crash has interrupted.
     pub(crate) async fn open(&mut self, may_begin: bool) -> Result<SharedFolder> {
-        let SyncRecord { name, options, .. } = self.record.clone();
+        let FolderSetup { name, options, .. } = self.record.setup.clone();
         let path = self.record.path();
         let data_dir = self.deps.ingest.data_dir().map(ToOwned::to_owned);
         let deps = self.deps.clone();
         let inbox = self.inbox.clone();
         let save_watch = self.save_watch.clone();
-        let known_identity = self.record.private_identity;
+        let known_identity = self.record.two_way().private_identity;
         let is_resumed = self.record.is_saved();
         let turn = self.direction.turn.clone().lock_owned().await;
         let claim = NetworkClaim {
             own: mark_of(&self.deps),
-            given: self.record.network.clone(),
+            given: self.record.two_way().network.clone(),
             takes_over: self.direction.takes_over,
         };
-        let was_stranger = self.record.is_stranger;
+        let was_stranger = self.record.two_way().is_stranger;
         let was_one_way = self.record.base.is_some() && !is_resumed;
         let copy = PatternMemoryFile::of(&self.deps, &self.record);
         let loaded = self.direction.loaded.take();
@@ -150,12 +150,13 @@ impl TwoWayWorker {
         let (mut folder, identity, is_copy, is_stranger) =
             opened.ok_or_else(|| FolderSyncError::OtherNetwork(self.record.path()))?;
         self.direction.takes_over = false;
-        self.record.is_stranger = is_stranger;
-        self.record.network.clone_from(&folder.settings.now.network);
+        self.record.two_way().is_stranger = is_stranger;
+        self.record.two_way().network.clone_from(&folder.settings.now.network);
         // A copied or restored folder may be incomplete, so any missing file needs confirmation before it is deleted.
-        self.record.deletions_wait |= is_copy;
-        self.record.may_be_partial |= is_copy;
-        self.record.private_identity = identity;
+        if is_copy {
+            self.record.deletions = DeletionState::WaitingInCopy;
+        }
+        self.record.two_way().private_identity = identity;
         self.watcher = folder.watcher.clone();
         // After the record is reloaded, there are no watches or patterns until the next full scan, so discard the
         // backlog.

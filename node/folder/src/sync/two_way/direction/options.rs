@@ -40,7 +40,7 @@ impl TwoWayWorker {
         // pending change from being sent.
         let is_only_narrowed = !options.only.is_empty()
             && options == SyncOptions { only: options.only.clone(), ..self.record.options.clone() };
-        if is_only_narrowed && !self.record.is_paused {
+        if is_only_narrowed && !self.record.is_paused() {
             let changed = ChangedPaths::everything();
             let _rest_is_named =
                 self.run_round(&mut TwoWayOrder { changed, kind: OrderKind::SendOnly, ..Default::default() }).await;

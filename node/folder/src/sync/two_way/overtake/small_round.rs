@@ -111,7 +111,7 @@ async fn send(round: &mut RoundContext<'_>, transfer: &LongTransfer) -> Result<S
     judge(round, &mut found, &were_busy, |intake, file, _| intake.space.verdict(&file));
     let has_left = transfer.leave_small_changes(&mut found);
     // A partial scan must not clear the pending question about deletions.
-    found.has_more |= round.worker.record.deletions_wait;
+    found.has_more |= round.worker.record.deletions_wait();
     recognise_stored(round, &mut found.scan, &mut found.changed).await?;
     let selected = SelectedChanges::confirm(round, found).await?;
     let (upload, reading) = begin_upload(round, selected).await;
