@@ -133,7 +133,7 @@ fn fronts_see_only_the_file_system_the_folders_and_the_status() {
     }
 }
 
-/// Returns the modules of its own crate that a file names, as paths of up to two components such as `copies/fetch`.
+/// Returns the modules of its own crate that a file names, as paths of up to three components such as `copies/fetch`.
 fn imported_modules(file: &SourceFile, sources: &str) -> Vec<String> {
     let own = file.path.strip_prefix(sources).expect("a file of the crate").with_extension("");
     let code = Vec::from_iter(file.shipped_code().map(|(_, code)| code)).join("\n").replace("::", " ");
@@ -148,7 +148,7 @@ fn imported_modules(file: &SourceFile, sources: &str) -> Vec<String> {
             "super" => path = path.as_ref().unwrap_or(&own).parent().map(Path::to_owned),
             "{" => prefixes.push(path.clone()),
             "," | "}" | ";" => {
-                found.extend(path.take().map(|path| PathBuf::from_iter(path.iter().take(2))));
+                found.extend(path.take().map(|path| PathBuf::from_iter(path.iter().take(3))));
                 match word {
                     "," => path = prefixes.last().cloned().flatten(),
                     "}" => drop(prefixes.pop()),
@@ -202,6 +202,17 @@ fn imports_in_the_cluster_crate_run_one_way() {
     assert_none(&upward_imports("node/cluster/src", &layers));
     layers.reverse();
     assert!(!upward_imports("node/cluster/src", &layers).is_empty(), "the check finds no imports at all");
+}
+
+#[test]
+fn phases_of_two_way_sync_run_one_way() {
+    let modules = "direction round overtake apply fetch plan commit send select scan read context order backlog folder \
+                   listing inventory disk";
+    let layers = Vec::from_iter(modules.split(' ').map(|module| format!("sync/two_way/{module}")));
+    let mut layers = Vec::from_iter(layers.iter().map(String::as_str));
+    assert_none(&upward_imports("node/folder/src", &layers));
+    layers.reverse();
+    assert!(!upward_imports("node/folder/src", &layers).is_empty(), "the check finds no imports at all");
 }
 
 #[test]

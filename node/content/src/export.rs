@@ -79,13 +79,11 @@ use self::{
     tree::FirstNames,
     wanted::{UnrestoredSet, WantedState},
 };
-use super::{
-    distinct_chunks::DistinctChunks,
-    inspect::{Inspect, ReadError, ResolvedNode, dag_error, fetch_error},
-};
 use crate::{
     attributes::{AttributeNode, AttributePlace},
-    record::RecordedEntry,
+    distinct_chunks::DistinctChunks,
+    inspect::{Inspect, ReadError, ResolvedNode, dag_error, fetch_error},
+    scan_cache::RecordedEntry,
     scanner::{PATTERN_FILE, is_excluded_path},
 };
 
@@ -118,7 +116,7 @@ pub struct GetOptions {
     /// The caller's umask, or `None` to use the umask of this process.
     pub umask: Option<u32>,
     /// Directory for the footprints of what was written. Without it, a later `get` cannot update the target.
-    pub records: Option<PathBuf>,
+    pub footprints: Option<PathBuf>,
     /// The folders that this machine syncs, with their exclude patterns. Excluded files are never part of a version, so
     /// they stay in place when the target is replaced.
     pub synced: Vec<(PathBuf, Vec<String>)>,
@@ -152,20 +150,20 @@ pub struct ExportOutcome {
 pub struct ExportService {
     inspect: Inspect,
     scratch: PathBuf,
-    records: Option<PathBuf>,
+    footprints: Option<PathBuf>,
     blocking: BlockingPool,
     budget: ReadBudget,
 }
 
 impl ExportService {
     /// Creates the service. `scratch` is a directory for data that does not fit in memory.
-    pub fn new(inspect: Inspect, scratch: PathBuf, records: Option<PathBuf>, blocking: BlockingPool) -> Self {
-        Self { inspect, scratch, records, blocking, budget: ReadBudget::default() }
+    pub fn new(inspect: Inspect, scratch: PathBuf, footprints: Option<PathBuf>, blocking: BlockingPool) -> Self {
+        Self { inspect, scratch, footprints, blocking, budget: ReadBudget::default() }
     }
 
     /// Returns this node's directory for [`GetOptions::records`].
-    pub fn records(&self) -> Option<PathBuf> {
-        self.records.clone()
+    pub fn footprints(&self) -> Option<PathBuf> {
+        self.footprints.clone()
     }
 
     /// Opens the read-ahead window of a `get` whose files another process writes.
@@ -288,7 +286,7 @@ async fn aim_at_earlier<S>(
     blocking: &BlockingPool,
 ) -> Result<()> {
     if let (Some(output), Some(origin), Some(footprints)) =
-        (options.output.clone(), resolved.origin.clone(), options.records.clone())
+        (options.output.clone(), resolved.origin.clone(), options.footprints.clone())
         && let Some((parent, name)) =
             blocking.run(move || target::find_earlier(&output, &origin, &footprints)).await??
     {

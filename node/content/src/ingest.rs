@@ -83,7 +83,7 @@ pub use self::{
     stage::{FileAdvice, FoundFile, FoundRepository, SentCopies, StagedFolder, WalkFinding, WalkGuide},
     stream::{AnnotationMaker, hash_only_stream},
 };
-use super::{distinct_chunks::DistinctChunks, import::SpooledBlocks, record::SCANS};
+use crate::{distinct_chunks::DistinctChunks, import::SpooledBlocks, scan_cache::SCANS};
 
 /// Chunk bytes in flight from the reader to the store: enough to keep a disk busy while the next batch is read.
 const IN_FLIGHT_BYTES: usize = 24 << 20;
@@ -114,7 +114,7 @@ pub struct ReadOptions {
     pub keep_going: bool,
     /// List the files without reading them.
     pub dry_run: bool,
-    /// Read and submit every file, even if the folder record shows it as unchanged.
+    /// Read and submit every file, even if the scan cache shows it as unchanged.
     pub reread: bool,
 }
 
@@ -214,10 +214,10 @@ impl IngestService {
         Self { replicate, data_dir: data_dir.map(Into::into), scan: None, blocking }
     }
 
-    /// Enables folder records, which let a repeated add skip unchanged files. They are kept in the data directory, so
+    /// Enables scan caches, which let a repeated add skip unchanged files. They are kept in the data directory, so
     /// this has no effect without one.
     #[must_use]
-    pub fn with_scan_records(self, reread_period: Duration) -> Self {
+    pub fn with_scan_caches(self, reread_period: Duration) -> Self {
         let scan = self.data_dir.as_ref().map(|data| ScanOptions { directory: data.join(SCANS), reread_period });
         Self { scan, ..self }
     }
@@ -227,7 +227,7 @@ impl IngestService {
         self.data_dir.as_deref()
     }
 
-    /// Returns [`ScanOptions::reread_period`], if folder records are kept.
+    /// Returns [`ScanOptions::reread_period`], if scan caches are kept.
     pub fn reread_period(&self) -> Option<Duration> {
         self.scan.as_ref().map(|scan| scan.reread_period)
     }
@@ -267,7 +267,7 @@ impl IngestService {
     }
 
     async fn open_tree(&self, path: &Path, shown: &str, options: ReadOptions) -> Result<TreeReader> {
-        // No folder record is kept for an upload, because it is staged under a new scratch path each time.
+        // No scan cache is kept for an upload, because it is staged under a new scratch path each time.
         let scan = self.scan.clone().filter(|_| !path.starts_with(scratch(self.data_dir.as_deref())));
         let (path, shown, data_dir) = (path.to_owned(), shown.to_owned(), self.data_dir.clone());
         self.blocking
@@ -511,7 +511,7 @@ struct SubmittedContent {
     outcome: ReaderOutcome,
     distinct: DistinctChunks,
     chunks_new: u64,
-    /// Whether some chunks were listed without being submitted, because the folder record shows their files as
+    /// Whether some chunks were listed without being submitted, because the scan cache shows their files as
     /// unchanged.
     has_unsent: bool,
 }

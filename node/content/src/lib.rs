@@ -13,7 +13,7 @@ pub mod inspect;
 pub mod memory_source;
 pub mod migrate;
 pub mod pin;
-pub mod record;
+pub mod scan_cache;
 pub mod scanner;
 
 /// Returns the tables and state files of this crate.

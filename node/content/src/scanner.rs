@@ -48,7 +48,7 @@ pub(crate) use self::{
     groups::{OBJECTS, is_database_log, is_unfinished},
 };
 use self::{editors::UnnamedCompanion, filter::DirectoryRules, litter::file_of_cloud_stub};
-use crate::record::{MARKER, OTHER_USER_SCANS};
+use crate::scan_cache::{MARKER, OTHER_USER_SCANS};
 
 pub(crate) const NOT_UTF8: &str = "its name is not UTF-8; rename it";
 

@@ -6,7 +6,7 @@ use std::{io, time::Duration};
 
 use futures::future::OptionFuture;
 use p2p_node_cluster::copies::read_cache::ReadCache;
-use p2p_node_content::record::{SCANS, drop_unstored};
+use p2p_node_content::scan_cache::{SCANS, drop_unstored};
 use p2p_node_platform::if_found;
 use p2p_node_util::boxed;
 use p2p_node_vfs::ErasureProgress;

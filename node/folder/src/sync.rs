@@ -426,14 +426,14 @@ impl SyncService {
         let folders = Arc::downgrade(&service.folders);
         service.deps.fs.find_synced_with(move || {
             let source = |folder: &RunningFolder| {
-                let WorkerView { record, takes_all_names, record_access, .. } = &*folder.view.borrow();
+                let WorkerView { record, takes_all_names, inventory_access, .. } = &*folder.view.borrow();
                 let may_differ = record.is_two_way() && !takes_all_names;
                 SyncedSource {
                     name: record.name.clone(),
                     path: record.path(),
                     exclude: record.options.exclude.clone(),
                     is_encrypted: record.options.encrypt,
-                    stand_ins: if may_differ { Some(record_access.clone()) } else { None },
+                    stand_ins: if may_differ { Some(inventory_access.clone()) } else { None },
                 }
             };
             folders.upgrade().map(|folders| lock(&folders).values().map(source).collect()).unwrap_or_default()

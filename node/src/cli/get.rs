@@ -90,7 +90,7 @@ pub(super) async fn run(args: GetArgs, client: &ApiClient, output: &mut Printer)
     // could deadlock.
     let is_mounted = p2p_node_platform::is_in_store_mount(output_path.as_ref().unwrap_or(&directory));
     if is_mounted || client.is_remote().await? {
-        let (existing, records) = (overwrite_policy(force, merge), remote::scan_directory());
+        let (existing, footprints) = (overwrite_policy(force, merge), remote::scan_directory());
         let options = GetOptions {
             reference,
             output: output_path,
@@ -98,7 +98,7 @@ pub(super) async fn run(args: GetArgs, client: &ApiClient, output: &mut Printer)
             existing,
             keep_going,
             umask,
-            records,
+            footprints,
             synced: Vec::new(),
         };
         let got = remote::get(client, options, fresh, &meter).await;

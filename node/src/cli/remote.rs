@@ -28,7 +28,7 @@ use p2p_node_content::{
     export::{ExportOutcome, GetOptions, ReferencedLogs, write_out},
     ingest::{AddError, ForwardedTree, PreviousEntry, PreviousVersion, ReadOptions, ScanOptions, forward_path},
     inspect::ResolvedNode,
-    record::OTHER_USER_SCANS,
+    scan_cache::OTHER_USER_SCANS,
 };
 use p2p_node_daemon::{
     error::{Error, Result},

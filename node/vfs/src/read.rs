@@ -11,10 +11,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures::{
-    future::{join, join_all},
-    stream::BoxStream,
-};
+use futures::{future::join_all, stream::BoxStream};
 use p2p_node_content::{
     export::{CarOptions, ExportError, ExportOutcome, GetOptions, ReadAheadWindow},
     inspect::{ContentPathForm, DagCheck, DagStat, DirectoryItem, ReadError, ResolvedNode},
@@ -194,9 +191,9 @@ impl Fs {
         folder_base::remember(&self.deps.catalogue, name, folder, base).await;
     }
 
-    /// Returns the directory of the records that let a `get` find what an earlier `get` wrote.
-    pub fn get_records(&self) -> Option<PathBuf> {
-        self.deps.export.records()
+    /// Returns the directory of the footprints that let a `get` find what an earlier `get` wrote.
+    pub fn get_footprints(&self) -> Option<PathBuf> {
+        self.deps.export.footprints()
     }
 
     /// Returns the shared limit on the bytes that all readers prefetch.

@@ -21,7 +21,7 @@ use super::{
     reuse::{ExistingFile, FilePieces, find_piece},
     tree::NODE_BYTES,
 };
-use crate::record::RecordedPiece;
+use crate::scan_cache::RecordedPiece;
 
 /// Ready leaves are written in batches of about this size, because handing a small leaf to a thread costs more than
 /// writing it.

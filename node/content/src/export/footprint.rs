@@ -1,4 +1,4 @@
-//! The *footprint* of a `get`: what it wrote to one destination. It is stored in a [`FolderRecord`].
+//! The *footprint* of a `get`: what it wrote to one destination. It is stored in a [`ScanCache`].
 //!
 //! Each directory has two blocks: the *found* block lists the entries that the last [survey](super::survey) found
 //! unchanged, and the *written* block lists the entries written since. The written block takes precedence if it exists.
@@ -11,7 +11,7 @@ use bytes::Bytes;
 use p2p_node_util::lock;
 
 use super::{ExportError, Result};
-use crate::record::{FolderRecord, PathId, RecordUse, RecordedBlock, RecordedDirectory, RecordedEntry};
+use crate::scan_cache::{CacheUse, PathId, RecordedBlock, RecordedDirectory, RecordedEntry, ScanCache};
 
 /// The secret from which path ids are derived. Footprints use this constant in place of a key.
 const SECRET: &[u8] = b"1";
@@ -27,7 +27,7 @@ const UPDATING: &[u8] = b"updating";
 /// method may block.
 #[derive(Default, Debug)]
 pub(super) struct Footprint {
-    file: Mutex<Option<FolderRecord>>,
+    file: Mutex<Option<ScanCache>>,
     pub(super) root: PathId,
     /// The state block as the last `get` left it.
     state: Bytes,
@@ -46,10 +46,10 @@ impl Footprint {
         let Some((footprints, canonical)) = footprints.zip(canonical()) else { return Ok(Self::default()) };
         let identity =
             [b"get", canonical.as_os_str().as_encoded_bytes(), b"\0", origin.unwrap_or("").as_bytes()].concat();
-        if !create && !FolderRecord::exists(footprints, &identity) {
+        if !create && !ScanCache::exists(footprints, &identity) {
             return Ok(Self::default());
         }
-        match FolderRecord::open(footprints, RecordUse::Written, &identity, SECRET) {
+        match ScanCache::open(footprints, CacheUse::Written, &identity, SECRET) {
             Ok(file) => Ok(Self {
                 root: file.root(),
                 state: file.load_note(file.root().child(STATE)),

@@ -20,7 +20,7 @@ use p2p_protocol::{
 };
 
 use super::{ExportJob, Result, file::fetch_node, wanted::WantedState};
-use crate::record::{PathId, RecordedEntry, RecordedPiece};
+use crate::scan_cache::{PathId, RecordedEntry, RecordedPiece};
 
 /// Maximum number of chunks recorded per file, at 64 bytes each. This covers 256 GiB in chunks of 1 MiB. A file with
 /// more chunks is recognised by its `FileStamp` alone.

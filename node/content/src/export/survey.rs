@@ -5,7 +5,7 @@ use std::{ffi::OsStr, fs::File, io::Read as _, path::PathBuf, time::Duration};
 use p2p_node_platform::{Dir, FileKind, FileStatus};
 
 use super::{footprint::Footprint, target::PARTIAL_SUFFIX, wanted::TIME_ROUNDING_SECONDS};
-use crate::record::{FileStamp, PathId, RecordedBlock, RecordedDirectory, RecordedEntry};
+use crate::scan_cache::{FileStamp, PathId, RecordedBlock, RecordedDirectory, RecordedEntry};
 
 /// Maximum depth that is compared; deeper directories count as changed. The limit exists because each level of a survey
 /// or an update uses stack space and file descriptors.

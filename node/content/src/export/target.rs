@@ -235,7 +235,7 @@ impl ExportTarget {
         // A merge follows a link to the directory.
         let linked = platform::canonicalize(&target.path).ok().filter(|path| merges && path.is_dir());
         let (path, origin) = (linked.as_ref().unwrap_or(&target.path), spec.origin.as_deref());
-        target.footprint = Arc::new(Footprint::open(options.records.as_deref(), path, origin, !target.updates)?);
+        target.footprint = Arc::new(Footprint::open(options.footprints.as_deref(), path, origin, !target.updates)?);
         // Only names can be updated: a bare CID gives no evidence that the target is an earlier version of the same
         // content.
         if target.updates && (origin.is_none() || !target.footprint.has_earlier_get()) {

@@ -34,7 +34,7 @@ use super::{
 };
 use crate::{
     attributes::AttributeNode,
-    record::{PathId, RecordedBlock, RecordedDirectory, RecordedEntry, RecordedPiece},
+    scan_cache::{PathId, RecordedBlock, RecordedDirectory, RecordedEntry, RecordedPiece},
     scanner::{database_of, is_database_log},
 };
 

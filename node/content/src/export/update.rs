@@ -17,7 +17,7 @@ use super::{
     survey::is_unchanged,
     wanted::{UnrestoredSet, WantedState},
 };
-use crate::record::{PathId, RecordedDirectory, RecordedEntry};
+use crate::scan_cache::{PathId, RecordedDirectory, RecordedEntry};
 
 /// An entry on disk: its directory and name.
 type EntryAt<'a> = (&'a Dir, &'a OsStr);

@@ -23,7 +23,7 @@ use p2p_protocol::two_way::DatabaseLog;
 
 use crate::{
     database_log::LoggedPages,
-    record::FileStamp,
+    scan_cache::FileStamp,
     scanner::{DATABASE_INDEX, companions, may_be_database},
 };
 
@@ -107,7 +107,7 @@ pub struct DatabaseFile {
     pub name: String,
     /// The status of the original file, taken before it was copied.
     pub status: FileStatus,
-    /// The file to read the content from, or `None` if the folder record already has this content.
+    /// The file to read the content from, or `None` if the scan cache already has this content.
     pub content: Option<File>,
     /// Whether `content` is the original file rather than a copy. If so, it must not change until it has been read.
     pub is_original: bool,
@@ -121,7 +121,7 @@ pub(super) struct DatabaseCapture<'a> {
     pub(super) in_place: bool,
     /// The directory for temporary copies. If it is not writable, the system's temporary directory is used.
     pub(super) scratch: &'a Path,
-    /// Returns whether the folder record has a file with the given name and status.
+    /// Returns whether the scan cache has a file with the given name and status.
     pub(super) is_recorded: &'a dyn Fn(&str, &FileStatus) -> bool,
 }
 

@@ -9,7 +9,7 @@ use std::ffi::OsStr;
 use p2p_node_platform::{Dir, FileKind};
 
 use crate::{
-    record::FileStamp,
+    scan_cache::FileStamp,
     scanner::{OBJECTS, is_unfinished},
 };
 

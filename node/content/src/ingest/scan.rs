@@ -1,6 +1,6 @@
-//! Uses a folder's [record](crate::record) to decide which files an add must read, and records what the walk finds.
+//! Uses a folder's [scan cache](crate::scan_cache) to decide which files an add must read, and records what the walk finds.
 //!
-//! A chunk that the record already has for the same path is *unsent*: it is listed in the manifest, but not submitted
+//! A chunk that the scan cache already has for the same path is *unsent*: it is listed in the manifest, but not submitted
 //! for storage. The add [confirms](super::unsent) afterwards that these chunks are still stored.
 
 use std::{
@@ -17,28 +17,28 @@ use p2p_protocol::{
 };
 
 use super::{IngestBatch, ReadOptions, batch::BatchPosition, chunk_set::IngestMarker, standard_root::has_small_cuts};
-use crate::record::{
-    FileStamp, FolderRecord, PathId, RecordUse, RecordedBlock, RecordedDirectory, RecordedEntry, RecordedPiece,
+use crate::scan_cache::{
+    CacheUse, FileStamp, PathId, RecordedBlock, RecordedDirectory, RecordedEntry, RecordedPiece, ScanCache,
 };
 
 /// Inode numbers are ignored once this many consecutive files had a new inode number but unchanged attributes and
 /// content.
 const RENUMBERED_FILES: u32 = 16;
 
-/// Where folder records are kept, and how long they are trusted.
+/// Where scan caches are kept, and how long they are trusted.
 #[derive(Clone, Debug)]
 pub struct ScanOptions {
-    /// The directory of the records.
+    /// The directory of the scan caches.
     pub directory: PathBuf,
     /// Every file is re-read once per period, because some changes do not alter its size or times. Zero disables
     /// re-reading.
     pub reread_period: Duration,
 }
 
-/// Reads and updates a folder's record during one walk. Dropping it without a commit leaves the record unchanged.
+/// Reads and updates a folder's scan cache during one walk. Dropping it without a commit leaves the scan cache unchanged.
 #[derive(Debug)]
 pub struct TreeScan {
-    record: FolderRecord,
+    cache: ScanCache,
     reread: bool,
     chunker: ChunkerKind,
     pub(super) reread_period: Duration,
@@ -52,7 +52,7 @@ pub struct TreeScan {
     renumbered: Option<u32>,
     /// Whether the walk skips some directories. If so, periodic re-reads are deferred to the next full walk.
     pub(super) is_partial: bool,
-    /// Whether directory chunks are submitted even if the record already has them.
+    /// Whether directory chunks are submitted even if the scan cache already has them.
     pub(super) resends_directories: bool,
 }
 
@@ -66,8 +66,8 @@ struct ScannedDirectory {
 }
 
 impl ScannedDirectory {
-    fn load(record: &FolderRecord, id: PathId, old_id: PathId) -> Self {
-        Self { id, old_id, old: record.load(old_id).unwrap_or_default(), new: RecordedBlock::default() }
+    fn load(cache: &ScanCache, id: PathId, old_id: PathId) -> Self {
+        Self { id, old_id, old: cache.load(old_id).unwrap_or_default(), new: RecordedBlock::default() }
     }
 
     fn old_entry(&self, name: &str) -> Option<RecordedEntry> {
@@ -93,23 +93,23 @@ fn is_cut_small(file: &RecordedEntry) -> bool {
 }
 
 impl TreeScan {
-    /// Opens the record of the canonical `path`. Each combination of the options that affect chunking has its own
-    /// record. Blocks.
+    /// Opens the scan cache of the canonical `path`. Each combination of the options that affect chunking has its own
+    /// scan cache. Blocks.
     pub(super) fn open(scan: &ScanOptions, path: &Path, options: &ReadOptions) -> Option<Self> {
         let chunker = match options.chunker {
             ChunkerKind::Fixed { bytes } => bytes,
             ChunkerKind::FastCdc => 0,
-            // The adaptive chunker shares the record of the standard chunker, so that a synced folder can continue from
-            // the record of an `add` or of an earlier release.
+            // The adaptive chunker shares the scan cache of the standard chunker, so that a synced folder can continue from
+            // the scan cache of an `add` or of an earlier release.
             ChunkerKind::Adaptive => STANDARD_CHUNK_BYTES,
         };
         let flags = [options.preserve, options.key.is_some()].map(u8::from);
         let identity = [b"add", &flags[..], &chunker.to_be_bytes(), path.as_os_str().as_encoded_bytes()].concat();
         let secret = options.key.as_ref().map_or(&[][..], |key| key.bytes());
-        let record = FolderRecord::open(&scan.directory, RecordUse::Read, &identity, secret).ok()?;
+        let cache = ScanCache::open(&scan.directory, CacheUse::Read, &identity, secret).ok()?;
         Some(Self {
-            directories: vec![ScannedDirectory::load(&record, record.root(), record.root())],
-            record,
+            directories: vec![ScannedDirectory::load(&cache, cache.root(), cache.root())],
+            cache,
             reread: options.reread,
             chunker: options.chunker,
             reread_period: scan.reread_period,
@@ -128,29 +128,29 @@ impl TreeScan {
     pub(super) fn enter(&mut self, name: &str, inode: u64) {
         let id = self.id_of(name);
         // No file name contains a slash.
-        let note = self.record.root().child(format!("/directory {inode}").as_bytes());
-        let former = || self.record.load_note(note).first_chunk().copied().map(PathId);
-        let old_id = if self.record.has(id) { id } else { former().unwrap_or(id) };
+        let note = self.cache.root().child(format!("/directory {inode}").as_bytes());
+        let former = || self.cache.load_note(note).first_chunk().copied().map(PathId);
+        let old_id = if self.cache.has(id) { id } else { former().unwrap_or(id) };
         // Directories on different file systems can share a number, and must not rewrite its note in every scan.
-        if !self.record.is_saved(note) {
-            self.record.save_note(note, &id.0);
+        if !self.cache.is_saved(note) {
+            self.cache.save_note(note, &id.0);
         }
-        self.directories.push(ScannedDirectory::load(&self.record, id, old_id));
+        self.directories.push(ScannedDirectory::load(&self.cache, id, old_id));
     }
 
     /// Records the root of the content that the finished scan describes.
     pub(super) fn note_content(&mut self, root: Cid) {
-        self.record.save_note(self.record.root().child(crate::record::CONTENT_NOTE), &root.to_bytes());
+        self.cache.save_note(self.cache.root().child(crate::scan_cache::CONTENT_NOTE), &root.to_bytes());
     }
 
     pub(super) fn leave(&mut self) {
         if let Some(ScannedDirectory { id, old_id, old, new }) = self.directories.pop() {
-            self.record.save(id, new, (old_id == id).then_some(&old));
+            self.cache.save(id, new, (old_id == id).then_some(&old));
         }
     }
 
     /// Returns the recorded entry of a file if the file is unchanged and need not be read. `status` is called only if
-    /// the record has an entry.
+    /// the scan cache has an entry.
     pub(super) fn unchanged(
         &self,
         name: &str,
@@ -234,7 +234,7 @@ impl TreeScan {
         self.reading.insert(ScanReading { id, stamp, kind, has_extended, pieces: Vec::new(), recorded, renumbered })
     }
 
-    /// Records the chunks that the current entry added to `batch` after `from`. Chunks that the record already had are
+    /// Records the chunks that the current entry added to `batch` after `from`. Chunks that the scan cache already had are
     /// removed from `batch.chunks`, so that they are not sent.
     pub(super) fn collect(&mut self, batch: &mut IngestBatch, from: BatchPosition) {
         let Some(reading) = &mut self.reading else { return };
@@ -266,20 +266,20 @@ impl TreeScan {
         }
     }
 
-    /// Saves the record of a finished walk. Call this only once the chunks are stored: if a recorded chunk does not
+    /// Saves the scan cache of a finished walk. Call this only once the chunks are stored: if a recorded chunk does not
     /// exist, the next add has to re-read every file. Blocks.
     pub fn commit(mut self) {
         self.leave();
         let mut scanned_at = self.began.1.as_secs();
         if self.is_partial {
-            self.record.keep_all();
-            scanned_at = self.record.scanned_at;
+            self.cache.keep_all();
+            scanned_at = self.cache.scanned_at;
         }
-        self.record.commit(scanned_at);
+        self.cache.commit(scanned_at);
     }
 
     fn id_of(&self, name: &str) -> PathId {
-        self.directories.last().map_or(self.record.root(), |directory| directory.id).child(name.as_bytes())
+        self.directories.last().map_or(self.cache.root(), |directory| directory.id).child(name.as_bytes())
     }
 
     fn recorded(&self, name: &str) -> Option<RecordedEntry> {
@@ -293,7 +293,7 @@ impl TreeScan {
         let round = |time: u64| time.saturating_add(id.number() % period) / period;
         !self.is_partial
             && !self.reread_period.is_zero()
-            && round(self.record.scanned_at) != round(self.began.1.as_secs())
+            && round(self.cache.scanned_at) != round(self.began.1.as_secs())
     }
 }
 

@@ -154,7 +154,7 @@ impl SentCopies {
 }
 
 impl IngestService {
-    /// Stores those chunks of a folder that are not in its folder record. Otherwise behaves like
+    /// Stores those chunks of a folder that are not in its scan cache. Otherwise behaves like
     /// [`add_path`](Self::add_path).
     #[boxed]
     pub async fn stage_folder(

@@ -36,7 +36,7 @@ use crate::scanner::{
     EntryScanner, EntryVerdict, FolderFilter, ListedName, NOT_UTF8, PatternList, companions, is_temporary_in_repository,
 };
 
-/// Minimum size at which a single added file gets a folder record. Reading a smaller file is as fast as reading its
+/// Minimum size at which a single added file gets a scan cache. Reading a smaller file is as fast as reading its
 /// record.
 const MIN_RECORDED_BYTES: u64 = 1 << 20;
 /// File names per step of a dry run.
@@ -480,7 +480,7 @@ impl TreeReader {
         }
     }
 
-    /// Passes the chunks after `from` to the folder record. If `link` is given, the current entry is complete.
+    /// Passes the chunks after `from` to the scan cache. If `link` is given, the current entry is complete.
     fn collect(&mut self, batch: &mut IngestBatch, from: BatchPosition, link: Option<DagLink>) {
         if let Some(scan) = &mut self.scan {
             scan.collect(batch, from);

@@ -37,7 +37,7 @@ use p2p_node_content::{
     ingest::IngestService,
     inspect::Inspect,
     pin::PinService,
-    record::SCANS,
+    scan_cache::SCANS,
 };
 use p2p_node_folder::sync::{BatchLimit, SyncDeps, SyncService};
 use p2p_node_net::{Keyring, Network};
@@ -212,7 +212,7 @@ impl Services {
                 .with_read_cache(cache);
         let import = ImportService::new(network.local(), scratch.clone(), blocking.clone());
         let ingest = IngestService::new(replicate.clone(), data_dir.map(Path::to_owned), blocking.clone())
-            .with_scan_records(scrub_period);
+            .with_scan_caches(scrub_period);
         let publisher = Catalogue::start(
             network.clone(),
             store.clone(),

@@ -193,10 +193,6 @@ impl RecentDeletions {
     pub(super) fn confirm(&mut self) {
         self.0.clear();
     }
-
-    pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
 }
 
 #[cfg(test)]

@@ -1,6 +1,9 @@
 //! Detects a stalled folder: one whose sync round hangs, or whose rounds keep leaving the same change unsaved. Work
 //! that never ends must be reported to the user.
 //!
+//! A round without progress makes the folder `failed`, and a file that is always postponed is reported as skipped. Time
+//! during which the folder is paused, offline or waiting for the user does not count.
+//!
 //! The worker only records its progress here. The code that builds the status decides whether it has stalled, because a
 //! worker that hangs cannot.
 

@@ -2,7 +2,7 @@
 //!
 //! [`round::run`] shows the whole sequence. Each module uses only those before it in this list:
 //!
-//! 1. The data: the [`disk`], the [`record`] of what was last synced, a scan's [`listing`], and the open [`folder`].
+//! 1. The data: the [`disk`], the [`inventory`] of what was last synced, a scan's [`listing`], and the open [`folder`].
 //! 2. A round's [`order`] and [`context`], and how it [`read`]s files.
 //! 3. The phases: [`scan`], [`select`], [`send`], [`commit`], [`plan`], [`fetch`] and [`apply`].
 //! 4. The small rounds that [`overtake`] a long transfer, and the regular [`round`].
@@ -16,12 +16,12 @@ mod direction;
 mod disk;
 mod fetch;
 pub(crate) mod folder;
+mod inventory;
 mod listing;
 mod order;
 mod overtake;
 mod plan;
 mod read;
-mod record;
 mod round;
 mod scan;
 mod select;
@@ -30,5 +30,5 @@ mod send;
 pub use self::{backlog::BatchLimit, listing::WithheldEntries, select::first_contact::FirstContact};
 pub(super) use self::{
     context::TwoWayRounds,
-    record::stored_names::{RecordAccess, recorded_name},
+    inventory::stored_names::{InventoryAccess, recorded_name},
 };

@@ -21,7 +21,7 @@ use super::{
     one_way::standing::{FolderStanding, NameDispute},
     record::SyncRecord,
     save_watch::{STALL_MINUTES, SaveWatch},
-    two_way::RecordAccess,
+    two_way::InventoryAccess,
     verify::Difference,
 };
 
@@ -38,7 +38,7 @@ pub(super) struct WorkerView {
     pub(super) obeys_syncthing: bool,
     /// Whether the folder's disk is known to accept every file name, so that no substitute names are needed.
     pub(super) takes_all_names: bool,
-    pub(super) record_access: Arc<RecordAccess>,
+    pub(super) inventory_access: Arc<InventoryAccess>,
     pub(super) save_watch: Arc<Mutex<SaveWatch>>,
     pub(super) lacks_room: bool,
     pub(super) conflicts: u64,

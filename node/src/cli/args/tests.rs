@@ -1,7 +1,7 @@
 //! Tests of the grammar: every option, the position of global options, and invalid input.
 
 use clap::{CommandFactory as _, Parser as _, error::ErrorKind};
-use p2p_node_daemon::{error::Kind, report::ChunkerChoice, settings::Settings};
+use p2p_node_daemon::{report::ChunkerChoice, settings::Settings};
 use p2p_protocol::admission::Admission;
 
 use super::*;

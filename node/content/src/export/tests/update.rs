@@ -20,7 +20,7 @@ async fn get_version(
 ) -> Result<ExportOutcome> {
     let mut found = resolve_root(root, &[], "it", HookedSource(fixture.memory.clone(), Arc::new(hook))).await?;
     found.origin = Some("name".into());
-    let options = GetOptions { records: Some(fixture.path("scans")), ..fixture.options() };
+    let options = GetOptions { footprints: Some(fixture.path("scans")), ..fixture.options() };
     let (progress, blocking) = (watch::channel(JobProgress::default()).0, BlockingPool::new(TaskGroup::detached()));
     write_out(found, options, &fixture.path("tmp"), &progress, &blocking).await
 }

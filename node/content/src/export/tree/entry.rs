@@ -24,7 +24,7 @@ use crate::{
         survey::MAX_COMPARED_DEPTH,
         wanted::{UnrestoredSet, WantedState},
     },
-    record::{PathId, RecordedEntry, RecordedPiece},
+    scan_cache::{PathId, RecordedEntry, RecordedPiece},
     scanner::{PATTERN_FILE, put_back_time},
 };
 

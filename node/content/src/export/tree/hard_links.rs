@@ -17,7 +17,7 @@ use crate::{
         Result,
         wanted::{Unrestored, is_private},
     },
-    record::RecordedEntry,
+    scan_cache::RecordedEntry,
 };
 
 /// Maximum number of hard-linked files that are tracked, at about 400 bytes each. Beyond this limit, each name is

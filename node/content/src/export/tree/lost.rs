@@ -14,7 +14,7 @@ use super::{OutputDir, entry::EntryWriter};
 use crate::{
     export::{ExportError, ExportJob, Result, modes::unlock, names::NameRules, survey::MAX_COMPARED_DEPTH},
     inspect::ReadError,
-    record::PathId,
+    scan_cache::PathId,
 };
 
 /// Skips an entry that could not be written, or returns the error if the `get` must stop.

@@ -15,7 +15,7 @@ const DAY: u64 = 86_400;
 
 /// A directory of files with one byte each.
 struct InventedTree {
-    records: tempfile::TempDir,
+    caches: tempfile::TempDir,
     files: Vec<(FileStatus, u8)>,
     options: ReadOptions,
     reread_period: Duration,
@@ -25,15 +25,15 @@ struct InventedTree {
 
 impl InventedTree {
     fn new() -> Self {
-        let records = tempfile::tempdir().expect("a directory");
-        let mut stat = p2p_node_platform::status(records.path()).expect("it exists");
+        let caches = tempfile::tempdir().expect("a directory");
+        let mut stat = p2p_node_platform::status(caches.path()).expect("it exists");
         (stat.kind, stat.modified, stat.changed) = (FileKind::File, (WRITTEN as _, 0), (WRITTEN as _, 0));
         let files = (0..FILES).map(|_| {
             stat.id.inode += 1;
             (stat, 0)
         });
         Self {
-            records,
+            caches,
             files: files.collect(),
             options: ReadOptions::default(),
             reread_period: Duration::ZERO,
@@ -50,7 +50,7 @@ impl InventedTree {
     /// Runs a scan `seconds` after the files were written. Returns the indices of the files that were read, and the
     /// number of files that were sent.
     fn scan(&self, seconds: u64) -> (Vec<usize>, usize) {
-        let options = ScanOptions { directory: self.records.path().to_owned(), reread_period: self.reread_period };
+        let options = ScanOptions { directory: self.caches.path().to_owned(), reread_period: self.reread_period };
         let mut scan = TreeScan::open(&options, Path::new("/tree"), &self.options).expect("it opens");
         // `elapsed` is zero for an instant in the future, which freezes the scan's clock.
         scan.began = (Instant::now() + Duration::from_secs(DAY), Duration::from_secs(WRITTEN + seconds));
@@ -163,7 +163,7 @@ fn inodes_are_ignored_only_where_all_are_new_and_the_content_is_not() {
 }
 
 #[test]
-fn a_record_holds_for_one_chunker_key_and_choice_of_metadata() {
+fn a_cache_holds_for_one_chunker_key_and_choice_of_metadata() {
     let (mut tree, plain) = (InventedTree::scanned(), ReadOptions::default);
     for options in [
         ReadOptions { chunker: ChunkerKind::FastCdc, ..plain() },
@@ -196,13 +196,13 @@ fn walk(tree: &Path, options: &ReadOptions, scan: Option<&ScanOptions>) -> (DagL
 }
 
 #[test]
-fn a_walk_with_a_record_lists_the_same_chunks_as_one_without() {
+fn a_walk_with_a_cache_lists_the_same_chunks_as_one_without() {
     for (preserve, key) in [(false, None), (true, Some(ContentKey::new([1; 32])))] {
         let options =
             ReadOptions { preserve, key, chunker: ChunkerKind::Fixed { bytes: 1024 }, ..ReadOptions::default() };
         let home = tempfile::tempdir().expect("a directory");
         let at = |path: &str| home.path().join(path);
-        let scan = ScanOptions { directory: at(crate::record::OTHER_USER_SCANS), reread_period: Duration::ZERO };
+        let scan = ScanOptions { directory: at(crate::scan_cache::OTHER_USER_SCANS), reread_period: Duration::ZERO };
         let sent_after = |edit: std::io::Result<()>| {
             edit.expect("the edit succeeds");
             let (with, without) = (walk(home.path(), &options, Some(&scan)), walk(home.path(), &options, None));

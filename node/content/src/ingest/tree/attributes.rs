@@ -13,7 +13,7 @@ use crate::scanner::PatternList;
 
 const SET_ID_BITS: u32 = 0o6000;
 
-/// Returns the name under which the folder record stores an entry's attributes. It cannot collide with a file name,
+/// Returns the name under which the scan cache stores an entry's attributes. It cannot collide with a file name,
 /// which never contains a slash.
 pub(super) fn recorded_name(name: &str) -> String {
     format!("{name}/attributes")

@@ -22,7 +22,7 @@ use crate::{
         database::{self, DatabaseCapture, DatabaseFile},
         open_file::{FileReadStep, KEEPS_CHANGING, OpenFile},
     },
-    record::{PathId, RecordedEntry},
+    scan_cache::{PathId, RecordedEntry},
     scanner::{check_git_file, companions, logs_beside, may_be_database},
 };
 

@@ -18,7 +18,7 @@ pub(crate) async fn apply(round: &mut RoundContext<'_>, batch: FetchedBatch) -> 
     let FetchedBatch { staged, has_failures, are_synced } = batch;
     let swaps: Vec<_> = staged.iter().map(StagedStep::swap).collect();
     let swapped = round.folder.with(move |folder| {
-        // Delete the files of failed steps first. They may have filled the disk, and the record must still be
+        // Delete the files of failed steps first. They may have filled the disk, and the inventory must still be
         // written.
         if has_failures {
             remove_staged(folder, &swaps)?;

@@ -11,7 +11,7 @@ use std::{
 
 use p2p_node_vfs::tree::TreePath;
 
-use super::{disk::child_path, folder::RoundFindings, listing::FolderScan, record::TwoWayRecord};
+use super::{disk::child_path, folder::RoundFindings, inventory::Inventory, listing::FolderScan};
 use crate::sync::changes::ChangedPaths;
 
 /// The number of files per version. Each takes 4 KiB of memory until it is committed.
@@ -66,7 +66,7 @@ pub(crate) struct BacklogBatch {
 impl SendBacklog {
     /// Creates a backlog from the `changed` files of a scan that did not fit into the scan's own round.
     pub(crate) fn new(
-        record: &TwoWayRecord,
+        inventory: &Inventory,
         scan: &FolderScan,
         changed: Vec<(usize, String)>,
         batch_files: usize,
@@ -80,11 +80,11 @@ impl SendBacklog {
             name,
         });
         let directories = scan.directories.iter().map(|scanned| scanned.path.clone());
-        // The record still has the old paths of the directories that have moved.
+        // The inventory still has the old paths of the directories that have moved.
         let paths: HashMap<_, _> =
             scan.directories.iter().filter_map(|scanned| Some((scanned.key?, &scanned.path))).collect();
-        let gone_directories = scan.gone_directories(record).into_iter().map(|key| &record.directory(key).note);
-        let gone = scan.gone_files(record).chain(gone_directories.map(|note| (note.parent, &note.disk_name)));
+        let gone_directories = scan.gone_directories(inventory).into_iter().map(|key| &inventory.directory(key).note);
+        let gone = scan.gone_files(inventory).chain(gone_directories.map(|note| (note.parent, &note.disk_name)));
         let vanished: Vec<_> = gone.filter_map(|(above, name)| Some(child_path(paths.get(&above)?, name))).collect();
         let is_complete = vanished.is_empty();
         Self { directories: directories.collect(), files: files.collect(), vanished, batch_files, is_complete }

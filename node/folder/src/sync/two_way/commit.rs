@@ -15,8 +15,8 @@ use self::{
 };
 use super::{
     context::RoundContext,
+    inventory::{InventoryChange, InventoryIntent},
     order::UserAnswer,
-    record::{RecordChange, RecordIntent},
     scan::{found::FoundChanges, saved_content::follow_renames},
     send::StoredChanges,
 };
@@ -56,7 +56,7 @@ fn guard(round: &mut RoundContext<'_>, losses: &FolderLosses, found: &FoundChang
     handling
 }
 
-/// Commits the changes: writes an intent to the record, publishes the version, and then marks the intent as
+/// Commits the changes: writes an intent to the inventory, publishes the version, and then marks the intent as
 /// committed.
 pub(crate) async fn commit(round: &mut RoundContext<'_>, stored: StoredChanges) -> Result<CommittedChanges> {
     let StoredChanges { mut found, displaced, sent } = stored;
@@ -76,7 +76,7 @@ pub(crate) async fn commit(round: &mut RoundContext<'_>, stored: StoredChanges) 
     let is_complete = !found.has_more && round.worker.record.deletions != DeletionState::WaitingInCopy;
     let counted = round.folder.with(move |folder| {
         let renamed = follow_renames(folder, &mut found, &renames, &layout);
-        Ok((FolderLosses::of(&folder.record, &found.scan, &layout, is_complete), found, renamed))
+        Ok((FolderLosses::of(&folder.inventory, &found.scan, &layout, is_complete), found, renamed))
     });
     let (mut losses, mut found, renamed) = counted.await?;
     if losses.count() > 0 {
@@ -84,11 +84,11 @@ pub(crate) async fn commit(round: &mut RoundContext<'_>, stored: StoredChanges) 
     }
     let handling = guard(round, &losses, &found);
     if handling == LossHandling::Wait && !found.has_more && losses.count() > 0 {
-        let record = &round.locked().record;
-        losses.hold_back_checkouts(record, &mut found.scan);
+        let inventory = &round.locked().inventory;
+        losses.hold_back_checkouts(inventory, &mut found.scan);
         // Compute the losses again: the deletion of a file that has moved into a held-back work tree must wait
         // until its new name is sent.
-        losses = FolderLosses::of(record, &found.scan, &now.layout, is_complete);
+        losses = FolderLosses::of(inventory, &found.scan, &now.layout, is_complete);
     }
     let deleted = if handling == LossHandling::Commit { losses.count() } else { 0 };
     commit.sent = sent;
@@ -96,18 +96,18 @@ pub(crate) async fn commit(round: &mut RoundContext<'_>, stored: StoredChanges) 
     saved.retain(|path| !renamed.contains(path));
     let mut write = commit.write();
     let planned = round.folder.with(move |folder| {
-        let (record, scan) = (&folder.record, &found.scan);
+        let (inventory, scan) = (&folder.inventory, &found.scan);
         // In a folder's first sync, an outdated local file must become the conflict copy.
-        let yields = found.yields || !record.is_joined;
-        if yields && !scan.directories.iter().any(|scanned| has_moved(record, scan, scanned)) {
+        let yields = found.yields || !inventory.is_joined;
+        if yields && !scan.directories.iter().any(|scanned| has_moved(inventory, scan, scanned)) {
             write.yield_to_base(rand::random());
         }
-        let mut plan = CommitPlan::new(record, &now.layout, write, losses, handling);
+        let mut plan = CommitPlan::new(inventory, &now.layout, write, losses, handling);
         plan.keeps_metadata = folder.disk.abilities.keeps_modes && folder.disk.abilities.keeps_times;
         plan.add_found(scan);
         displaced.iter().for_each(|(slot, read)| plan.add_displaced(*slot, read));
         plan.add_losses();
-        plan.changes.extend((!record.is_joined && !found.must_yield_later).then_some(RecordChange::Joined));
+        plan.changes.extend((!inventory.is_joined && !found.must_yield_later).then_some(InventoryChange::Joined));
         folder.findings.revisit.extend(plan.revisit.clone());
         Ok((plan.write, plan.changes, plan.revisit))
     });
@@ -123,7 +123,7 @@ pub(crate) async fn commit(round: &mut RoundContext<'_>, stored: StoredChanges) 
     lock(&round.worker.save_watch).note_saved(&saved);
     if has_changes {
         let noted = round.folder.with(|folder| {
-            folder.record.change(RecordChange::Committed);
+            folder.inventory.change(InventoryChange::Committed);
             Ok(())
         });
         noted.await?;
@@ -144,10 +144,10 @@ pub(crate) async fn commit(round: &mut RoundContext<'_>, stored: StoredChanges) 
     Ok(CommittedChanges { receipt, has_more, has_looked })
 }
 
-async fn intend(round: &RoundContext<'_>, layout: &StateLayout, changes: Vec<RecordChange>) -> io::Result<()> {
-    let seen = layout.state.seen.beyond(&round.locked().record.seen);
+async fn intend(round: &RoundContext<'_>, layout: &StateLayout, changes: Vec<InventoryChange>) -> io::Result<()> {
+    let seen = layout.state.seen.beyond(&round.locked().inventory.seen);
     let noted = round.folder.with(move |folder| {
-        folder.record.change(RecordChange::Intent(Some(RecordIntent::Commit(seen, changes))));
+        folder.inventory.change(InventoryChange::Intent(Some(InventoryIntent::Commit(seen, changes))));
         folder.flush(HashSet::new())
     });
     noted.await

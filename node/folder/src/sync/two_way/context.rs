@@ -18,17 +18,17 @@ use super::{
     backlog::SendBacklog,
     disk::DiskAbilities,
     folder::{OpenFolder, SharedFolder},
+    inventory::{Inventory, InventoryChange, InventoryIntent},
     listing::WithheldEntries,
     order::{TwoWayOrder, UserAnswer},
-    record::{RecordChange, RecordIntent, TwoWayRecord},
 };
 use crate::sync::{Result, worker::FolderWorker};
 
 #[derive(Debug)]
 pub(crate) struct TwoWayRounds {
     pub(crate) name: TwoWayName,
-    /// The record from the folder's own disk, cached between rounds. `None` if it must be read again.
-    pub(crate) loaded: Option<(TwoWayRecord, DiskAbilities)>,
+    /// The inventory from the folder's own disk, cached between rounds. `None` if it must be read again.
+    pub(crate) loaded: Option<(Inventory, DiskAbilities)>,
     /// See [`OpenFolder::must_scan`](super::folder::OpenFolder::must_scan).
     pub(crate) must_scan: bool,
     /// Whether any round since the worker started has reached the step of storing files.
@@ -120,20 +120,20 @@ impl<'a> RoundContext<'a> {
     /// a merge. The name may then belong to other people, who should not see the folder's files.
     pub(crate) fn is_unrelated(&self) -> bool {
         let must_ask = !self.order.has_consent && self.snapshot.is_published;
-        must_ask && self.snapshot.layout.state.seen.is_unrelated_to(&self.locked().record.seen)
+        must_ask && self.snapshot.layout.state.seen.is_unrelated_to(&self.locked().inventory.seen)
     }
 
-    /// Reconciles the record with the merged state, and resolves a commit that was left pending. Returns `false` while
-    /// the record includes writes that the state lacks, because their files would look deleted.
+    /// Reconciles the inventory with the merged state, and resolves a commit that was left pending. Returns `false` while
+    /// the inventory includes writes that the state lacks, because their files would look deleted.
     pub(crate) async fn meet_state(&mut self) -> Result<bool> {
-        if self.locked().record.intent.is_some() {
+        if self.locked().inventory.intent.is_some() {
             self.snapshot = self.worker.direction.name.snapshot(&self.order.wishes).await?;
         }
-        let is_ahead = !self.snapshot.layout.state.seen.covers(&self.locked().record.seen);
+        let is_ahead = !self.snapshot.layout.state.seen.covers(&self.locked().inventory.seen);
         let mut gives_up = self.order.answer == Some(UserAnswer::GoOn);
         // A machine that has lost its data does not know that other machines exist until it connects to one.
         let may_be_lost = !self.snapshot.is_published && self.worker.deps.locate.connected().is_empty();
-        // If the record may come from another network, the absence of its name in this network does not prove that its
+        // If the inventory may come from another network, the absence of its name in this network does not prove that its
         // versions are lost.
         let may_be_foreign = !self.snapshot.is_published && self.worker.record.two_way().is_stranger;
         if is_ahead && self.snapshot.is_complete && !may_be_lost && !may_be_foreign {
@@ -143,21 +143,21 @@ impl<'a> RoundContext<'a> {
         }
         let TwoWaySnapshot { layout, is_published, .. } = self.snapshot.clone();
         let met = self.folder.with(move |folder| {
-            let (record, seen) = (&mut folder.record, &layout.state.seen);
-            if let Some(RecordIntent::Commit(needed, _)) = &record.intent {
-                let has_happened = seen.covers(needed) && (is_published || record.is_joined);
-                record.change(if has_happened { RecordChange::Committed } else { RecordChange::Intent(None) });
+            let (inventory, seen) = (&mut folder.inventory, &layout.state.seen);
+            if let Some(InventoryIntent::Commit(needed, _)) = &inventory.intent {
+                let has_happened = seen.covers(needed) && (is_published || inventory.is_joined);
+                inventory.change(if has_happened { InventoryChange::Committed } else { InventoryChange::Intent(None) });
             }
-            if gives_up && !seen.covers(&record.seen) {
-                record.forget_unknown(seen);
+            if gives_up && !seen.covers(&inventory.seen) {
+                inventory.forget_unknown(seen);
                 folder.must_scan = true;
             }
-            Ok(seen.covers(&record.seen))
+            Ok(seen.covers(&inventory.seen))
         });
         Ok(met.await?)
     }
 
-    /// Updates the round's snapshot to the newest merged state. Returns `false` if the folder's record is ahead of that
+    /// Updates the round's snapshot to the newest merged state. Returns `false` if the folder's inventory is ahead of that
     /// state.
     pub(crate) async fn catch_up(&mut self) -> Result<bool> {
         self.snapshot = self.worker.direction.name.snapshot(&self.order.wishes).await?;

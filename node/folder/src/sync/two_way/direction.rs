@@ -122,7 +122,8 @@ impl TwoWayWorker {
         if !is_done {
             self.revisit.merge(order.changed.clone());
         }
-        let has_displaced = self.direction.loaded.as_ref().is_some_and(|(record, _)| !record.displaced.is_empty());
+        let has_displaced =
+            self.direction.loaded.as_ref().is_some_and(|(inventory, _)| !inventory.displaced.is_empty());
         let pending = self.view.borrow().pending;
         let is_calm = !has_displaced && pending == 0 && self.revisit.is_empty();
         let left = match remainder {
@@ -183,25 +184,25 @@ impl TwoWayWorker {
             self.record.two_way().is_stranger = false;
             lock(&folder.0).settings.now.network = Some(mark_of(&self.deps));
         }
-        // After a disk error, discard the in-memory record: only the record file and the disk can show how far a step
+        // After a disk error, discard the in-memory inventory: only the inventory file and the disk can show how far a step
         // got.
         let is_sound = !matches!(outcome, Err(FolderSyncError::Disk(_)));
         let closed = folder.with(move |folder| {
-            if folder.record.is_new() {
+            if folder.inventory.is_new() {
                 folder.disk.remove_private();
             } else if is_sound {
                 folder.flush(HashSet::new())?;
-                folder.record.close()?;
+                folder.inventory.close()?;
             }
-            let record = mem::take(&mut folder.record);
+            let inventory = mem::take(&mut folder.inventory);
             Ok((
-                (is_sound && !record.is_new()).then_some(record),
+                (is_sound && !inventory.is_new()).then_some(inventory),
                 folder.disk.abilities,
                 mem::take(&mut folder.findings),
                 folder.must_scan,
             ))
         });
-        let (record, abilities, findings, must_scan) = closed.await?;
+        let (inventory, abilities, findings, must_scan) = closed.await?;
         self.direction.backlog.end_round(&findings);
         if !order.changed.is_empty() || findings.unsent > 0 {
             self.direction.unsent = findings.unsent;
@@ -221,14 +222,14 @@ impl TwoWayWorker {
             view.takes_all_names = abilities.names.is_unrestricted();
             view.pending = self.direction.unsent + findings.unwritten;
             view.has_unsent = self.direction.unsent > 0 || !self.direction.unread.is_empty();
-            if let Some(record) = &record {
-                view.conflicts = record.directories.values().map(|noted| noted.conflicts).sum();
-                view.mode_warnings = mode_warnings(record, &self.record.path());
+            if let Some(inventory) = &inventory {
+                view.conflicts = inventory.directories.values().map(|noted| noted.conflicts).sum();
+                view.mode_warnings = mode_warnings(inventory, &self.record.path());
             }
         });
         self.revisit.merge(findings.revisit);
         self.direction.must_scan = must_scan;
-        self.direction.loaded = record.map(|record| (record, abilities));
+        self.direction.loaded = inventory.map(|inventory| (inventory, abilities));
 
         let has_more = has_more(&outcome);
         let outcome = outcome.map_err(|why| self.deps.explain(why))?;

@@ -45,7 +45,7 @@ pub(crate) struct DiskAbilities {
 #[derive(Debug)]
 pub(crate) struct FolderDisk {
     pub(crate) root: Dir,
-    /// The folder's `.p2p-sync` directory, which contains the record, incoming files and replaced files.
+    /// The folder's `.p2p-sync` directory, which contains the inventory, incoming files and replaced files.
     pub(crate) private: Dir,
     pub(crate) abilities: DiskAbilities,
     /// The directories that are never synced: the private directory, the daemon's data directory, and the synced

@@ -27,8 +27,8 @@ use super::{
     context::RoundContext,
     disk::{DirectoryCursor, displaced_name, metadata::Inheritance},
     folder::{MAX_SINGLE_SYNCS, OpenFolder},
+    inventory::{DirectoryKey, FileNote, FileSwap, MIN_REUSED_BYTES, RepositoryBase},
     plan::wanted::WantedFile,
-    record::{DirectoryKey, FileNote, FileSwap, MIN_REUSED_BYTES, RepositoryBase},
     scan::displaced::examine_displaced,
 };
 use crate::sync::{Result, intake::SMALL_BYTES, unblock};
@@ -45,7 +45,7 @@ type Inheritances = HashMap<DirectoryKey, Arc<Inheritance>>;
 pub(crate) struct StagedStep {
     pub(crate) step: WantedFile,
     pub(crate) slot: u64,
-    /// The dots that the record had for this path when the download began.
+    /// The dots that the inventory had for this path when the download began.
     pub(crate) replaces: Option<Vec<(Dot, Dot)>>,
     pub(crate) filled: Option<FilledSlot>,
 }
@@ -247,29 +247,31 @@ async fn fetch_group(group: Vec<UnfetchedStep>) -> Vec<FetchedStep> {
 }
 
 pub(crate) fn dots_at(folder: &OpenFolder, step: &WantedFile) -> Option<Vec<(Dot, Dot)>> {
-    folder.record.file(step.directory, &step.disk_name).map(|note| note.dots.clone())
+    folder.inventory.file(step.directory, &step.disk_name).map(|note| note.dots.clone())
 }
 
 fn fetches_at(folder: &OpenFolder, step: &WantedFile) -> Option<OwnFetches> {
-    OwnFetches::of(folder.record.file(step.directory, &step.disk_name)?)
+    OwnFetches::of(folder.inventory.file(step.directory, &step.disk_name)?)
 }
 
 /// Returns the local entry that is likely to share content with the step's new entry.
 fn replaced_by(folder: &OpenFolder, step: &WantedFile) -> Option<Arc<LocalSource>> {
     let names = [&step.disk_name, &step.entry()?.name];
-    let name = names.into_iter().find(|name| folder.record.file(step.directory, name).is_some())?;
-    Some(LocalSource { directory: Some(folder.record.path(step.directory)), name: name.clone(), digest: None }.into())
+    let name = names.into_iter().find(|name| folder.inventory.file(step.directory, name).is_some())?;
+    Some(
+        LocalSource { directory: Some(folder.inventory.path(step.directory)), name: name.clone(), digest: None }.into(),
+    )
 }
 
 fn note_failed(folder: &mut OpenFolder, step: &WantedFile, why: &io::Error) {
-    folder.note_unwritten(&folder.record.path(step.directory), &step.disk_name, why);
+    folder.note_unwritten(&folder.inventory.path(step.directory), &step.disk_name, why);
 }
 
 /// Returns an unused slot number. It is based on the current time, so that it cannot collide with files left behind
-/// by a lost record.
+/// by a lost inventory.
 fn free_slot(folder: &OpenFolder) -> u64 {
     folder
-        .record
+        .inventory
         .displaced
         .keys()
         .next_back()
@@ -323,12 +325,12 @@ fn local_sources(folder: &OpenFolder, steps: &[WantedFile]) -> LocalSources {
     if needed.is_empty() {
         return sources;
     }
-    for (slot, file) in folder.record.displaced.iter().filter(|(_, file)| needed.remove(&file.note.id)) {
+    for (slot, file) in folder.inventory.displaced.iter().filter(|(_, file)| needed.remove(&file.note.id)) {
         let source = LocalSource { directory: None, name: displaced_name(*slot), digest: file.note.digest };
         sources.insert(file.note.id, source.into());
     }
-    for (key, name, note) in needed.iter().filter_map(|id| folder.record.find_content(id)) {
-        let source = LocalSource { directory: Some(folder.record.path(key)), name, digest: note.digest };
+    for (key, name, note) in needed.iter().filter_map(|id| folder.inventory.find_content(id)) {
+        let source = LocalSource { directory: Some(folder.inventory.path(key)), name, digest: note.digest };
         sources.insert(note.id, source.into());
     }
     sources

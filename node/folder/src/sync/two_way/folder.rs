@@ -22,7 +22,7 @@ use p2p_protocol::dag::ChildLink;
 use self::settings::FolderSettingsFile;
 use super::{
     disk::{DirectoryCursor, FolderDisk, child_path, entry::DiskEntry, status_in},
-    record::{DirectoryKey, FileNote, TwoWayRecord},
+    inventory::{DirectoryKey, FileNote, Inventory},
 };
 use crate::sync::{
     changes::{ChangedPaths, FolderWatcher},
@@ -67,13 +67,13 @@ impl RoundFindings {
 #[derive(Debug)]
 pub(crate) struct OpenFolder {
     /// Declared first so that it is dropped first: its file must be closed while `disk` still holds the folder's lock.
-    pub(crate) record: TwoWayRecord,
+    pub(crate) inventory: Inventory,
     pub(crate) disk: Arc<FolderDisk>,
     pub(crate) settings: FolderSettingsFile,
     pub(crate) filter: FolderFilter,
     pub(crate) watcher: Arc<FolderWatcher>,
     pub(crate) save_watch: Arc<Mutex<SaveWatch>>,
-    /// Whether the record was first opened in this run. If so, every round scans the whole folder until one has sent
+    /// Whether the inventory was first opened in this run. If so, every round scans the whole folder until one has sent
     /// all changes.
     pub(crate) must_scan: bool,
     /// The slots (numbered staging files) in use by a long download that this round is overtaking.
@@ -84,7 +84,7 @@ pub(crate) struct OpenFolder {
 impl OpenFolder {
     /// Opens a recorded directory. Fails with `NotFound` if the user has moved it since the scan.
     pub(crate) fn open(&self, key: DirectoryKey) -> io::Result<Dir> {
-        self.disk.open_path(&self.record.path(key), self.record.directory(key).note.identity)
+        self.disk.open_path(&self.inventory.path(key), self.inventory.directory(key).note.identity)
     }
 
     /// Records why a change from another machine could not be written. If the user has changed that path, it is scanned
@@ -101,15 +101,15 @@ impl OpenFolder {
         }
     }
 
-    /// Makes the entries of the `touched` directories durable, and then the record.
+    /// Makes the entries of the `touched` directories durable, and then the inventory.
     pub(crate) fn flush(&mut self, touched: HashSet<DirectoryKey>) -> io::Result<()> {
         let is_few = touched.len() <= MAX_SINGLE_SYNCS || !platform::SYNCS_TREES;
-        let mut touched = touched.into_iter().filter(|key| self.record.directories.contains_key(key));
+        let mut touched = touched.into_iter().filter(|key| self.inventory.directories.contains_key(key));
         if !is_few || touched.try_for_each(|key| self.open(key)?.sync()).is_err() {
             self.disk.private.sync_tree()?;
         }
         self.settings.save(&self.disk.private)?;
-        self.record.flush()
+        self.inventory.flush()
     }
 
     /// Returns the entry at `name` if it still matches `noted`. Fails with `NotFound` or `AlreadyExists` otherwise.
@@ -141,8 +141,9 @@ impl OpenFolder {
         name: &str,
         cursor: &mut DirectoryCursor,
     ) -> io::Result<(Arc<Dir>, Option<DiskEntry>)> {
-        let directory = cursor.open(&self.disk, &self.record.path(key), self.record.directory(key).note.identity)?;
-        let entry = self.check_unchanged(&directory, name, self.record.file(key, name))?;
+        let directory =
+            cursor.open(&self.disk, &self.inventory.path(key), self.inventory.directory(key).note.identity)?;
+        let entry = self.check_unchanged(&directory, name, self.inventory.file(key, name))?;
         match entry.as_ref().map_or(Ok(None), |entry| entry.user(&directory, name))? {
             Some(why) => Err(io::Error::new(io::ErrorKind::ResourceBusy, why)),
             None => Ok((directory, entry)),
@@ -186,7 +187,7 @@ pub(crate) struct ResentFile {
     pub(crate) has_new_mode: bool,
 }
 
-/// The free space that is reserved for the record, because no change can be sent if the record cannot be written.
+/// The free space that is reserved for the inventory, because no change can be sent if the inventory cannot be written.
 const RESERVE_BYTES: u64 = 1 << 20;
 
 /// Up to this many directories or files are fsynced individually. For more, syncing the whole file system is cheaper,

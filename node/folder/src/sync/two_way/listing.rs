@@ -12,7 +12,7 @@ use p2p_protocol::two_way::{ContentId, EntryContent, StateFile, StateKind, State
 
 use super::{
     disk::{child_path, entry::EntryDigest},
-    record::{DirectoryKey, FileNote, NotedFiles, TwoWayRecord},
+    inventory::{DirectoryKey, FileNote, Inventory, NotedFiles},
 };
 
 /// The result of reading an entry from disk.
@@ -46,7 +46,7 @@ pub(crate) struct ScannedFile {
     pub(crate) has_other_names: bool,
     /// Whether a sibling file is named like a database log of this file.
     pub(crate) has_companions: bool,
-    /// The file's content, if it differs from the record and has been read.
+    /// The file's content, if it differs from the inventory and has been read.
     pub(crate) read: Option<Box<ReadEntry>>,
 }
 
@@ -58,12 +58,12 @@ pub(crate) struct DirectoryOnDisk {
     pub(crate) path: TreePath,
     pub(crate) identity: Option<u64>,
     pub(crate) mode: Option<u32>,
-    /// The matching directory in the record, if there is one.
+    /// The matching directory in the inventory, if there is one.
     pub(crate) key: Option<DirectoryKey>,
     /// The names to which the scan of this directory was restricted. `None` if it covered all names.
     pub(crate) only: Option<BTreeSet<String>>,
     pub(crate) files: BTreeMap<String, ScannedFile>,
-    /// Whether all files in the directory match the record. They are then omitted from `files`, so that a scan needs
+    /// Whether all files in the directory match the inventory. They are then omitted from `files`, so that a scan needs
     /// little memory.
     pub(crate) has_recorded_files: bool,
     pub(crate) children: BTreeSet<String>,
@@ -137,11 +137,11 @@ impl FolderScan {
     }
 
     /// Returns the recorded directories that the scan looked for and found nowhere, without their descendants.
-    pub(crate) fn gone_directories(&self, record: &TwoWayRecord) -> Vec<DirectoryKey> {
+    pub(crate) fn gone_directories(&self, inventory: &Inventory) -> Vec<DirectoryKey> {
         let found = self.keys();
         let mut gone = Vec::new();
         for (scanned, key) in self.recorded() {
-            let children = record.directory(key).children.iter();
+            let children = inventory.directory(key).children.iter();
             gone.extend(
                 children.filter(|(name, key)| scanned.covers(name) && !found.contains(key)).map(|(_, key)| *key),
             );
@@ -152,10 +152,10 @@ impl FolderScan {
     /// Returns the recorded files that are missing from the listed directories.
     pub(crate) fn gone_files<'a>(
         &'a self,
-        record: &'a TwoWayRecord,
+        inventory: &'a Inventory,
     ) -> impl Iterator<Item = (DirectoryKey, &'a String)> {
         self.recorded().filter(|(scanned, _)| !scanned.has_recorded_files).flat_map(|(scanned, key)| {
-            let names = record.files(key).keys();
+            let names = inventory.files(key).keys();
             names.filter(|name| scanned.covers(name) && !scanned.files.contains_key(*name)).map(move |name| (key, name))
         })
     }
@@ -166,17 +166,20 @@ impl FolderScan {
 
     /// Matches the directories that were not recognised by identity to recorded directories: first by path, and
     /// otherwise to a directory in `gone` that had the same entries.
-    pub(crate) fn recognise(&mut self, record: &TwoWayRecord, gone: Vec<DirectoryKey>) {
+    pub(crate) fn recognise(&mut self, inventory: &Inventory, gone: Vec<DirectoryKey>) {
         let entries_of = |key: DirectoryKey| {
-            let files = record.files(key).iter().map(|(name, note)| (name.clone(), note.size));
-            (files.chain(record.directory(key).children.keys().map(|name| (name.clone(), 0))).collect::<Vec<_>>(), key)
+            let files = inventory.files(key).iter().map(|(name, note)| (name.clone(), note.size));
+            (
+                files.chain(inventory.directory(key).children.keys().map(|name| (name.clone(), 0))).collect::<Vec<_>>(),
+                key,
+            )
         };
-        let visible = gone.into_iter().filter(|key| !record.directory(*key).note.is_hidden);
+        let visible = gone.into_iter().filter(|key| !inventory.directory(*key).note.is_hidden);
         let gone: HashMap<_, _> = visible.map(entries_of).filter(|(entries, _)| !entries.is_empty()).collect();
         let mut taken = self.keys();
         for index in 1..self.directories.len() {
             let scanned = &self.directories[index];
-            let above = self.directories[scanned.parent].key.map(|key| record.directory(key));
+            let above = self.directories[scanned.parent].key.map(|key| inventory.directory(key));
             let by_path = || above?.children.get(scanned.disk_name()).filter(|key| !taken.contains(key));
             let by_entries = || {
                 let files = scanned.files.iter().map(|(name, file)| (name.clone(), file.size));

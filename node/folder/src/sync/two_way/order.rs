@@ -55,7 +55,7 @@ pub(crate) struct TwoWayOrder {
     pub(crate) kind: OrderKind,
     pub(crate) wishes: TwoWayWishes,
     pub(crate) answer: Option<UserAnswer>,
-    /// Whether a record is created for a folder that has none. `has_consent` says whether that folder may then differ
+    /// Whether an inventory is created for a folder that has none. `has_consent` says whether that folder may then differ
     /// from the stored name.
     pub(crate) may_begin: bool,
     pub(crate) has_consent: bool,

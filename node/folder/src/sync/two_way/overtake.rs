@@ -40,7 +40,7 @@ use crate::sync::{
 /// Stores the `selected` files, and lets small rounds pass meanwhile. If any did, the folder is scanned again.
 pub(crate) async fn upload(round: &mut RoundContext<'_>, selected: SelectedChanges) -> Result<StoredChanges> {
     let (upload, reading) = begin_upload(round, selected).await;
-    let describe = |folder: &OpenFolder| LongTransfer::upload(&folder.record, &upload.found.scan, &upload.files);
+    let describe = |folder: &OpenFolder| LongTransfer::upload(&folder.inventory, &upload.found.scan, &upload.files);
     let (read, overtaken) = match upload.found.changed_slots.is_empty() {
         true => let_others_pass(round, reading, describe).await?,
         false => (reading.await, None),
@@ -68,7 +68,7 @@ pub(crate) async fn upload(round: &mut RoundContext<'_>, selected: SelectedChang
 /// The result of a download that small rounds could pass.
 pub(crate) enum DownloadEnd {
     Undisturbed(FetchedBatch),
-    /// Other rounds have changed the record, so the steps after this batch must be planned again.
+    /// Other rounds have changed the inventory, so the steps after this batch must be planned again.
     Overtaken(FetchedBatch),
 }
 
@@ -88,7 +88,7 @@ pub(crate) async fn download(
     for outcome in fetched {
         match outcome {
             Ok(step) => staged.push(step),
-            // The step's directory may no longer be in the record, so leave reporting the failure to the next round.
+            // The step's directory may no longer be in the inventory, so leave reporting the failure to the next round.
             Err((step, why)) => round.worker.direction.failed.extend(step.entry().map(|entry| (entry.dot, why))),
         }
     }
@@ -130,7 +130,7 @@ async fn let_others_pass<T>(
     // No round may overtake one that carries a user's answer, because the answer applies to the folder as that
     // round found it.
     let is_plain = round.order.answer.is_none() && round.order.kind != OrderKind::SendOnly;
-    let may_be_passed = is_plain && round.snapshot.is_published && round.locked().record.is_joined;
+    let may_be_passed = is_plain && round.snapshot.is_published && round.locked().inventory.is_joined;
     tokio::select! {
         biased;
         result = &mut transfer => return Ok((result, None)),

@@ -17,8 +17,8 @@ use self::{
 };
 use super::{
     context::RoundContext,
+    inventory::{InventoryChange, MIN_REUSED_BYTES},
     order::OrderKind,
-    record::{MIN_REUSED_BYTES, RecordChange},
     scan::dates::apply_corrected_dates,
 };
 use crate::sync::{Result, intake::SMALL_BYTES};
@@ -71,10 +71,10 @@ impl ReceiveTurn {
     }
 }
 
-/// Returns whether the round can receive. It cannot before the folder has joined, or while its record is ahead.
+/// Returns whether the round can receive. It cannot before the folder has joined, or while its inventory is ahead.
 pub(crate) async fn can_receive(round: &mut RoundContext<'_>) -> Result<bool> {
     let is_wanted = round.order.kind != OrderKind::SendOnly;
-    Ok(is_wanted && round.snapshot.is_published && round.locked().record.is_joined && round.meet_state().await?)
+    Ok(is_wanted && round.snapshot.is_published && round.locked().inventory.is_joined && round.meet_state().await?)
 }
 
 /// Returns the total number of files and bytes in the state's `directories`. Each directory is decoded once, and
@@ -108,12 +108,12 @@ pub(crate) async fn plan_steps(round: &mut RoundContext<'_>, defers: bool) -> io
         // some.
         folder.findings.skipped = unread;
         folder.findings.unwritten = 0;
-        if !folder.record.seen.covers(&layout.state.seen) {
-            folder.record.change(RecordChange::Seen(layout.state.seen.beyond(&folder.record.seen)));
+        if !folder.inventory.seen.covers(&layout.state.seen) {
+            folder.inventory.change(InventoryChange::Seen(layout.state.seen.beyond(&folder.inventory.seen)));
         }
         let mut targets = arrange(folder, &layout)?;
         remove_directories(folder, &targets.surplus)?;
-        targets.surplus.retain(|key| folder.record.directories.contains_key(key));
+        targets.surplus.retain(|key| folder.inventory.directories.contains_key(key));
         Ok(wanted_files(folder, &layout, &targets, defers))
     });
     let wanted = plan.await;

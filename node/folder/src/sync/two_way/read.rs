@@ -1,4 +1,4 @@
-//! Finds the scanned files that differ from the folder's record, and reads them into chunks.
+//! Finds the scanned files that differ from the folder's inventory, and reads them into chunks.
 
 use std::{
     collections::{HashMap, VecDeque},

@@ -26,7 +26,7 @@ use crate::sync::Result;
 
 #[derive(Debug)]
 pub(crate) enum TwoWayOutcome {
-    /// The record includes writes that the merged state lacks, so the round did nothing.
+    /// The inventory includes writes that the merged state lacks, so the round did nothing.
     Ahead,
     /// Like `Ahead`, because the name was recreated with unrelated content.
     Unrelated,
@@ -53,12 +53,12 @@ pub(crate) enum RoundRemainder {
 
 /// Runs a round.
 ///
-/// The round first sends. It *scans* the folder for files that differ from the record, *selects* those to send now,
+/// The round first sends. It *scans* the folder for files that differ from the inventory, *selects* those to send now,
 /// *sends* their chunks, and *commits* a version. It then receives. It *plans* the steps that make the disk match the
-/// merged state, *fetches* their files in batches, and *applies* each batch to the disk and the record. Sending comes
+/// merged state, *fetches* their files in batches, and *applies* each batch to the disk and the inventory. Sending comes
 /// first, so that the merged state has turned any concurrent local change into a conflict copy before it is applied.
 ///
-/// There are three exceptions. A record that is ahead of the state stops the round, because its files would look
+/// There are three exceptions. An inventory that is ahead of the state stops the round, because its files would look
 /// deleted. A machine that cannot send, for example for lack of space, still receives. And small rounds may
 /// [`overtake`] a long transfer.
 pub(crate) async fn run(round: &mut RoundContext<'_>) -> Result<TwoWayOutcome> {
@@ -76,10 +76,10 @@ pub(crate) async fn run(round: &mut RoundContext<'_>) -> Result<TwoWayOutcome> {
     let mut has_received = false;
     let mut has_unfetched = false;
     if can_receive(round).await? {
-        let seen = round.locked().record.seen.clone();
+        let seen = round.locked().inventory.seen.clone();
         let old_places = choose_new_places(round).await?;
         has_unfetched = receive(round).await?;
-        has_received = round.locked().record.seen != seen;
+        has_received = round.locked().inventory.seen != seen;
         leave_old_places(round, &old_places).await?;
     }
     let CommittedChanges { receipt, has_more, .. } = sent?;
@@ -160,7 +160,7 @@ async fn receive(round: &mut RoundContext<'_>) -> Result<bool> {
 fn show_arriving(round: &RoundContext<'_>, steps: &[WantedFile]) {
     let folder = round.locked();
     let files = steps.iter().filter(|step| step.file.is_some());
-    let recorded = files.filter(|step| folder.record.directories.contains_key(&step.directory));
-    let paths = recorded.map(|step| child_path(&folder.record.path(step.directory), &step.disk_name));
+    let recorded = files.filter(|step| folder.inventory.directories.contains_key(&step.directory));
+    let paths = recorded.map(|step| child_path(&folder.inventory.path(step.directory), &step.disk_name));
     lock(&round.worker.save_watch).set_arriving(paths);
 }

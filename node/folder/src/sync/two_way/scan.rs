@@ -76,10 +76,10 @@ pub(crate) async fn find_changes(round: &mut RoundContext<'_>) -> Result<FoundCh
         }
         found.changed_slots = examine_displaced(folder, 0);
         found.yields |= found.changed_slots.iter().any(|slot| has_changed_silently(folder, *slot));
-        let gone = found.scan.gone_files(&folder.record).count();
+        let gone = found.scan.gone_files(&folder.inventory).count();
         // Defer deletions in a batch round: without watches, only an ordinary round can tell where a missing entry
         // has moved.
-        found.has_more |= is_batch && (gone > 0 || !found.scan.gone_directories(&folder.record).is_empty());
+        found.has_more |= is_batch && (gone > 0 || !found.scan.gone_directories(&folder.inventory).is_empty());
         folder.findings.unsent = (found.changed.len() + found.changed_slots.len() + gone) as u64;
         Ok(found)
     });
@@ -90,15 +90,15 @@ pub(crate) async fn find_changes(round: &mut RoundContext<'_>) -> Result<FoundCh
     Ok(found)
 }
 
-/// Initialises a new record from the version that the folder came from, and returns whether there is such a
+/// Initialises a new inventory from the version that the folder came from, and returns whether there is such a
 /// version.
 async fn recall_base(round: &RoundContext<'_>) -> bool {
-    if !round.locked().record.is_new() {
+    if !round.locked().inventory.is_new() {
         return false;
     }
     let Some(id) = folder_base::identify_async(&round.worker.record.path()).await else { return false };
     let base = round.worker.direction.name.base_of(&id, &round.snapshot).await;
-    base.inspect(|base| round.locked().record.begin_at(base, &round.snapshot.layout)).is_some()
+    base.inspect(|base| round.locked().inventory.begin_at(base, &round.snapshot.layout)).is_some()
 }
 
 async fn list_changed(round: &RoundContext<'_>) -> Result<FolderScan> {
@@ -126,7 +126,7 @@ async fn list_changed(round: &RoundContext<'_>) -> Result<FolderScan> {
         // scan again.
         let meanwhile = lock(&inbox.pending).paths.clone();
         let misses =
-            scan.gone_files(&folder.record).next().is_some() || !scan.gone_directories(&folder.record).is_empty();
+            scan.gone_files(&folder.inventory).next().is_some() || !scan.gone_directories(&folder.inventory).is_empty();
         if misses && !(meanwhile.is_empty() && scan.unlisted.is_empty()) {
             scope.changed.merge(meanwhile);
             scan = walk(folder, &scope)?;

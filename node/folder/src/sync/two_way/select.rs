@@ -43,7 +43,7 @@ impl SelectedChanges {
 pub(crate) async fn select(round: &mut RoundContext<'_>, mut found: FoundChanges) -> Result<SelectedChanges> {
     let were_busy = postpone_busy(round, &mut found);
     recognise_stored(round, &mut found.scan, &mut found.changed).await?;
-    if round.locked().record.is_new() && !found.has_base && !round.order.has_consent {
+    if round.locked().inventory.is_new() && !found.has_base && !round.order.has_consent {
         let counts = FirstContact::of(&found.scan, &round.snapshot.layout);
         if counts.needs_consent() {
             let record = &round.worker.record;
@@ -151,7 +151,7 @@ pub(crate) fn judge(
                 round.worker.busy.keep_due(&path, were_busy);
                 found.has_more = true;
                 found.must_yield_later |=
-                    !folder.record.is_joined && !scanned.stored_namesakes(name, &round.snapshot.layout).is_empty();
+                    !folder.inventory.is_joined && !scanned.stored_namesakes(name, &round.snapshot.layout).is_empty();
             }
             IntakeVerdict::NoRoom => {
                 folder.findings.skip_for(SkipCause::NoSpace, &scanned.path, name, NO_SPACE);

@@ -85,7 +85,7 @@ impl Upload {
         } else if round.order.batch.is_none() && taken > 0 {
             let rest = self.files[taken..].to_vec();
             round.worker.direction.backlog =
-                SendBacklog::new(&round.locked().record, &self.found.scan, rest, self.limit);
+                SendBacklog::new(&round.locked().inventory, &self.found.scan, rest, self.limit);
         }
     }
 
@@ -128,7 +128,7 @@ async fn stored_objects(
     name: &str,
 ) -> Option<StoredObjects> {
     let scanned = Some(&scan.directories[index]).filter(|of| of.files[name].kind == StateKind::Repository)?;
-    let id = round.locked().record.directory(scanned.key?).note.id();
+    let id = round.locked().inventory.directory(scanned.key?).note.id();
     let stored = round.snapshot.layout.state.directories.get(&id)?.named(name).into_iter().next()?;
     let members = round.snapshot.reader.list(stored.content.node).await.ok()?;
     Some(repository::stored_objects(&round.snapshot.reader, &members).await)

@@ -34,7 +34,9 @@ use tokio::{
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{Difference, DifferenceKind};
-use crate::sync::{FolderSyncError, Result, SyncDeps, changes::ChangedPaths, two_way::RecordAccess, view::WorkerView};
+use crate::sync::{
+    FolderSyncError, Result, SyncDeps, changes::ChangedPaths, two_way::InventoryAccess, view::WorkerView,
+};
 
 /// How many directories are compared concurrently when a command runs the verification.
 const CONCURRENT_DIRECTORIES: usize = 4;
@@ -102,7 +104,7 @@ pub(super) struct FolderWalk {
     /// The sync engine's filter. It is consulted only for patterns that are not in a pattern file on disk.
     engine_filter: FolderFilter,
     /// Maps substitute names on disk to stored names. Set if the disk cannot represent every name.
-    stand_ins: Option<Arc<RecordAccess>>,
+    stand_ins: Option<Arc<InventoryAccess>>,
     /// The data directory, and other synced folders that are mounted inside this one.
     never_read: Vec<FileId>,
     scope: ChangedPaths,
@@ -182,7 +184,7 @@ impl FolderWalk {
             stored: deps.fs.view_in(version, Vec::new()).await?,
             filter: FolderFilter::default(),
             engine_filter: view.filter.clone(),
-            stand_ins: (record.is_two_way() && !view.takes_all_names).then(|| view.record_access.clone()),
+            stand_ins: (record.is_two_way() && !view.takes_all_names).then(|| view.inventory_access.clone()),
             never_read: Vec::new(),
             scope,
             reading,

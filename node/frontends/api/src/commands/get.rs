@@ -47,7 +47,7 @@ impl ApiCommand for GetRequest {
             existing: overwrite_policy(self.force, self.merge),
             keep_going: self.keep_going,
             umask: self.umask,
-            records: node.fs().get_records(),
+            footprints: node.fs().get_footprints(),
             synced: Vec::new(),
         };
         let began = Instant::now();

@@ -10,8 +10,8 @@ use p2p_node_platform::{self as platform, Dir, ExtendedAttributes, FileHandle as
 
 use crate::sync::two_way::{
     disk::metadata::{ACCESS_ACL, entries_beyond_mode, without_owning_group},
+    inventory::FileNote,
     plan::modes::{GROUP, GROUP_AND_OTHERS, withheld_bits},
-    record::FileNote,
 };
 
 /// Name prefixes of the extended attributes that grant privileges, or that describe the old content.

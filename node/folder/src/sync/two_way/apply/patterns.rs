@@ -10,7 +10,7 @@ use crate::sync::{
     changes::ChangedPaths,
     two_way::{
         folder::OpenFolder,
-        record::{DirectoryKey, FileSwap},
+        inventory::{DirectoryKey, FileSwap},
         scan::patterns::linked_patterns,
     },
 };
@@ -19,7 +19,8 @@ use crate::sync::{
 /// remembered too, so that an incoming `!` pattern cannot expose files.
 pub(crate) fn keep_patterns(folder: &mut OpenFolder, swaps: &[FileSwap]) -> io::Result<()> {
     let is_swapped = |name: String| swaps.iter().any(|swap| swap.disk_name == name);
-    let linked = folder.record.directories.keys().filter(|key| linked_patterns(folder, **key).is_some_and(is_swapped));
+    let linked =
+        folder.inventory.directories.keys().filter(|key| linked_patterns(folder, **key).is_some_and(is_swapped));
     let mut keys: Vec<_> = linked.copied().collect();
     keys.extend(swaps.iter().filter(|swap| swap.disk_name == PATTERN_FILE).map(|swap| swap.directory));
     keys.into_iter().try_for_each(|key| keep_patterns_of(folder, key))
@@ -36,10 +37,10 @@ pub(crate) fn allow_arriving_stashes(folder: &mut OpenFolder, swaps: &[FileSwap]
 }
 
 fn has_only_synced_entries(folder: &OpenFolder, top: DirectoryKey) -> bool {
-    folder.record.below(top, |_| true).into_iter().all(|key| {
-        let is_synced = |name: &str| match folder.record.file(key, name) {
+    folder.inventory.below(top, |_| true).into_iter().all(|key| {
+        let is_synced = |name: &str| match folder.inventory.file(key, name) {
             Some(note) => !note.is_hidden,
-            None => folder.record.directory(key).children.contains_key(name),
+            None => folder.inventory.directory(key).children.contains_key(name),
         };
         let names = folder.open(key).and_then(|directory| directory.names());
         names.is_ok_and(|names| names.iter().all(|name| name.to_str().is_some_and(is_synced)))
@@ -60,7 +61,7 @@ fn keep_patterns_of(folder: &mut OpenFolder, key: DirectoryKey) -> io::Result<()
         }
         Err(_) => String::new(),
     };
-    folder.filter.hold_replaced(Some(&above), &folder.record.path(key), &text);
+    folder.filter.hold_replaced(Some(&above), &folder.inventory.path(key), &text);
     folder.note_memory();
     folder.findings.revisit = ChangedPaths::everything();
     Ok(())

@@ -21,15 +21,15 @@ use crate::sync::two_way::{
     disk::{DirectoryCursor, displaced_name, entry::DiskEntry, remove_all, status_in},
     fetch::git_fetches::OwnFetches,
     folder::OpenFolder,
+    inventory::{DirectoryKey, DisplacedFile, FileNote, FileSwap, InventoryChange, InventoryIntent},
     plan::directories::settle_move,
-    record::{DirectoryKey, DisplacedFile, FileNote, FileSwap, RecordChange, RecordIntent},
 };
 
 /// Performs the `swaps`, and returns the outcome of each. Their new files must already be durable.
 pub(crate) fn swap_all(folder: &mut OpenFolder, swaps: &[FileSwap]) -> io::Result<Vec<io::Result<()>>> {
     keep_patterns(folder, swaps)?;
     allow_arriving_stashes(folder, swaps);
-    folder.record.change(RecordChange::Intent(Some(RecordIntent::Swaps(swaps.to_vec()))));
+    folder.inventory.change(InventoryChange::Intent(Some(InventoryIntent::Swaps(swaps.to_vec()))));
     folder.flush(HashSet::new())?;
     let mut outcomes = Vec::new();
     let mut cursor = DirectoryCursor::default();
@@ -50,7 +50,7 @@ pub(crate) fn swap_all(folder: &mut OpenFolder, swaps: &[FileSwap]) -> io::Resul
 }
 
 fn end_intent(folder: &mut OpenFolder, touched: HashSet<DirectoryKey>) -> io::Result<()> {
-    folder.record.change(RecordChange::Intent(None));
+    folder.inventory.change(InventoryChange::Intent(None));
     folder.disk.private.sync()?;
     folder.flush(touched)
 }
@@ -63,7 +63,7 @@ fn swap_one(folder: &OpenFolder, swap: &FileSwap, cursor: &mut DirectoryCursor) 
     let displaced = displaced_name(swap.slot);
     let before = status_in(private, &staged)?;
     let (directory, old) = folder.check_replaceable(swap.directory, name, cursor)?;
-    let former = match folder.record.file(swap.directory, name) {
+    let former = match folder.inventory.file(swap.directory, name) {
         Some(note) if swap.new.is_some() && folder.disk.abilities.keeps_modes => {
             FormerAccess::of(&directory, name, note)?
         }
@@ -92,7 +92,7 @@ fn swap_one(folder: &OpenFolder, swap: &FileSwap, cursor: &mut DirectoryCursor) 
         }
     }
     let Some((new, mut before)) = swap.new.clone().zip(before) else { return Ok(None) };
-    // The record must have the narrowed mode, or the next scan would send it to the other machines.
+    // The inventory must have the narrowed mode, or the next scan would send it to the other machines.
     if former.is_some()
         && let Some(placed) = status_in(&directory, name)?
     {
@@ -110,31 +110,31 @@ fn swap_one(folder: &OpenFolder, swap: &FileSwap, cursor: &mut DirectoryCursor) 
 
 /// Records that `placed` now has the name, and that the old file, if there was one, is displaced.
 fn note_swap(folder: &mut OpenFolder, swap: &FileSwap, placed: Option<FileNote>) {
-    if let Some(old) = folder.record.file(swap.directory, &swap.disk_name) {
+    if let Some(old) = folder.inventory.file(swap.directory, &swap.disk_name) {
         if OwnFetches::of(old).is_some() {
             // The fetched objects that the new repository has taken over must be sent again.
-            folder.findings.look_again(&folder.record.path(swap.directory), &swap.disk_name);
+            folder.findings.look_again(&folder.inventory.path(swap.directory), &swap.disk_name);
         }
         let displaced = DisplacedFile {
-            heads: folder.record.upwards(swap.directory).flat_map(|note| note.heads.clone()).collect(),
+            heads: folder.inventory.upwards(swap.directory).flat_map(|note| note.heads.clone()).collect(),
             name: old.name(&swap.disk_name).to_owned(),
             note: FileNote { stamp: None, ..old.clone() },
             since: now_milliseconds(),
         };
-        folder.record.change(RecordChange::Displaced(swap.slot, Some(displaced.into())));
+        folder.inventory.change(InventoryChange::Displaced(swap.slot, Some(displaced.into())));
         folder.findings.has_displaced = true;
     }
-    folder.record.change(RecordChange::File(swap.directory, swap.disk_name.clone(), placed));
+    folder.inventory.change(InventoryChange::File(swap.directory, swap.disk_name.clone(), placed));
 }
 
-/// Determines how far a failed or interrupted swap got, and updates the record to match.
+/// Determines how far a failed or interrupted swap got, and updates the inventory to match.
 fn settle_swap(folder: &mut OpenFolder, swap: &FileSwap) -> io::Result<()> {
     let private = &folder.disk.private;
     let staged = swap.slot.to_string();
     let (place, displaced) = folder.disk.find_displaced(swap.slot);
     let exists = |name: &str| status_in(private, name).map(|status| status.is_some());
     let is_vacated = || status_in(place, &displaced).map(|status| status.is_some());
-    let had_old = folder.record.file(swap.directory, &swap.disk_name).is_some();
+    let had_old = folder.inventory.file(swap.directory, &swap.disk_name).is_some();
     if let Some(new) = swap.new.as_ref().filter(|_| had_old && swap.logs.is_empty())
         && exists(&staged)?
         && !is_vacated()?
@@ -155,7 +155,7 @@ fn settle_swap(folder: &mut OpenFolder, swap: &FileSwap) -> io::Result<()> {
             let is_new = swap.logs.iter().any(|log| log.ending() == ending) && !exists(&[&staged, ending].concat())?;
             if is_new {
                 let _absent = directory.move_new(&log, private, &[&staged, ending].concat());
-            } else if is_vacated && folder.record.file(swap.directory, &log).is_none() {
+            } else if is_vacated && folder.inventory.file(swap.directory, &log).is_none() {
                 let _absent = folder.disk.displace(&directory, &swap.disk_name, swap.slot, ending);
             }
         }
@@ -168,10 +168,10 @@ fn settle_swap(folder: &mut OpenFolder, swap: &FileSwap) -> io::Result<()> {
 
 /// Recovers from a crash: records the outcome of the swaps or the move that it interrupted.
 pub(crate) fn recover(folder: &mut OpenFolder) -> io::Result<()> {
-    match folder.record.intent.clone() {
-        Some(RecordIntent::Swaps(swaps)) => swaps.iter().try_for_each(|swap| settle_swap(folder, swap))?,
-        Some(RecordIntent::Move(key, note)) => settle_move(folder, key, note),
-        Some(RecordIntent::Commit(..)) | None => return remove_staged(folder, &[]),
+    match folder.inventory.intent.clone() {
+        Some(InventoryIntent::Swaps(swaps)) => swaps.iter().try_for_each(|swap| settle_swap(folder, swap))?,
+        Some(InventoryIntent::Move(key, note)) => settle_move(folder, key, note),
+        Some(InventoryIntent::Commit(..)) | None => return remove_staged(folder, &[]),
     }
     folder.disk.private.sync_tree()?;
     end_intent(folder, HashSet::new())?;

@@ -12,8 +12,8 @@ use crate::sync::{
             entry::EntryDigest,
             repository::{has_same_work, is_gutted},
         },
+        inventory::{DirectoryKey, FileNote, Inventory},
         listing::{DirectoryOnDisk, FolderScan, ReadEntry},
-        record::{DirectoryKey, FileNote, TwoWayRecord},
     },
 };
 
@@ -51,9 +51,9 @@ pub(crate) fn live_dots<'a>(layout: &'a StateLayout, head: &DirectoryHead) -> &'
 
 /// Returns whether a directory is a git work tree whose repository has a new commit, a new checkout or newly staged
 /// changes.
-fn has_new_work(record: &TwoWayRecord, scanned: &DirectoryOnDisk) -> bool {
+fn has_new_work(inventory: &Inventory, scanned: &DirectoryOnDisk) -> bool {
     let read = scanned.files.get(".git").and_then(|file| file.read.as_deref());
-    let noted = scanned.key.and_then(|key| record.file(key, ".git")?.digest);
+    let noted = scanned.key.and_then(|key| inventory.file(key, ".git")?.digest);
     read.zip(noted).is_some_and(|(read, noted)| {
         read.content.kind == StateKind::Repository && !is_gutted(&read.digest) && !has_same_work(&noted, &read.digest)
     })
@@ -62,13 +62,13 @@ fn has_new_work(record: &TwoWayRecord, scanned: &DirectoryOnDisk) -> bool {
 impl FolderLosses {
     /// Finds the entries that are missing from `scan`. They are attributed to a git checkout only if `is_complete` is
     /// set, which means that every changed file was read.
-    pub(crate) fn of(record: &TwoWayRecord, scan: &FolderScan, layout: &StateLayout, is_complete: bool) -> Self {
-        let mut losses = Self { left: record.file_count(), ..Self::default() };
+    pub(crate) fn of(inventory: &Inventory, scan: &FolderScan, layout: &StateLayout, is_complete: bool) -> Self {
+        let mut losses = Self { left: inventory.file_count(), ..Self::default() };
         let mut emptied = Vec::new();
         let mut arrived = HashMap::<_, u64>::new();
         for scanned in &scan.directories {
             for (name, file) in &scanned.files {
-                let note = scanned.key.and_then(|key| record.file(key, name));
+                let note = scanned.key.and_then(|key| inventory.file(key, name));
                 losses.left += u64::from(note.is_none());
                 let Some(read) = &file.read else { continue };
                 *arrived.entry(read.digest).or_default() += 1;
@@ -78,13 +78,13 @@ impl FolderLosses {
             }
         }
         let all_files = losses.left;
-        let gone = losses.explain_gone(record, scan, layout, arrived);
+        let gone = losses.explain_gone(inventory, scan, layout, arrived);
         losses.left -= (gone.len() + emptied.len()) as u64;
 
-        let work_trees = scan.directories.iter().filter(|scanned| is_complete && has_new_work(record, scanned));
+        let work_trees = scan.directories.iter().filter(|scanned| is_complete && has_new_work(inventory, scanned));
         let work_trees: HashSet<_> = work_trees.filter_map(|scanned| scanned.key).collect();
         let work_tree_of = |key: DirectoryKey| {
-            let mut upwards = [key].into_iter().chain(record.upwards(key).map(|note| note.parent));
+            let mut upwards = [key].into_iter().chain(inventory.upwards(key).map(|note| note.parent));
             upwards.find(|above| work_trees.contains(above))
         };
         let unexplained = gone.iter().filter(|(_, cause)| *cause == LossCause::Unknown).map(|((key, _), _)| *key);
@@ -97,14 +97,14 @@ impl FolderLosses {
 
         for (key, name) in emptied {
             if !losses.checked_out.contains(&key) {
-                losses.files.count(&child_path(&record.path(key), name), 1);
+                losses.files.count(&child_path(&inventory.path(key), name), 1);
             }
         }
         for ((key, name), mut cause) in gone {
             if cause == LossCause::Unknown && losses.checked_out.contains(&key) {
                 cause = LossCause::CheckedOut;
             }
-            let path = child_path(&record.path(key), &name);
+            let path = child_path(&inventory.path(key), &name);
             losses.files.add((key, name), &path, 1, cause);
         }
         losses
@@ -114,7 +114,7 @@ impl FolderLosses {
     /// `arrived` counts the files that were read, by digest.
     fn explain_gone(
         &mut self,
-        record: &TwoWayRecord,
+        inventory: &Inventory,
         scan: &FolderScan,
         layout: &StateLayout,
         mut arrived: HashMap<EntryDigest, u64>,
@@ -123,16 +123,16 @@ impl FolderLosses {
         // are deleted.
         let is_moved = |head: &DirectoryHead| live_dots(layout, head).iter().any(|dot| !head.dots.contains(dot));
         let mut saved = HashSet::new();
-        let mut files: Vec<_> = scan.gone_files(record).collect();
+        let mut files: Vec<_> = scan.gone_files(inventory).collect();
         let found = scan.keys();
-        for top in scan.gone_directories(record) {
-            for key in record.below(top, |key| !found.contains(&key)) {
-                let note = &record.directory(key).note;
+        for top in scan.gone_directories(inventory) {
+            for key in inventory.below(top, |key| !found.contains(&key)) {
+                let note = &inventory.directory(key).note;
                 if saved.contains(&note.parent) || note.heads.iter().any(is_moved) {
                     saved.insert(key);
                 }
                 self.directories.push((key, note.is_hidden || saved.contains(&key)));
-                files.extend(record.files(key).keys().map(|name| (key, name)));
+                files.extend(inventory.files(key).keys().map(|name| (key, name)));
             }
         }
         let mut stored_dots = HashMap::<Dot, HashSet<Dot>>::new();
@@ -145,7 +145,7 @@ impl FolderLosses {
         };
         let mut gone = Vec::new();
         for (key, name) in files {
-            let note = &record.files(key)[name];
+            let note = &inventory.files(key)[name];
             let cause = if note.is_hidden || saved.contains(&key) {
                 LossCause::Unseen
             } else if let Some(digest) = note.digest
@@ -167,9 +167,9 @@ impl FolderLosses {
     /// Holds back a changed repository and its work tree, by discarding what `scan` has read of them, if deletions
     /// there await confirmation. Sending half of a checkout would leave the other machines with a tree that git refuses
     /// to switch.
-    pub(crate) fn hold_back_checkouts(&self, record: &TwoWayRecord, scan: &mut FolderScan) {
+    pub(crate) fn hold_back_checkouts(&self, inventory: &Inventory, scan: &mut FolderScan) {
         let keys: HashSet<_> = self.files.guarded.iter().map(|(key, _)| *key).collect();
-        let above = keys.iter().flat_map(|key| record.upwards(*key).map(|note| note.parent));
+        let above = keys.iter().flat_map(|key| inventory.upwards(*key).map(|note| note.parent));
         let affected: HashSet<_> = above.chain(keys.iter().copied()).collect();
         let mut held = HashSet::new();
         for (index, scanned) in scan.directories.iter_mut().enumerate() {

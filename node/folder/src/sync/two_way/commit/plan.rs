@@ -1,6 +1,6 @@
-//! Turns a scan into a commit and the matching changes to the folder's record. Does no I/O.
+//! Turns a scan into a commit and the matching changes to the folder's inventory. Does no I/O.
 //!
-//! A local change replaces only the dots that the record lists for its path, because the merged state may contain newer
+//! A local change replaces only the dots that the inventory lists for its path, because the merged state may contain newer
 //! writes that have not reached the disk.
 
 #[cfg(test)]
@@ -20,44 +20,53 @@ use crate::sync::{
             child_path,
             repository::{changed_id, has_only_fetched},
         },
-        listing::{DirectoryOnDisk, FolderScan, ReadEntry},
-        record::{
-            DirectoryKey, DirectoryNote, DisplacedFile, FileNote, RecordChange, RepositoryBase, TOP, TwoWayRecord,
+        inventory::{
+            DirectoryKey, DirectoryNote, DisplacedFile, FileNote, Inventory, InventoryChange, RepositoryBase, TOP,
             dots_of, dots_of_entries,
         },
+        listing::{DirectoryOnDisk, FolderScan, ReadEntry},
     },
 };
 
 pub(crate) struct CommitPlan<'a> {
-    record: &'a TwoWayRecord,
+    inventory: &'a Inventory,
     layout: &'a StateLayout,
     losses: FolderLosses,
     handling: LossHandling,
     /// Whether the disk stores the modes and times of files.
     pub(crate) keeps_metadata: bool,
     pub(crate) write: StateWrite,
-    /// The changes to apply to the record once the commit has succeeded.
-    pub(crate) changes: Vec<RecordChange>,
+    /// The changes to apply to the inventory once the commit has succeeded.
+    pub(crate) changes: Vec<InventoryChange>,
     /// The paths that must be read again.
     pub(crate) revisit: Vec<TreePath>,
 }
 
-/// Returns whether a scanned directory has moved from its location in the record.
-pub(crate) fn has_moved(record: &TwoWayRecord, scan: &FolderScan, scanned: &DirectoryOnDisk) -> bool {
-    scanned.key.filter(|key| *key != TOP).map(|key| &record.directory(key).note).is_some_and(|note| {
+/// Returns whether a scanned directory has moved from its location in the inventory.
+pub(crate) fn has_moved(inventory: &Inventory, scan: &FolderScan, scanned: &DirectoryOnDisk) -> bool {
+    scanned.key.filter(|key| *key != TOP).map(|key| &inventory.directory(key).note).is_some_and(|note| {
         Some(note.parent) != scan.directories[scanned.parent].key || note.disk_name != scanned.disk_name()
     })
 }
 
 impl<'a> CommitPlan<'a> {
     pub(crate) fn new(
-        record: &'a TwoWayRecord,
+        inventory: &'a Inventory,
         layout: &'a StateLayout,
         write: StateWrite,
         losses: FolderLosses,
         handling: LossHandling,
     ) -> Self {
-        Self { record, layout, losses, handling, keeps_metadata: true, write, changes: Vec::new(), revisit: Vec::new() }
+        Self {
+            inventory,
+            layout,
+            losses,
+            handling,
+            keeps_metadata: true,
+            write,
+            changes: Vec::new(),
+            revisit: Vec::new(),
+        }
     }
 
     fn handling_in(&self, directory: DirectoryKey) -> LossHandling {
@@ -71,7 +80,7 @@ impl<'a> CommitPlan<'a> {
         const MAX_SEARCHED: usize = 64;
         let moved = self.losses.moved.get(&read.digest)?;
         let (key, name) = moved.iter().take(MAX_SEARCHED).find(|(_, name)| name == disk_name).or(moved.first())?;
-        let (name, note) = self.record.files(*key).get_key_value(name)?;
+        let (name, note) = self.inventory.files(*key).get_key_value(name)?;
         Some((name, note))
     }
 
@@ -83,19 +92,19 @@ impl<'a> CommitPlan<'a> {
         for (index, scanned) in scan.directories.iter().enumerate().rev() {
             counting[scanned.parent] |= counting[index];
         }
-        for scanned in scan.directories.iter().filter(|scanned| has_moved(self.record, scan, scanned)) {
+        for scanned in scan.directories.iter().filter(|scanned| has_moved(self.inventory, scan, scanned)) {
             self.rescue(scanned);
         }
-        let mut known: HashSet<_> = self.record.by_id().into_keys().collect();
-        let mut free_keys = self.record.free_key()..;
+        let mut known: HashSet<_> = self.inventory.by_id().into_keys().collect();
+        let mut free_keys = self.inventory.free_key()..;
         let mut places = vec![(TOP, Dot::TOP); scan.directories.len()];
         for (index, scanned) in scan.directories.iter().enumerate().filter(|(index, _)| counting[*index]) {
             if index > 0 {
                 let note = self.place(scanned, places[scanned.parent], &mut known);
                 let key = scanned.key.or_else(|| free_keys.next()).unwrap_or_default();
                 places[index] = (key, note.id());
-                if scanned.key.is_none_or(|key| self.record.directory(key).note != note) {
-                    self.changes.push(RecordChange::Directory(key, Some(note)));
+                if scanned.key.is_none_or(|key| self.inventory.directory(key).note != note) {
+                    self.changes.push(InventoryChange::Directory(key, Some(note)));
                 }
             }
             self.add_files(scanned, places[index]);
@@ -105,16 +114,18 @@ impl<'a> CommitPlan<'a> {
     /// Marks the files of a locally moved directory as new if another machine has concurrently deleted the directory,
     /// so that they are sent again.
     fn rescue(&mut self, scanned: &DirectoryOnDisk) {
-        let (record, layout) = (self.record, self.layout);
-        let is_deleted = |key| record.directory(key).note.heads.iter().all(|head| live_dots(layout, head).is_empty());
-        for key in scanned.key.filter(|key| is_deleted(*key)).into_iter().flat_map(|top| record.below(top, is_deleted))
+        let (inventory, layout) = (self.inventory, self.layout);
+        let is_deleted =
+            |key| inventory.directory(key).note.heads.iter().all(|head| live_dots(layout, head).is_empty());
+        for key in
+            scanned.key.filter(|key| is_deleted(*key)).into_iter().flat_map(|top| inventory.below(top, is_deleted))
         {
             let now = layout
-                .number_of(record.directory(key).note.id())
+                .number_of(inventory.directory(key).note.id())
                 .map(|number| layout.files(number))
                 .unwrap_or_default();
-            let dropped = record.files(key).iter().filter(|(name, note)| !now.contains_key(note.name(name)));
-            self.changes.extend(dropped.map(|(name, _)| RecordChange::File(key, name.clone(), None)));
+            let dropped = inventory.files(key).iter().filter(|(name, note)| !now.contains_key(note.name(name)));
+            self.changes.extend(dropped.map(|(name, _)| InventoryChange::File(key, name.clone(), None)));
             self.revisit.push(scanned.path.clone());
         }
     }
@@ -127,7 +138,7 @@ impl<'a> CommitPlan<'a> {
         (parent, above): (DirectoryKey, Dot),
         known: &mut HashSet<Dot>,
     ) -> DirectoryNote {
-        let old = scanned.key.map(|key| self.record.directory(key).note.clone()).unwrap_or_default();
+        let old = scanned.key.map(|key| self.inventory.directory(key).note.clone()).unwrap_or_default();
         let disk_name = scanned.disk_name().to_owned();
         let name = if old.disk_name == disk_name { old.name.clone() } else { composed(&disk_name).into_owned() };
         let mut heads = old.heads;
@@ -165,14 +176,14 @@ impl<'a> CommitPlan<'a> {
         if read.is_empty() {
             return;
         }
-        let noted = self.record.directories.get(&key);
+        let noted = self.inventory.directories.get(&key);
         let there = self.layout.number_of(id).map(|number| self.layout.files(number)).unwrap_or_default();
         let mut shown: HashSet<_> =
-            noted.iter().flat_map(|_| self.record.files(key).values()).flat_map(|note| note.dots.clone()).collect();
+            noted.iter().flat_map(|_| self.inventory.files(key).values()).flat_map(|note| note.dots.clone()).collect();
         // The state's directory may merge several directories, some of which are at another location on this disk.
         let is_here = |of: Dot| noted.is_none_or(|noted| of == id || noted.note.heads.iter().any(|head| head.id == of));
         for (disk_name, read) in read {
-            let old = self.record.file(key, disk_name);
+            let old = self.inventory.file(key, disk_name);
             let name = old.map_or_else(|| composed(disk_name), |old| old.name(disk_name).into());
             let origin = if old.is_none() { self.origin_of(disk_name, read) } else { None };
             let mut note = note_of(read, old.or(origin.map(|(_, note)| note)));
@@ -224,7 +235,7 @@ impl<'a> CommitPlan<'a> {
                 self.revisit.push(child_path(&scanned.path, disk_name));
                 continue;
             }
-            self.changes.push(RecordChange::File(key, disk_name.clone(), Some(note)));
+            self.changes.push(InventoryChange::File(key, disk_name.clone(), Some(note)));
         }
     }
 
@@ -266,46 +277,46 @@ impl<'a> CommitPlan<'a> {
 
     /// Adds to the plan a write that a program made to a file after that file had been replaced and moved aside.
     pub(crate) fn add_displaced(&mut self, slot: u64, read: &ReadEntry) {
-        let old = &self.record.displaced[&slot];
+        let old = &self.inventory.displaced[&slot];
         old.heads.iter().for_each(|head| self.write.revive(head));
         self.remove(Some(&old.note));
         let mut note = note_of(read, Some(&old.note));
         note.dots =
             self.write_file(old.heads.first().map_or(Dot::TOP, |head| head.id), &old.name, &read.content, &note);
-        self.changes.push(RecordChange::Displaced(slot, Some(DisplacedFile { note, ..old.clone() }.into())));
+        self.changes.push(InventoryChange::Displaced(slot, Some(DisplacedFile { note, ..old.clone() }.into())));
     }
 
     /// Adds the missing entries to the plan. Call it after [`add_found`](Self::add_found).
     pub(crate) fn add_losses(&mut self) {
-        let record = self.record;
+        let inventory = self.inventory;
         let DeletionPlan { deleted, kept, .. } = mem::take(&mut self.losses.files).plan(self.handling);
         for (key, name) in &deleted {
-            self.remove(record.file(*key, name));
+            self.remove(inventory.file(*key, name));
         }
-        // Removing a file from the record makes the folder fetch it again if the state still has it.
-        self.changes.extend(deleted.into_iter().chain(kept).map(|(key, name)| RecordChange::File(key, name, None)));
-        let place = |change: &RecordChange| match change {
-            RecordChange::Directory(_, Some(note)) => Some((note.parent, note.disk_name.clone())),
+        // Removing a file from the inventory makes the folder fetch it again if the state still has it.
+        self.changes.extend(deleted.into_iter().chain(kept).map(|(key, name)| InventoryChange::File(key, name, None)));
+        let place = |change: &InventoryChange| match change {
+            InventoryChange::Directory(_, Some(note)) => Some((note.parent, note.disk_name.clone())),
             _ => None,
         };
         let taken: HashSet<_> = self.changes.iter().filter_map(place).collect();
         for (key, is_excused) in mem::take(&mut self.losses.directories) {
-            let note = &record.directory(key).note;
+            let note = &inventory.directory(key).note;
             let commits = self.handling_in(key) == LossHandling::Commit;
             if self.handling_in(key) != LossHandling::Wait {
                 note.heads.iter().filter(|_| commits && !is_excused).for_each(|head| self.write.remove_directory(head));
-                self.changes.push(RecordChange::Directory(key, None));
+                self.changes.push(InventoryChange::Directory(key, None));
             } else if taken.contains(&(note.parent, note.disk_name.clone())) {
                 // Another directory has taken the name, so keep this one under an impossible name while its deletion
                 // awaits confirmation.
                 let note = DirectoryNote { disk_name: format!("\0{key}"), ..note.clone() };
-                self.changes.push(RecordChange::Directory(key, Some(note)));
+                self.changes.push(InventoryChange::Directory(key, Some(note)));
             }
         }
     }
 }
 
-/// Returns the record's note, without dots, for a file that was `read`. The stored mode is kept if the mode on disk has
+/// Returns the inventory's note, without dots, for a file that was `read`. The stored mode is kept if the mode on disk has
 /// not changed.
 fn note_of(read: &ReadEntry, old: Option<&FileNote>) -> FileNote {
     let EntryContent { kind, id, size, mode: disk_mode, .. } = read.content;

@@ -26,13 +26,13 @@ use crate::sync::{
             OpenFolder, RoundFindings, SharedFolder,
             settings::{FolderSettingsFile, network_of},
         },
-        record::TwoWayRecord,
+        inventory::Inventory,
     },
     unblock,
 };
 
 impl TwoWayWorker {
-    /// Opens the folder and its record, and completes any step that a crash has interrupted.
+    /// Opens the folder and its inventory, and completes any step that a crash has interrupted.
     pub(crate) async fn open(&mut self, may_begin: bool) -> Result<SharedFolder> {
         let FolderSetup { name, options, .. } = self.record.setup.clone();
         let path = self.record.path();
@@ -52,7 +52,7 @@ impl TwoWayWorker {
         let was_one_way = self.record.base.is_some() && !is_resumed;
         let copy = PatternMemoryFile::of(&self.deps, &self.record);
         let loaded = self.direction.loaded.take();
-        let access = self.view.borrow().record_access.clone();
+        let access = self.view.borrow().inventory_access.clone();
         let mut watcher = self.watcher.clone();
         let opened = unblock(move || {
             // Check the network before taking the folder's lock, because another network's daemon may hold that lock
@@ -75,51 +75,51 @@ impl TwoWayWorker {
             deps.configure(&filter, &options, &path)?;
             let file = access.open(&disk.private)?;
             let was_loaded = loaded.is_some();
-            let current = loaded.and_then(|(record, _)| record.reopen(file.clone()));
+            let current = loaded.and_then(|(inventory, _)| inventory.reopen(file.clone()));
             let must_scan = current.is_none();
             let is_other = was_loaded && must_scan;
             if is_other {
                 // A different disk may now be mounted there.
                 disk.abilities = probe(&disk.private)?;
             }
-            let record = match current.map_or_else(|| TwoWayRecord::load(file.clone()), Ok) {
-                Ok(record) if composed(&record.name) == composed(&name) => record,
+            let inventory = match current.map_or_else(|| Inventory::load(file.clone()), Ok) {
+                Ok(inventory) if composed(&inventory.name) == composed(&name) => inventory,
                 Err(why) if !may_begin || !matches!(why.kind(), ErrorKind::NotFound | ErrorKind::InvalidData) => {
                     return Err(why);
                 }
-                _ if may_begin => TwoWayRecord::new(&name, file),
+                _ if may_begin => Inventory::new(&name, file),
                 _ => return Err(ErrorKind::NotFound.into()),
             };
             if must_scan {
                 watcher = FolderWatcher::new(&p2p_node_platform::canonicalize(&path)?, inbox);
             }
             settings.set_options(&options, &path);
-            if record.is_new() && was_one_way || must_scan && settings.now.remembered.is_empty() {
+            if inventory.is_new() && was_one_way || must_scan && settings.now.remembered.is_empty() {
                 settings.now.remembered = copy.load()?.unwrap_or_default();
             }
-            if record.is_new() && !is_resumed && !was_one_way {
+            if inventory.is_new() && !is_resumed && !was_one_way {
                 settings.now.remembered.begin_folder();
             }
             settings.copy = Some(copy);
             filter.set_memory(settings.now.remembered.clone());
             let is_own = settings.now.network.as_ref() == Some(&claim.own);
-            let is_stranger = !record.is_new() && (was_stranger || !is_own && (!is_resumed || claim.takes_over));
-            // An untagged record may belong to another network. It is tagged only after a round shows that this network
+            let is_stranger = !inventory.is_new() && (was_stranger || !is_own && (!is_resumed || claim.takes_over));
+            // An untagged inventory may belong to another network. It is tagged only after a round shows that this network
             // knows its changes, or if the user confirms.
             if !is_stranger || claim.takes_over {
                 settings.now.network = Some(claim.own);
             }
             // Do not save the settings of a new folder yet, so that a first sync that is refused leaves nothing behind.
-            if !record.is_new() && !is_own {
+            if !inventory.is_new() && !is_own {
                 settings.save(&disk.private)?;
             }
             let identity = disk.identity(&disk.private);
             let is_replaced = is_other || known_identity.is_some_and(|known| Some(known) != identity);
-            let is_copy = !record.is_new() && (!is_resumed || is_replaced);
+            let is_copy = !inventory.is_new() && (!is_resumed || is_replaced);
             let mut folder = OpenFolder {
                 settings,
                 disk: disk.into(),
-                record,
+                inventory,
                 filter,
                 watcher,
                 save_watch,
@@ -158,7 +158,7 @@ impl TwoWayWorker {
         }
         self.record.two_way().private_identity = identity;
         self.watcher = folder.watcher.clone();
-        // After the record is reloaded, there are no watches or patterns until the next full scan, so discard the
+        // After the inventory is reloaded, there are no watches or patterns until the next full scan, so discard the
         // backlog.
         if folder.must_scan {
             self.direction.backlog = SendBacklog::default();

@@ -57,7 +57,7 @@ impl TwoWayWorker {
             let unsent = unsent_outside(folder, &filter)?;
             folder.settings.set_options(&new, &path);
             folder.flush(HashSet::new())?;
-            folder.record.close()?;
+            folder.inventory.close()?;
             Ok(unsent)
         });
         let mut unsent = unsent.await?;
@@ -80,7 +80,7 @@ fn unsent_outside(folder: &mut OpenFolder, filter: &FolderFilter) -> io::Result<
         let is_all_out = (0..above.len()).any(|depth| filter.excludes(&above[..depth], &above[depth], true));
         for (name, file) in &scanned.files {
             let path = child_path(above, name);
-            let is_stranded = match scanned.key.and_then(|key| folder.record.file(key, name)) {
+            let is_stranded = match scanned.key.and_then(|key| folder.inventory.file(key, name)) {
                 Some(_) => is_all_out || filter.excludes(above, name, file.kind == StateKind::Repository),
                 None => !filter.has_chosen(&path, false),
             };

@@ -22,7 +22,7 @@ use crate::sync::two_way::{
         entry::{DiskEntry, locate_member},
         repository::{TRACKING, is_fetched, read_text},
     },
-    record::{FileNote, RepositoryBase},
+    inventory::{FileNote, RepositoryBase},
 };
 
 const FETCH_HEAD: &str = "FETCH_HEAD";

@@ -13,7 +13,7 @@ use p2p_node_platform::{Dir, FileHandle as _};
 use crate::sync::{
     intake::SMALL_BYTES,
     short_hex,
-    two_way::{disk::status_in, folder::OpenFolder, plan::wanted::WantedFile, record::DirectoryKey},
+    two_way::{disk::status_in, folder::OpenFolder, inventory::DirectoryKey, plan::wanted::WantedFile},
 };
 
 const ENDING: &str = ".part";

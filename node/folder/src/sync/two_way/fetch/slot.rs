@@ -37,7 +37,7 @@ use crate::sync::{
             metadata::Inheritance,
             repository::{StoredObjects, stored_objects},
         },
-        record::MIN_REUSED_BYTES,
+        inventory::MIN_REUSED_BYTES,
         select::twins::bytes_of,
     },
     unblock,
@@ -67,7 +67,7 @@ pub(crate) struct SlotWriter {
     pub(crate) kind: StateKind,
     /// What the entry inherits from its target directory.
     pub(crate) inheritance: Arc<Inheritance>,
-    /// A local file that has the same content, according to the record.
+    /// A local file that has the same content, according to the inventory.
     pub(crate) equal: Option<Arc<LocalSource>>,
     /// The local entry that this one replaces, or of which it is a conflict copy.
     pub(crate) replaced: Option<Arc<LocalSource>>,
@@ -293,7 +293,7 @@ impl SlotWriter {
             }
         }
         let written = self.write_pieces(&path, partial.as_deref(), pieces, metadata).await;
-        // Delete a partial file that has filled the disk, so that the record can still be written.
+        // Delete a partial file that has filled the disk, so that the inventory can still be written.
         if let Err(why) = &written
             && matches!(why.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
             && let Some(partial) = partial.clone()

@@ -7,7 +7,7 @@ use p2p_protocol::two_way::{EntryContent, StateKind};
 
 use super::slot::SlotWriter;
 use crate::sync::{
-    two_way::{disk::entry::EntryDigest, record::MIN_REUSED_BYTES},
+    two_way::{disk::entry::EntryDigest, inventory::MIN_REUSED_BYTES},
     unblock,
 };
 

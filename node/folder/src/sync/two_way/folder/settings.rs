@@ -1,5 +1,5 @@
 //! Stores a two-way folder's options, held patterns and network tag inside the folder itself, so that they survive the
-//! loss of the data directory (`SPEC.md`, "The record of a two-way folder").
+//! loss of the data directory (`SPEC.md`, "The inventory of a two-way folder").
 
 use std::{io, path::Path};
 
@@ -53,7 +53,7 @@ pub(crate) async fn options_of(folder: &Path, is_two_way: bool) -> io::Result<Op
 pub(crate) struct FolderSettingsFile {
     pub(crate) now: FolderSettings,
     saved: FolderSettings,
-    /// A second copy of the held patterns, in the data directory. It survives the deletion of the folder's record, for
+    /// A second copy of the held patterns, in the data directory. It survives the deletion of the folder's inventory, for
     /// example by `git clean -x`.
     pub(crate) copy: Option<PatternMemoryFile>,
 }
@@ -122,7 +122,7 @@ pub(crate) enum PatternStanding {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct AbsentPatterns {
     /// The id of the file's directory, which stays valid across moves. `path`, in composed Unicode form, identifies a
-    /// directory that is not in the record yet.
+    /// directory that is not in the inventory yet.
     pub(crate) directory: Dot,
     pub(crate) path: TreePath,
     pub(crate) text: String,

@@ -83,7 +83,7 @@ pub(super) async fn overtake(
             }
         }
         Ok(_) => {}
-        // After a disk error the record must be reloaded, so the outer round fails too.
+        // After a disk error the inventory must be reloaded, so the outer round fails too.
         Err(why @ FolderSyncError::Disk(_)) => return Err(why),
         Err(error) => tracing::debug!(%error, "small changes cannot pass a transfer"),
     }

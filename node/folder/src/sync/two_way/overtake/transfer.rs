@@ -14,10 +14,10 @@ use crate::sync::{
     two_way::{
         disk::child_path,
         folder::OpenFolder,
+        inventory::Inventory,
         listing::{DirectoryOnDisk, FolderScan, ReadEntry, ScannedFile},
         plan::wanted::WantedFile,
         read::{EntryToRead, ReadPlace},
-        record::TwoWayRecord,
         scan::found::FoundChanges,
         select::SmallEntries,
     },
@@ -31,8 +31,8 @@ pub(crate) struct ChangeBase {
 }
 
 impl ChangeBase {
-    fn of(record: &TwoWayRecord, scanned: &DirectoryOnDisk, name: &str) -> Self {
-        let note = scanned.key.and_then(|key| record.file(key, name));
+    fn of(inventory: &Inventory, scanned: &DirectoryOnDisk, name: &str) -> Self {
+        let note = scanned.key.and_then(|key| inventory.file(key, name));
         Self { identity: scanned.identity, dots: note.map(|note| note.dots.clone()) }
     }
 }
@@ -54,11 +54,11 @@ pub(crate) struct LongTransfer {
 }
 
 impl LongTransfer {
-    pub(crate) fn upload(record: &TwoWayRecord, scan: &FolderScan, changed: &[(usize, String)]) -> Self {
+    pub(crate) fn upload(inventory: &Inventory, scan: &FolderScan, changed: &[(usize, String)]) -> Self {
         let mut transfer = Self::default();
         for (index, name) in changed {
             let scanned = &scan.directories[*index];
-            let sent = SentFile { base: ChangeBase::of(record, scanned, name), stamp: scanned.files[name].stamp };
+            let sent = SentFile { base: ChangeBase::of(inventory, scanned, name), stamp: scanned.files[name].stamp };
             transfer.sending.insert(child_path(&scanned.path, name), sent);
         }
         let mut smallest = changed.to_vec();
@@ -146,7 +146,7 @@ impl FinishedReads {
             let scanned = &mut found.scan.directories[*index];
             let path = child_path(&scanned.path, name);
             if self.transfer.sending.get(&path).map(|sent| &sent.base)
-                != Some(&ChangeBase::of(&folder.record, scanned, name))
+                != Some(&ChangeBase::of(&folder.inventory, scanned, name))
             {
                 return true;
             }

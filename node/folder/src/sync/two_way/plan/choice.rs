@@ -15,7 +15,7 @@ use crate::sync::{
         context::RoundContext,
         disk::status_in,
         folder::OpenFolder,
-        record::{DirectoryKey, TOP},
+        inventory::{DirectoryKey, TOP},
     },
 };
 
@@ -73,16 +73,16 @@ async fn choose(round: &mut RoundContext<'_>, only: Vec<TreePath>) -> Result<()>
 
 fn visible_directory(folder: &OpenFolder, path: &[String]) -> Option<DirectoryKey> {
     let child = |above: DirectoryKey, name: &String| {
-        let mut children = folder.record.directory(above).children.iter();
+        let mut children = folder.inventory.directory(above).children.iter();
         children.find(|(disk_name, _)| composed(disk_name) == *name).map(|(_, key)| *key)
     };
-    path.iter().try_fold(TOP, child).filter(|key| !folder.record.directory(*key).note.is_hidden)
+    path.iter().try_fold(TOP, child).filter(|key| !folder.inventory.directory(*key).note.is_hidden)
 }
 
 fn moved_choices(folder: &OpenFolder, layout: &StateLayout) -> Vec<MovedChoice> {
     let moved = |from: &TreePath| {
         let key = visible_directory(folder, from)?;
-        let id = folder.record.directory(key).note.heads.first()?.id;
+        let id = folder.inventory.directory(key).note.heads.first()?.id;
         let to = composed_path(&layout.path(layout.number_of(id)?));
         (to != *from).then(|| MovedChoice { key, from: from.clone(), to })
     };

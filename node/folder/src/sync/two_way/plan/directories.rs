@@ -17,7 +17,7 @@ use crate::sync::two_way::{
         status_in,
     },
     folder::OpenFolder,
-    record::{DirectoryKey, DirectoryNote, RecordChange, RecordIntent, TOP},
+    inventory::{DirectoryKey, DirectoryNote, InventoryChange, InventoryIntent, TOP},
 };
 
 /// What each recorded directory should contain after the round. Directories that are not listed here are left alone.
@@ -42,7 +42,7 @@ enum DirectoryProgress {
 /// Arranges the directories from the top down, so that none is moved into itself.
 pub(crate) fn arrange(folder: &mut OpenFolder, layout: &StateLayout) -> io::Result<DirectoryTargets> {
     let mut holders = HashMap::new();
-    for (key, noted) in &folder.record.directories {
+    for (key, noted) in &folder.inventory.directories {
         if let Some(number) = layout.number_of(noted.note.id()) {
             let holder = holders.entry(number).or_insert(*key);
             if number != 0 && is_in_place(folder, *key, layout) {
@@ -58,7 +58,7 @@ pub(crate) fn arrange(folder: &mut OpenFolder, layout: &StateLayout) -> io::Resu
             progress.push(progress[shown.parent]);
             continue;
         };
-        let path = folder.record.path(above);
+        let path = folder.inventory.path(above);
         if !wants(folder, layout, number, &path) {
             progress.push(DirectoryProgress::Unwanted);
             continue;
@@ -76,19 +76,20 @@ pub(crate) fn arrange(folder: &mut OpenFolder, layout: &StateLayout) -> io::Resu
     }
     folder.flush(touched)?;
     let strayed = strayed_choices(folder, layout);
-    let is_visible = |key| !folder.record.directory(key).note.is_hidden && !strayed.contains(&key);
+    let is_visible = |key| !folder.inventory.directory(key).note.is_hidden && !strayed.contains(&key);
     let is_blocked = |key: &DirectoryKey| {
-        let mut numbers = folder.record.directory(*key).note.heads.iter().filter_map(|head| layout.number_of(head.id));
+        let mut numbers =
+            folder.inventory.directory(*key).note.heads.iter().filter_map(|head| layout.number_of(head.id));
         numbers.any(|number| progress[number] == DirectoryProgress::Blocked)
     };
-    targets.surplus = folder.record.below(TOP, is_visible);
+    targets.surplus = folder.inventory.below(TOP, is_visible);
     targets.surplus.retain(|key| !targets.shown.contains_key(key) && !is_blocked(key));
     Ok(targets)
 }
 
 fn is_in_place(folder: &OpenFolder, key: DirectoryKey, layout: &StateLayout) -> bool {
-    let note = &folder.record.directory(key).note;
-    let above = layout.number_of(folder.record.directory(note.parent).note.id());
+    let note = &folder.inventory.directory(key).note;
+    let above = layout.number_of(folder.inventory.directory(note.parent).note.id());
     let shown = layout.number_of(note.id()).map(|number| &layout.directories[number]);
     shown.is_some_and(|shown| shown.name == note.name && Some(shown.parent) == above)
 }
@@ -114,7 +115,7 @@ fn wants(folder: &OpenFolder, layout: &StateLayout, number: usize, above: &[Stri
     false
 }
 
-/// Puts the state's directory `shown` into `above` on disk, and returns its key in the record. Reuses `holder`, the
+/// Puts the state's directory `shown` into `above` on disk, and returns its key in the inventory. Reuses `holder`, the
 /// directory that already represents it, or else creates a new one.
 fn place_directory(
     folder: &mut OpenFolder,
@@ -124,8 +125,8 @@ fn place_directory(
     holder: Option<DirectoryKey>,
     touched: &mut HashSet<DirectoryKey>,
 ) -> io::Result<DirectoryKey> {
-    let note_of = |key: &DirectoryKey| &folder.record.directory(*key).note;
-    let deleted = folder.record.directory(above).children.get(&shown.name);
+    let note_of = |key: &DirectoryKey| &folder.inventory.directory(*key).note;
+    let deleted = folder.inventory.directory(above).children.get(&shown.name);
     let deleted =
         deleted.filter(|key| layout.number_of(note_of(key).id()).is_none() && note_of(key).name == shown.name);
     let key = match holder.or(deleted.copied()) {
@@ -133,8 +134,8 @@ fn place_directory(
         // An excluded directory is not moved. Detach it from the state, and create a new directory instead.
         Some(key) if note_of(&key).is_hidden => {
             let note = DirectoryNote { heads: Vec::new(), ..note_of(&key).clone() };
-            folder.record.forget_files(key);
-            folder.record.change(RecordChange::Directory(key, Some(note)));
+            folder.inventory.forget_files(key);
+            folder.inventory.change(InventoryChange::Directory(key, Some(note)));
             return place_directory(folder, layout, shown, above, None, touched);
         }
         holder => {
@@ -152,13 +153,13 @@ fn place_directory(
             }
         }
     };
-    let old = &folder.record.directory(key).note;
+    let old = &folder.inventory.directory(key).note;
     if old.is_hidden {
         return Err(io::ErrorKind::WouldBlock.into());
     }
     if !old.heads.iter().eq(shown.heads()) {
         let mut note = DirectoryNote { heads: shown.heads().cloned().collect(), ..old.clone() };
-        // This fails if the user has deleted the directory. The record must then not learn of the move, because a
+        // This fails if the user has deleted the directory. The inventory must then not learn of the move, because a
         // move that the deletion has not seen preserves the directory.
         let directory = folder.open(key)?;
         if old.heads.iter().filter_map(|head| head.mode).max().map(|(_, mode)| mode) != shown.mode() {
@@ -166,7 +167,7 @@ fn place_directory(
             folder.disk.set_mode(&directory, shown.mode(), &inheritance)?;
             note.disk_mode = folder.disk.mode(&directory.status()?);
         }
-        folder.record.change(RecordChange::Directory(key, Some(note)));
+        folder.inventory.change(InventoryChange::Directory(key, Some(note)));
     }
     Ok(key)
 }
@@ -180,19 +181,19 @@ fn clear_name(
     above: DirectoryKey,
     touched: &mut HashSet<DirectoryKey>,
 ) -> io::Result<String> {
-    check_length(&folder.record.name, &folder.record.path(above), &shown.name)?;
+    check_length(&folder.inventory.name, &folder.inventory.path(above), &shown.name)?;
     if is_two_way_directory(&shown.name) || is_repository_name(&shown.name) {
         return Err(io::Error::other(RESERVED));
     }
     let rules = folder.disk.abilities.names;
-    let noted = folder.record.directory(above);
+    let noted = folder.inventory.directory(above);
     let occupant = |name: &str| rules.find(&noted.children, name).map(|(_, key)| *key);
     let is_taken = |name: &str| {
         occupant(name).is_some_and(|key| is_in_place(folder, key, layout))
-            || rules.find(folder.record.files(above), name).is_some_and(|(name, file)| file.name(name) != shown.name)
+            || rules.find(folder.inventory.files(above), name).is_some_and(|(name, file)| file.name(name) != shown.name)
     };
     let disk_name = rules.stand_in(&shown.name, is_taken);
-    if rules.find(folder.record.files(above), &disk_name).is_some() {
+    if rules.find(folder.inventory.files(above), &disk_name).is_some() {
         return Err(io::ErrorKind::WouldBlock.into());
     }
     if let Some(key) = occupant(&disk_name) {
@@ -224,12 +225,14 @@ fn make_directory(
     };
     let directory = folder.disk.enter(&above, &disk_name)?;
     let identity = folder.disk.identity(&directory);
-    // The directory may already exist without being in the record, because scans do not record one that contains
+    // The directory may already exist without being in the inventory, because scans do not record one that contains
     // only ignored files.
     match made {
         Ok(()) if keeps_first_mode => {}
         Ok(()) => folder.disk.adopt(&directory, shown.mode(), &Inheritance::of(&above)?)?,
-        Err(why) if folder.record.has_identity(identity) || !above.names()?.iter().any(|name| *name == *disk_name) => {
+        Err(why)
+            if folder.inventory.has_identity(identity) || !above.names()?.iter().any(|name| *name == *disk_name) =>
+        {
             return Err(why);
         }
         Err(_) => {}
@@ -238,8 +241,8 @@ fn make_directory(
     let heads = shown.heads().cloned().collect();
     let note =
         DirectoryNote { parent, disk_name, name: shown.name.clone(), identity, disk_mode, heads, is_hidden: false };
-    let key = folder.record.free_key();
-    folder.record.change(RecordChange::Directory(key, Some(note)));
+    let key = folder.inventory.free_key();
+    folder.inventory.change(InventoryChange::Directory(key, Some(note)));
     Ok(key)
 }
 
@@ -250,18 +253,18 @@ fn move_directory(
     [disk_name, name]: [String; 2],
     touched: &mut HashSet<DirectoryKey>,
 ) -> io::Result<()> {
-    let old = folder.record.directory(key).note.clone();
+    let old = folder.inventory.directory(key).note.clone();
     let new = DirectoryNote { parent, disk_name, name, ..old.clone() };
     folder.open(key)?;
-    check_exclusions(folder, &folder.record.path(key), &child_path(&folder.record.path(parent), &new.disk_name))?;
+    check_exclusions(folder, &folder.inventory.path(key), &child_path(&folder.inventory.path(parent), &new.disk_name))?;
     let from = folder.open(old.parent)?;
     let to = folder.open(parent)?;
-    folder.record.change(RecordChange::Intent(Some(RecordIntent::Move(key, new.clone()))));
+    folder.inventory.change(InventoryChange::Intent(Some(InventoryIntent::Move(key, new.clone()))));
     let moved = folder.flush(std::mem::take(touched)).and_then(|()| from.move_new(&old.disk_name, &to, &new.disk_name));
-    folder.record.change(RecordChange::Intent(None));
+    folder.inventory.change(InventoryChange::Intent(None));
     moved?;
     touched.extend([old.parent, parent]);
-    folder.record.change(RecordChange::Directory(key, Some(new)));
+    folder.inventory.change(InventoryChange::Directory(key, Some(new)));
     Ok(())
 }
 
@@ -291,21 +294,21 @@ pub(crate) fn settle_move(folder: &mut OpenFolder, key: DirectoryKey, new: Direc
     let exists = |note: &DirectoryNote| {
         matches!(folder.open(note.parent).and_then(|above| status_in(&above, &note.disk_name)), Ok(Some(_)))
     };
-    if exists(&new) && !exists(&folder.record.directory(key).note) {
-        folder.record.change(RecordChange::Directory(key, Some(new)));
+    if exists(&new) && !exists(&folder.inventory.directory(key).note) {
+        folder.inventory.change(InventoryChange::Directory(key, Some(new)));
     }
 }
 
-/// Removes the `surplus` directories that are empty. A directory that contains ignored files stays in the record,
+/// Removes the `surplus` directories that are empty. A directory that contains ignored files stays in the inventory,
 /// so that scans do not mistake it for a new one.
 pub(crate) fn remove_directories(folder: &mut OpenFolder, surplus: &[DirectoryKey]) -> io::Result<()> {
     let mut touched = HashSet::new();
     for key in surplus.iter().rev().copied() {
-        let noted = folder.record.directory(key);
-        let has_files = folder.record.files(key).iter().any(|(name, note)| !note.is_hidden || !is_view_cache(name));
+        let noted = folder.inventory.directory(key);
+        let has_files = folder.inventory.files(key).iter().any(|(name, note)| !note.is_hidden || !is_view_cache(name));
         if !has_files && noted.children.is_empty() && remove_directory(folder, key).is_ok() {
             touched.insert(noted.note.parent);
-            folder.record.change(RecordChange::Directory(key, None));
+            folder.inventory.change(InventoryChange::Directory(key, None));
         }
     }
     folder.flush(touched)
@@ -314,13 +317,13 @@ pub(crate) fn remove_directories(folder: &mut OpenFolder, surplus: &[DirectoryKe
 /// Removes a directory. Fails unless it is empty, apart from a file manager's cache files.
 fn remove_directory(folder: &OpenFolder, key: DirectoryKey) -> io::Result<()> {
     let directory = folder.open(key)?;
-    let path = folder.record.path(key);
+    let path = folder.inventory.path(key);
     let names = directory.names()?;
     let is_spent = |name: &str| is_view_cache(name) && folder.filter.excludes(&path, name, false);
     if names.iter().all(|name| name.to_str().is_some_and(is_spent)) {
         names.iter().try_for_each(|name| directory.remove_file(name))?;
     }
     drop(directory);
-    let note = &folder.record.directory(key).note;
+    let note = &folder.inventory.directory(key).note;
     folder.open(note.parent)?.remove_directory(&note.disk_name)
 }

@@ -8,7 +8,7 @@ use p2p_node_util::wording::and_more;
 use crate::sync::two_way::{
     disk::metadata::Inheritance,
     folder::OpenFolder,
-    record::{DirectoryKey, FileNote, NotedDirectory, TwoWayRecord},
+    inventory::{DirectoryKey, FileNote, Inventory, NotedDirectory},
 };
 
 /// Returns whether the mode `on_disk` grants more access than the `wanted` mode. Group write permission is ignored,
@@ -20,7 +20,7 @@ fn is_wider(on_disk: Option<u32>, wanted: Option<u32>) -> bool {
 /// Returns the names of the files in a directory whose group has no access here, because the group of the file that
 /// they replaced could not be kept.
 pub(crate) fn lost_groups(folder: &OpenFolder, key: DirectoryKey) -> Vec<String> {
-    let files = folder.record.visible_files(key).filter(|(_, note)| withheld_bits(note) != 0);
+    let files = folder.inventory.visible_files(key).filter(|(_, note)| withheld_bits(note) != 0);
     let names: Vec<_> = files.map(|(name, _)| name.clone()).collect();
     let is_by_acl =
         || folder.open(key).and_then(|it| Inheritance::of(&it)).is_ok_and(|it| it.widest_mode() & 0o070 == 0);
@@ -30,9 +30,9 @@ pub(crate) fn lost_groups(folder: &OpenFolder, key: DirectoryKey) -> Vec<String>
 /// Returns the names of the files in a directory whose mode is more permissive than the stored one, and that
 /// another user owns. An empty name stands for the directory itself, whose stored mode is `own_mode`.
 pub(crate) fn refused_modes(folder: &OpenFolder, key: DirectoryKey, own_mode: Option<u32>) -> Vec<String> {
-    let files = folder.record.visible_files(key).filter(|(_, note)| is_wider(note.disk_mode, note.mode));
+    let files = folder.inventory.visible_files(key).filter(|(_, note)| is_wider(note.disk_mode, note.mode));
     let mut names: Vec<_> = files.map(|(name, _)| name.clone()).collect();
-    if is_wider(folder.record.directory(key).note.disk_mode, own_mode) {
+    if is_wider(folder.inventory.directory(key).note.disk_mode, own_mode) {
         names.insert(0, String::new());
     }
     if names.is_empty() || platform::is_superuser() {
@@ -48,11 +48,11 @@ pub(crate) fn refused_modes(folder: &OpenFolder, key: DirectoryKey, own_mode: Op
 
 /// Returns one warning for all [refused modes](refused_modes) of the folder at `top`, and one for all [lost
 /// groups](lost_groups).
-pub(crate) fn mode_warnings(record: &TwoWayRecord, top: &Path) -> Vec<String> {
+pub(crate) fn mode_warnings(inventory: &Inventory, top: &Path) -> Vec<String> {
     let listed = |names: fn(&NotedDirectory) -> &[String]| {
-        let mut all = record.directories.iter().flat_map(|(key, of)| names(of).iter().map(move |name| (*key, name)));
+        let mut all = inventory.directories.iter().flat_map(|(key, of)| names(of).iter().map(move |name| (*key, name)));
         let (key, name) = all.next()?;
-        let first = top.join(record.path(key).join("/")).join(name);
+        let first = top.join(inventory.path(key).join("/")).join(name);
         Some(and_more(&first.components().as_path().to_string_lossy(), all.count()))
     };
     let refused = listed(|of| &of.refused_modes).map(|files| {

@@ -1,4 +1,4 @@
-//! Compares the folder's record with the merged state, to find the files that must be written to or removed from the
+//! Compares the folder's inventory with the merged state, to find the files that must be written to or removed from the
 //! disk.
 
 use std::{
@@ -18,7 +18,7 @@ use super::{
 use crate::sync::two_way::{
     disk::{RESERVED, check_length, metadata::Inheritance},
     folder::{OpenFolder, ResentFile},
-    record::{DirectoryKey, FileNote, RecordChange, dots_of},
+    inventory::{DirectoryKey, FileNote, InventoryChange, dots_of},
 };
 
 /// How many steps are planned at a time during a first sync. Each takes 400 bytes.
@@ -66,17 +66,17 @@ pub(crate) fn wanted_files(
         wanted.extend(steps);
     }
     let mut directories = Vec::from_iter(&targets.shown);
-    directories.sort_by_key(|(key, _)| (!folder.record.directory(**key).has_files(), **key));
+    directories.sort_by_key(|(key, _)| (!folder.inventory.directory(**key).has_files(), **key));
     let mut deferred = Vec::new();
     // Directories are deferred only if files are only added, because a file's removal must be planned together with
     // its new location.
     let mut only_adds = wanted.is_empty();
     for (key, number) in directories {
         let shown = &layout.directories[*number];
-        if folder.record.directory(*key).applied.as_ref().is_some_and(|applied| applied.has_same_files(shown)) {
+        if folder.inventory.directory(*key).applied.as_ref().is_some_and(|applied| applied.has_same_files(shown)) {
             continue;
         }
-        if defers && only_adds && wanted.len() >= PLANNED_FILES && !folder.record.directory(*key).has_files() {
+        if defers && only_adds && wanted.len() >= PLANNED_FILES && !folder.inventory.directory(*key).has_files() {
             deferred.push(*number);
             continue;
         }
@@ -84,17 +84,17 @@ pub(crate) fn wanted_files(
         let conflicts = files.iter().filter(|(name, file)| **name != file.entry().name).count() as u64;
         let unwritten = folder.findings.unwritten;
         let steps = compare(folder, *key, files);
-        only_adds &= steps.iter().all(|step| folder.record.file(*key, &step.disk_name).is_none());
+        only_adds &= steps.iter().all(|step| folder.inventory.file(*key, &step.disk_name).is_none());
         let is_done = steps.is_empty() && unwritten == folder.findings.unwritten;
         let refused_modes = refused_modes(folder, *key, shown.mode());
         let lost_groups = lost_groups(folder, *key);
-        folder.record.directories.entry(*key).and_modify(|noted| {
+        folder.inventory.directories.entry(*key).and_modify(|noted| {
             noted.refused_modes = refused_modes;
             noted.lost_groups = lost_groups;
             noted.applied = is_done.then(|| shown.clone());
             noted.conflicts = conflicts;
         });
-        folder.record.unload(*key);
+        folder.inventory.unload(*key);
         wanted.extend(steps);
     }
     hold_back_twins(folder, &mut wanted, targets);
@@ -114,7 +114,7 @@ fn hold_back_moved(folder: &OpenFolder, wanted: &mut Vec<WantedFile>) {
     let needed: HashSet<_> = wanted.iter().filter(|step| step.file.is_some()).map(place).collect();
     let coming: HashSet<_> = wanted.iter().flat_map(|step| &step.file).map(|(_, file)| file.content().id).collect();
     wanted.retain(|step| {
-        let old = folder.record.file(step.directory, &step.disk_name);
+        let old = folder.inventory.file(step.directory, &step.disk_name);
         needed.contains(&place(step)) || old.is_none_or(|old| !coming.contains(&old.id))
     });
 }
@@ -122,17 +122,18 @@ fn hold_back_moved(folder: &OpenFolder, wanted: &mut Vec<WantedFile>) {
 /// Ensures that each dot belongs to only one file on disk, or a replaced file would survive as a conflict copy. A
 /// renamed file is therefore removed from its old name first.
 fn hold_back_twins(folder: &mut OpenFolder, wanted: &mut Vec<WantedFile>, targets: &DirectoryTargets) {
-    let record = &folder.record;
-    let elsewhere = record.directories.iter().filter(|(key, _)| !wanted.is_empty() && !targets.shown.contains_key(key));
+    let inventory = &folder.inventory;
+    let elsewhere =
+        inventory.directories.iter().filter(|(key, _)| !wanted.is_empty() && !targets.shown.contains_key(key));
     let elsewhere = elsewhere
-        .flat_map(|(key, _)| record.visible_files(*key))
+        .flat_map(|(key, _)| inventory.visible_files(*key))
         .filter(|(name, _)| *name != PATTERN_FILE)
         .map(|(_, note)| note);
-    let leaving = wanted.iter().filter_map(|step| record.file(step.directory, &step.disk_name));
+    let leaving = wanted.iter().filter_map(|step| inventory.file(step.directory, &step.disk_name));
     let leaving: HashSet<_> = leaving.chain(elsewhere).flat_map(|note| &note.dots).map(|(_, dot)| *dot).collect();
     // A repository that has fetched shares a dot with the one that it replaces.
     let replaces = |step: &WantedFile, dot: Dot| {
-        record.file(step.directory, &step.disk_name).is_some_and(|old| old.dots.iter().any(|(_, own)| *own == dot))
+        inventory.file(step.directory, &step.disk_name).is_some_and(|old| old.dots.iter().any(|(_, own)| *own == dot))
     };
     let must_wait = |step: &mut WantedFile| step.dots().any(|dot| leaving.contains(&dot) && !replaces(step, dot));
     let held: Vec<_> = wanted.extract_if(.., must_wait).collect();
@@ -140,7 +141,8 @@ fn hold_back_twins(folder: &mut OpenFolder, wanted: &mut Vec<WantedFile>, target
     // Two files that swap names would wait for each other for ever, so remove them first.
     let awaited: HashSet<_> = held.iter().flat_map(WantedFile::dots).collect();
     let is_awaited = |note: &FileNote| note.dots.iter().any(|(_, dot)| awaited.contains(dot));
-    let trading = held.into_iter().filter(|step| record.file(step.directory, &step.disk_name).is_some_and(is_awaited));
+    let trading =
+        held.into_iter().filter(|step| inventory.file(step.directory, &step.disk_name).is_some_and(is_awaited));
     wanted.extend(trading.map(|step| WantedFile { file: None, ..step }));
 }
 
@@ -150,7 +152,7 @@ fn compare(
     directory: DirectoryKey,
     mut files: BTreeMap<String, ShownFile>,
 ) -> Vec<WantedFile> {
-    let path = folder.record.path(directory);
+    let path = folder.inventory.path(directory);
     let status_of = |name: &str| folder.disk.open_path(&path, None).ok()?.status_of(name).ok();
     let scraps = database_scraps(&files);
     files.retain(|name, file| {
@@ -159,7 +161,7 @@ fn compare(
             is_repository && folder.filter.excludes_repository(&crate::sync::two_way::disk::child_path(&path, name));
         !has_no_head && !scraps.contains(name) && !folder.filter.leaves_out(&path, name, is_repository, &status_of)
     });
-    let noted = folder.record.files(directory);
+    let noted = folder.inventory.files(directory);
     let mut names_of_dots = None;
     let mut steps = Vec::new();
     let mut updates = Vec::new();
@@ -194,7 +196,7 @@ fn compare(
 /// once the new root chunk has been read.
 fn update_note(folder: &mut OpenFolder, directory: DirectoryKey, disk_name: &str, shown: &ShownFile) -> io::Result<()> {
     let new = shown.content();
-    let old = folder.record.file(directory, disk_name).ok_or(io::ErrorKind::NotFound)?;
+    let old = folder.inventory.file(directory, disk_name).ok_or(io::ErrorKind::NotFound)?;
     let mut note = FileNote { dots: dots_of(shown), id: new.id, mode: new.mode, ..old.clone() };
     // Check that the file is unchanged first. A local change or deletion that has not been scanned yet must not
     // replace dots that arrived after it.
@@ -210,7 +212,7 @@ fn update_note(folder: &mut OpenFolder, directory: DirectoryKey, disk_name: &str
         let resent = ResentFile { directory, disk_name: disk_name.to_owned(), root: new.node, has_new_mode };
         folder.findings.resent.push(resent);
     }
-    folder.record.change(RecordChange::File(directory, disk_name.to_owned(), Some(note)));
+    folder.inventory.change(InventoryChange::File(directory, disk_name.to_owned(), Some(note)));
     Ok(())
 }
 
@@ -226,16 +228,16 @@ fn add_new(
         return;
     }
     let rules = folder.disk.abilities.names;
-    let path = folder.record.path(directory);
-    let noted = folder.record.directory(directory);
+    let path = folder.inventory.path(directory);
+    let noted = folder.inventory.directory(directory);
     // A directory that has exactly the name of a new file is about to be removed, so its name counts as free.
     let staying = noted.children.keys().filter(|name| !files.contains_key(*name));
     let mut taken: HashSet<_> =
-        folder.record.files(directory).keys().chain(staying).map(|name| rules.key(name)).collect();
+        folder.inventory.files(directory).keys().chain(staying).map(|name| rules.key(name)).collect();
     steps.iter().filter(|step| step.file.is_none()).for_each(|step| _ = taken.remove(&rules.key(&step.disk_name)));
     let (plain, others): (Vec<_>, Vec<_>) = files.into_iter().partition(|(name, _)| rules.accepts(name));
     for (name, file) in plain.into_iter().chain(others) {
-        let checked = match check_length(&folder.record.name, &path, &name) {
+        let checked = match check_length(&folder.inventory.name, &path, &name) {
             _ if is_two_way_directory(&name) => Err(io::Error::other(RESERVED)),
             _ if file.content().kind == StateKind::Link && rules.lacks_links => {
                 Err(io::Error::other("this disk does not support symbolic links; exclude it on this machine"))

@@ -1,4 +1,4 @@
-//! Finds the scanned files that differ from the folder's record.
+//! Finds the scanned files that differ from the folder's inventory.
 
 use std::{cell::LazyCell, collections::HashSet};
 
@@ -16,12 +16,12 @@ use crate::sync::{
             repository,
         },
         folder::OpenFolder,
+        inventory::{DirectoryKey, FileNote, InventoryChange},
         listing::{DirectoryOnDisk, ScannedFile},
-        record::{DirectoryKey, FileNote, RecordChange},
     },
 };
 
-/// Finds the files whose content, mode or time may differ from the record. The `closed` files may have been written
+/// Finds the files whose content, mode or time may differ from the inventory. The `closed` files may have been written
 /// through a memory map, which does not change their stamps.
 pub(crate) fn find_changed_files(
     folder: &mut OpenFolder,
@@ -41,7 +41,7 @@ pub(crate) fn find_changed_files(
                 changed.push((index, name.clone()));
                 continue;
             };
-            let note = &folder.record.files(key)[name];
+            let note = &folder.inventory.files(key)[name];
             let has_date = folder.disk.abilities.keeps_times && file.kind == StateKind::File && !note.is_hidden;
             if note.stamp != file.stamp
                 && has_date
@@ -55,7 +55,7 @@ pub(crate) fn find_changed_files(
     }
 }
 
-/// Updates a file's size, stamp, mode and digest in the record, and keeps its dots.
+/// Updates a file's size, stamp, mode and digest in the inventory, and keeps its dots.
 pub(crate) fn note_as_scanned(
     folder: &mut OpenFolder,
     key: DirectoryKey,
@@ -63,7 +63,7 @@ pub(crate) fn note_as_scanned(
     file: &ScannedFile,
     digest: EntryDigest,
 ) {
-    let Some(old) = folder.record.file(key, name).cloned() else { return };
+    let Some(old) = folder.inventory.file(key, name).cloned() else { return };
     let note = FileNote {
         size: file.size,
         stamp: file.stamp,
@@ -72,10 +72,10 @@ pub(crate) fn note_as_scanned(
         is_hidden: false,
         ..old
     };
-    folder.record.change(RecordChange::File(key, name.to_owned(), Some(note)));
+    folder.inventory.change(InventoryChange::File(key, name.to_owned(), Some(note)));
 }
 
-/// Returns the digest of a scanned file if its content and mode match the record.
+/// Returns the digest of a scanned file if its content and mode match the inventory.
 pub(crate) fn digest_if_unchanged(
     folder: &OpenFolder,
     scanned: &DirectoryOnDisk,
@@ -83,7 +83,7 @@ pub(crate) fn digest_if_unchanged(
     is_distrusted: bool,
 ) -> Option<EntryDigest> {
     let file = &scanned.files[name];
-    let note = folder.record.file(scanned.key?, name)?;
+    let note = folder.inventory.file(scanned.key?, name)?;
     let noted = note.digest?;
     if note.kind != file.kind || note.size != file.size || !note.has_mode(file.mode) {
         return None;
@@ -105,18 +105,18 @@ pub(crate) fn digest_if_unchanged(
 /// have been meant to free space, and this disk may have the last copy.
 fn renew_unstored(folder: &mut OpenFolder, scanned: &DirectoryOnDisk, layout: &StateLayout) {
     let Some(key) = scanned.key else { return };
-    let noted = folder.record.directory(key);
+    let noted = folder.inventory.directory(key);
     let stored =
         LazyCell::new(|| layout.number_of(noted.note.id()).map(|number| layout.files(number)).unwrap_or_default());
     let mut changes = Vec::new();
     // Skip notes without a digest. They describe the version that the folder came from, and such files follow the
     // changes in the store.
-    for (name, note) in folder.record.files(key).iter().filter(|(_, note)| note.is_hidden && note.digest.is_some()) {
+    for (name, note) in folder.inventory.files(key).iter().filter(|(_, note)| note.is_hidden && note.digest.is_some()) {
         if scanned.files.contains_key(name) && !stored.contains_key(note.name(name)) {
-            changes.push(RecordChange::File(key, name.clone(), Some(note.as_new())));
+            changes.push(InventoryChange::File(key, name.clone(), Some(note.as_new())));
         }
     }
     for change in changes {
-        folder.record.change(change);
+        folder.inventory.change(change);
     }
 }

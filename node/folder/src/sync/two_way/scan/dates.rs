@@ -5,7 +5,7 @@
 //! stored time is read from the entry's root chunk.
 //!
 //! Because a later time is not synced, the disks may disagree, and a file that is sent again carries the time of its
-//! sender's disk. A difference from the stored time therefore does not prove a correction. The record keeps the
+//! sender's disk. A difference from the stored time therefore does not prove a correction. The inventory keeps the
 //! earliest time with which each file has been synced, and only a time before that one is sent or applied.
 
 use std::io;
@@ -23,7 +23,7 @@ use crate::sync::two_way::{
     context::RoundContext,
     disk::ROUNDING_SECONDS,
     folder::{OpenFolder, ResentFile},
-    record::{DirectoryKey, FileNote, RecordChange},
+    inventory::{DirectoryKey, FileNote, InventoryChange},
 };
 
 /// A time counts as set back if it is more than this many seconds before the earliest synced time. The margin is needed
@@ -95,12 +95,12 @@ pub(crate) async fn apply_corrected_dates(round: &RoundContext<'_>, files: Vec<R
 
 /// Records that a file has been synced with `date`, and returns the earliest such date.
 fn note_date(folder: &mut OpenFolder, key: DirectoryKey, name: &str, date: i64) -> i64 {
-    let Some(old) = folder.record.file(key, name) else { return date };
+    let Some(old) = folder.inventory.file(key, name) else { return date };
     if let Some(earliest) = old.earliest_date.filter(|earliest| *earliest <= date) {
         return earliest;
     }
     let note = FileNote { earliest_date: Some(date), ..old.clone() };
-    folder.record.change(RecordChange::File(key, name.to_owned(), Some(note)));
+    folder.inventory.change(InventoryChange::File(key, name.to_owned(), Some(note)));
     date
 }
 
@@ -108,11 +108,11 @@ fn set_earlier_date(folder: &mut OpenFolder, resent: &ResentFile, date: FileTime
     let ResentFile { directory, disk_name, has_new_mode, .. } = resent;
     let above = folder.open(*directory)?;
     let on_disk = above.open_file(disk_name)?.status()?.modified.0;
-    let earliest = folder.record.file(*directory, disk_name).and_then(|note| note.earliest_date).unwrap_or(on_disk);
+    let earliest = folder.inventory.file(*directory, disk_name).and_then(|note| note.earliest_date).unwrap_or(on_disk);
     note_date(folder, *directory, disk_name, earliest.min(date.0));
     if *has_new_mode || earliest.min(on_disk).saturating_sub(date.0) <= ROUNDING_SECONDS {
         return Ok(());
     }
-    folder.check_unchanged(&above, disk_name, folder.record.file(*directory, disk_name))?;
+    folder.check_unchanged(&above, disk_name, folder.inventory.file(*directory, disk_name))?;
     above.set_time_of(disk_name, date)
 }

@@ -14,7 +14,7 @@ use crate::sync::two_way::{
         remove_all,
     },
     folder::OpenFolder,
-    record::{RecordChange, TOP},
+    inventory::{InventoryChange, TOP},
 };
 
 /// The minimum time for which a displaced file is kept, since a program may have been in the middle of opening it.
@@ -36,7 +36,7 @@ enum DisplacedFate {
 /// `needed_bytes`, the oldest are deleted early, unless they have changed or are known to be open.
 pub(crate) fn examine_displaced(folder: &mut OpenFolder, needed_bytes: u64) -> Vec<u64> {
     // Slot numbers increase over time, so the oldest files come first.
-    let sizes: Vec<_> = folder.record.displaced.iter().map(|(slot, file)| (*slot, file.note.size)).collect();
+    let sizes: Vec<_> = folder.inventory.displaced.iter().map(|(slot, file)| (*slot, file.note.size)).collect();
     let total_bytes = sizes.iter().map(|(_, size)| *size).fold(0, u64::saturating_add);
     let mut excess = needed_bytes;
     if total_bytes > MIN_BUDGET_BYTES {
@@ -51,7 +51,7 @@ pub(crate) fn examine_displaced(folder: &mut OpenFolder, needed_bytes: u64) -> V
             Ok(DisplacedFate::Stays) => {}
             Ok(DisplacedFate::Changed) => changed.push(slot),
             Ok(DisplacedFate::Removed) => {
-                folder.record.change(RecordChange::Displaced(slot, None));
+                folder.inventory.change(InventoryChange::Displaced(slot, None));
                 excess = excess.saturating_sub(size);
             }
             Err(error) => tracing::debug!(%error, "cannot examine a file that was replaced"),
@@ -63,7 +63,7 @@ pub(crate) fn examine_displaced(folder: &mut OpenFolder, needed_bytes: u64) -> V
 /// Returns whether a changed displaced file has not been written since it was replaced, judging by its modification
 /// time. Its content then changed earlier without a change of its times, which may be bit rot.
 pub(crate) fn has_changed_silently(folder: &OpenFolder, slot: u64) -> bool {
-    let age = Duration::from_millis(now_milliseconds().abs_diff(folder.record.displaced[&slot].since));
+    let age = Duration::from_millis(now_milliseconds().abs_diff(folder.inventory.displaced[&slot].since));
     let (place, name) = folder.disk.find_displaced(slot);
     let entry = DiskEntry::at(place, &name).ok().flatten();
     entry.is_some_and(|entry| !entry.was_written_within(age + COARSE_TICK))
@@ -72,9 +72,9 @@ pub(crate) fn has_changed_silently(folder: &OpenFolder, slot: u64) -> bool {
 /// Prevents a changed displaced file from being sent if its path is now excluded. The file is moved back as
 /// `NAME.~SLOT~`, the name of an editor's backup, which is excluded together with `NAME`.
 fn withhold(folder: &OpenFolder, slot: u64, entry: &DiskEntry) -> io::Result<DisplacedFate> {
-    let file = &folder.record.displaced[&slot];
-    let key = file.heads.first().map_or(Some(TOP), |head| folder.record.by_id().get(&head.id).copied());
-    let above = key.map(|key| folder.record.path(key)).unwrap_or_default();
+    let file = &folder.inventory.displaced[&slot];
+    let key = file.heads.first().map_or(Some(TOP), |head| folder.inventory.by_id().get(&head.id).copied());
+    let above = key.map(|key| folder.inventory.path(key)).unwrap_or_default();
     if !folder.filter.hides(&child_path(&above, &file.name)) {
         return Ok(DisplacedFate::Changed);
     }
@@ -95,7 +95,7 @@ fn examine(
     open_files: &OpenFiles,
 ) -> io::Result<DisplacedFate> {
     let (place, name) = folder.disk.find_displaced(slot);
-    let (Some(file), Some(entry)) = (folder.record.displaced.get_mut(&slot), DiskEntry::at(place, &name)?) else {
+    let (Some(file), Some(entry)) = (folder.inventory.displaced.get_mut(&slot), DiskEntry::at(place, &name)?) else {
         return Ok(DisplacedFate::Removed);
     };
     let age = Duration::from_millis(now_milliseconds().abs_diff(file.since));

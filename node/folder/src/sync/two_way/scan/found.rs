@@ -12,7 +12,7 @@ pub(crate) struct FoundChanges {
     pub(crate) scan: FolderScan,
     /// The entries to read, each with the index of its directory.
     pub(crate) changed: Vec<(usize, String)>,
-    /// The files whose content matches the record but whose stamps have changed. They stay here until their times have
+    /// The files whose content matches the inventory but whose stamps have changed. They stay here until their times have
     /// been checked.
     pub(crate) touched: Vec<TouchedFile>,
     /// The slots of the displaced files that have changed and must be read.
@@ -31,11 +31,11 @@ pub(crate) struct FoundChanges {
     /// Whether an unread file may conflict with a stored file, in which case the folder's first sync is not complete
     /// yet.
     pub(crate) must_yield_later: bool,
-    /// Whether the record is new, and starts from the version that the folder came from.
+    /// Whether the inventory is new, and starts from the version that the folder came from.
     pub(crate) has_base: bool,
 }
 
-/// A scanned file whose content matches the record, but whose stamp (size, times and inode) has changed.
+/// A scanned file whose content matches the inventory, but whose stamp (size, times and inode) has changed.
 pub(crate) struct TouchedFile {
     /// The index of its directory in the scan.
     pub(crate) index: usize,

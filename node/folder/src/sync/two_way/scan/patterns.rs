@@ -26,15 +26,15 @@ use crate::sync::{
             OpenFolder,
             settings::{AbsentPatterns, PatternStanding},
         },
+        inventory::{DirectoryKey, Inventory},
         listing::FolderScan,
         order::UserAnswer,
-        record::{DirectoryKey, TwoWayRecord},
     },
 };
 
 /// Returns the dots of the pattern files that have been written to this disk, even if the user has changed them since.
-fn dots_on_disk(record: &TwoWayRecord) -> HashSet<Dot> {
-    let notes = record.directories.keys().filter_map(|key| record.pattern_file(*key));
+fn dots_on_disk(inventory: &Inventory) -> HashSet<Dot> {
+    let notes = inventory.directories.keys().filter_map(|key| inventory.pattern_file(*key));
     notes.filter(|note| !note.is_hidden).flat_map(|note| &note.dots).map(|(_, dot)| *dot).collect()
 }
 
@@ -75,7 +75,7 @@ async fn fetch_text(
 /// folder.
 pub(crate) async fn update_patterns(round: &RoundContext<'_>) -> io::Result<()> {
     let layout = &round.snapshot.layout;
-    let on_disk = round.folder.with(|folder| Ok(dots_on_disk(&folder.record))).await?;
+    let on_disk = round.folder.with(|folder| Ok(dots_on_disk(&folder.inventory))).await?;
     let before = round.locked().settings.now.patterns.clone();
     let mut fetched = HashMap::new();
     let mut replaced = Vec::new();
@@ -120,14 +120,14 @@ pub(crate) async fn update_patterns(round: &RoundContext<'_>) -> io::Result<()> 
 }
 
 /// Returns the stored patterns of the directory at `path` that are not on the disk. `key` is the directory's key,
-/// if it is in the record. Fails if any cannot be read, because files that must stay local could then be sent.
+/// if it is in the inventory. Fails if any cannot be read, because files that must stay local could then be sent.
 pub(crate) fn stored_patterns(
     folder: &OpenFolder,
     path: &[String],
     key: Option<DirectoryKey>,
 ) -> io::Result<Vec<PatternList>> {
     let place = folder.watcher.root.join(path.join("/"));
-    let heads = key.map_or(&[][..], |key| &folder.record.directory(key).note.heads);
+    let heads = key.map_or(&[][..], |key| &folder.inventory.directory(key).note.heads);
     let composed = composed_path(path);
     let mut lists = Vec::new();
     for absent in &folder.settings.now.patterns {
@@ -144,9 +144,9 @@ pub(crate) fn stored_patterns(
 
 /// Keeps in force the patterns of stored versions that were replaced before they reached this disk.
 fn hold_replaced(folder: &mut OpenFolder, replaced: &[AbsentPatterns]) {
-    let keys = folder.record.by_id();
+    let keys = folder.inventory.by_id();
     for old in replaced {
-        let path = keys.get(&old.directory).map_or_else(|| old.path.clone(), |key| folder.record.path(*key));
+        let path = keys.get(&old.directory).map_or_else(|| old.path.clone(), |key| folder.inventory.path(*key));
         folder.filter.hold_replaced(folder.disk.open_path(&path, None).ok().as_ref(), &path, &old.text);
     }
     folder.note_memory();
@@ -154,7 +154,7 @@ fn hold_replaced(folder: &mut OpenFolder, replaced: &[AbsentPatterns]) {
 
 /// If a directory's pattern file is a symbolic link, returns the file name of its target.
 pub(crate) fn linked_patterns(folder: &OpenFolder, key: DirectoryKey) -> Option<String> {
-    folder.record.pattern_file(key).filter(|note| note.kind == StateKind::Link)?;
+    folder.inventory.pattern_file(key).filter(|note| note.kind == StateKind::Link)?;
     let target = folder.open(key).and_then(|directory| directory.read_link(PATTERN_FILE)).ok()?;
     String::from_utf8_lossy(&target).rsplit('/').next().map(str::to_owned)
 }

@@ -14,14 +14,14 @@ use crate::sync::{
     two_way::{
         disk::child_path,
         folder::OpenFolder,
+        inventory::{FileNote, TOP},
         listing::{DirectoryOnDisk, ReadEntry},
-        record::{FileNote, TOP},
     },
     verify::Difference,
 };
 
 pub(crate) fn saved_size(folder: &OpenFolder, scanned: &DirectoryOnDisk, name: &str) -> Option<u64> {
-    Some(folder.record.file(scanned.key?, name)?.size)
+    Some(folder.inventory.file(scanned.key?, name)?.size)
 }
 
 /// Returns those of the changed files that are being copied, or are open for writing and shorter than their saved
@@ -118,15 +118,15 @@ pub(crate) fn keep_saved_content(
     });
 }
 
-/// Passes the `reported` renames of files that are in the record to the rename tracker.
+/// Passes the `reported` renames of files that are in the inventory to the rename tracker.
 pub(crate) fn track_renames(folder: &OpenFolder, reported: ReportedRenames, renames: &RenameTracker) {
     reported.track(&folder.watcher.root, renames, |from| Some(note_at(folder, from)?.1.size));
 }
 
 fn note_at<'a>(folder: &'a OpenFolder, path: &'a [String]) -> Option<(&'a str, &'a FileNote)> {
     let (name, above) = path.split_last()?;
-    let key = above.iter().try_fold(TOP, |key, name| folder.record.directory(key).children.get(name).copied())?;
-    Some((name, folder.record.file(key, name)?))
+    let key = above.iter().try_fold(TOP, |key, name| folder.inventory.directory(key).children.get(name).copied())?;
+    Some((name, folder.inventory.file(key, name)?))
 }
 
 /// Returns the content of a recorded file, unless another machine has replaced it.

@@ -19,12 +19,12 @@ use crate::sync::{
             repository::{has_only_fetched, has_same_work},
         },
         folder::OpenFolder,
+        inventory::FileNote,
         listing::DirectoryOnDisk,
-        record::FileNote,
     },
 };
 
-/// How significantly a changed entry differs from the record.
+/// How significantly a changed entry differs from the inventory.
 enum ChangeWeight {
     /// Nothing is lost if the entry is replaced. The entry now has this digest.
     SideEffect(EntryDigest),
@@ -100,13 +100,13 @@ fn had_log(note: &FileNote) -> bool {
 fn is_new_and_empty(folder: &OpenFolder, scanned: &DirectoryOnDisk, name: &str) -> bool {
     let file = &scanned.files[name];
     let is_empty = file.kind == StateKind::File && file.size == 0 && !file.has_companions;
-    is_empty && folder.record.is_joined && scanned.key.and_then(|key| folder.record.file(key, name)).is_none()
+    is_empty && folder.inventory.is_joined && scanned.key.and_then(|key| folder.inventory.file(key, name)).is_none()
 }
 
 /// Returns the recorded note of a changed entry if the change may be a side effect, judging by the scan alone.
 fn note_of_suspect<'a>(folder: &'a OpenFolder, scanned: &DirectoryOnDisk, name: &str) -> Option<&'a FileNote> {
     let file = &scanned.files[name];
-    let note = folder.record.file(scanned.key?, name)?;
+    let note = folder.inventory.file(scanned.key?, name)?;
     let is_alike = note.kind == file.kind && note.size == file.size && note.digest.is_some();
     let has_new_metadata = file.is_backdated || !note.has_mode(file.mode);
     (had_log(note) || is_alike && (file.kind == StateKind::Repository || has_new_metadata)).then_some(note)

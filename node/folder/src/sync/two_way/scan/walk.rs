@@ -1,4 +1,4 @@
-//! Scans the changed parts of a two-way folder, and matches each directory on disk to a directory in the record.
+//! Scans the changed parts of a two-way folder, and matches each directory on disk to a directory in the inventory.
 
 use std::{
     collections::{BTreeSet, HashMap, HashSet},
@@ -22,8 +22,8 @@ use crate::sync::{
     two_way::{
         disk::{check_length, child_path, entry::DiskEntry, is_leftover, remove_all},
         folder::OpenFolder,
+        inventory::{DirectoryKey, Inventory, TOP},
         listing::{DirectoryOnDisk, FolderScan, ScannedFile},
-        record::{DirectoryKey, TOP, TwoWayRecord},
     },
 };
 
@@ -36,7 +36,7 @@ pub(crate) struct ScanScope {
     /// Whether the scan skips the contents of a moved directory, so that the move is sent at once however large the
     /// directory is.
     pub(crate) is_quick: bool,
-    /// The files that are included in the result even if their stamps match the record.
+    /// The files that are included in the result even if their stamps match the inventory.
     pub(crate) distrusted: ChangedPaths,
     pub(crate) layout: Arc<StateLayout>,
 }
@@ -47,7 +47,7 @@ impl ScanScope {
     }
 }
 
-/// A directory that is being listed, with what the record and the merged state have at its location.
+/// A directory that is being listed, with what the inventory and the merged state have at its location.
 #[derive(Clone, Copy)]
 struct DirectoryAsKnown<'a> {
     directory: &'a Dir,
@@ -61,7 +61,7 @@ struct DirectoryAsKnown<'a> {
 pub(crate) fn walk(folder: &mut OpenFolder, scope: &ScanScope) -> io::Result<FolderScan> {
     let changed = &scope.changed;
     let mut identities: HashMap<_, _> =
-        folder.record.directories.iter().filter_map(|(key, noted)| Some((noted.note.identity?, *key))).collect();
+        folder.inventory.directories.iter().filter_map(|(key, noted)| Some((noted.note.identity?, *key))).collect();
     let mut scan = FolderScan { is_whole: changed.is_everything(), ..FolderScan::default() };
     if scan.is_whole {
         folder.filter.begin_whole_scan();
@@ -81,7 +81,8 @@ pub(crate) fn walk(folder: &mut OpenFolder, scope: &ScanScope) -> io::Result<Fol
                 scan.unlisted.push(scanned.path.clone());
                 return Ok(());
             }
-            let is_known = expected.is_some_and(|key| folder.record.directory(key).note.identity == scanned.identity);
+            let is_known =
+                expected.is_some_and(|key| folder.inventory.directory(key).note.identity == scanned.identity);
             let is_partial = is_known && scan.directories.get(parent).is_none_or(|above| above.only.is_some());
             scanned.only = changed.names_in(&scanned.path).filter(|_| is_partial).map(with_companions);
             if expected.and_then(|key| linked_patterns(folder, key)).is_some_and(|name| scanned.covers(&name)) {
@@ -98,7 +99,7 @@ pub(crate) fn walk(folder: &mut OpenFolder, scope: &ScanScope) -> io::Result<Fol
             scan.unreadable.push(scanned.path);
             continue;
         }
-        let noted = scanned.key.or(expected).map(|key| &folder.record.directory(key).children);
+        let noted = scanned.key.or(expected).map(|key| &folder.inventory.directory(key).children);
         for name in &scanned.children {
             let expected = noted.and_then(|children| children.get(name)).copied();
             open.push((scan.directories.len(), child_path(&scanned.path, name), expected));
@@ -106,25 +107,25 @@ pub(crate) fn walk(folder: &mut OpenFolder, scope: &ScanScope) -> io::Result<Fol
         if let Some(key) = scanned.key
             && !scope.distrusted.touch(&Vec::from_iter(scanned.path.iter().map(String::as_str)))
             && scanned.only.is_none()
-            && scanned.matches(folder.record.files(key))
+            && scanned.matches(folder.inventory.files(key))
         {
             scanned.has_recorded_files = true;
             scanned.files.clear();
-            folder.record.unload(key);
+            folder.inventory.unload(key);
         }
         scan.directories.push(scanned);
     }
-    scan.recognise(&folder.record, Vec::new());
-    scan.recognise(&folder.record, scan.gone_directories(&folder.record));
+    scan.recognise(&folder.inventory, Vec::new());
+    scan.recognise(&folder.inventory, scan.gone_directories(&folder.inventory));
     for (scanned, key) in scan.recorded() {
-        scanned.hidden.iter().for_each(|name| folder.record.hide(key, name));
+        scanned.hidden.iter().for_each(|name| folder.inventory.hide(key, name));
         if scanned.only.is_none() {
-            folder.record.hide_excluded(key, scanned, &folder.filter);
+            folder.inventory.hide_excluded(key, scanned, &folder.filter);
             // The directory's patterns may have changed, so its wanted files must be determined again.
-            folder.record.directories.entry(key).and_modify(|noted| noted.applied = None);
+            folder.inventory.directories.entry(key).and_modify(|noted| noted.applied = None);
         }
         if scanned.has_recorded_files {
-            folder.record.unload(key);
+            folder.inventory.unload(key);
         }
     }
     note_patterns(folder, &mut scan);
@@ -154,7 +155,7 @@ fn list(
         let stored = stored_patterns(folder, &scanned.path, scanned.key.or(expected))?;
         scanner(folder, directory, &scanned.path).read_patterns(&listing, &folder.watcher.root, stored)?;
     }
-    let stored = scanned.key.and_then(|key| layout.number_of(folder.record.directory(key).note.id()));
+    let stored = scanned.key.and_then(|key| layout.number_of(folder.inventory.directory(key).note.id()));
     let stored = stored.or_else(|| layout.find(&composed_path(&scanned.path)));
     let known = DirectoryAsKnown { directory, listing: &listing, key: scanned.key.or(expected), stored, layout };
     let mut taken = HashSet::new();
@@ -197,13 +198,13 @@ fn is_repository(folder: &OpenFolder, name: &str, known: DirectoryAsKnown<'_>) -
         return Ok(true);
     }
     // An empty recorded directory can still become a repository, because it may have been created for a `git init`.
-    let recorded = known.key.and_then(|key| folder.record.directory(key).children.get(name));
-    if recorded.is_some_and(|key| !folder.record.directory(*key).is_empty()) {
+    let recorded = known.key.and_then(|key| folder.inventory.directory(key).children.get(name));
+    if recorded.is_some_and(|key| !folder.inventory.directory(*key).is_empty()) {
         return Ok(false);
     }
     let directory = folder.disk.enter(known.directory, name)?;
     let has = |entry: &&str| directory.status_of(entry).is_ok();
-    let note = known.key.and_then(|key| folder.record.file(key, name));
+    let note = known.key.and_then(|key| folder.inventory.file(key, name));
     if note.is_some_and(|note| note.kind == StateKind::Repository) {
         // A partly deleted repository remains one entry, so that the deletion guard judges it as a whole.
         return Ok(REPOSITORY_ENTRIES.iter().any(has));
@@ -212,7 +213,7 @@ fn is_repository(folder: &OpenFolder, name: &str, known: DirectoryAsKnown<'_>) -
     let is_stored_apart = stored.map(|number| &known.layout.directories[*number]).is_some_and(|stored| {
         recorded.is_none() || !stored.children.is_empty() || stored.parts.iter().any(|part| part.file_count() > 0)
     });
-    let has_moved = || recorded.is_none() && folder.record.has_identity(folder.disk.identity(&directory));
+    let has_moved = || recorded.is_none() && folder.inventory.has_identity(folder.disk.identity(&directory));
     Ok(!is_stored_apart && REPOSITORY_ENTRIES.iter().all(has) && !has_moved())
 }
 
@@ -222,7 +223,7 @@ fn leave_out(folder: &OpenFolder, scanned: &mut DirectoryOnDisk, name: &str, ver
         EntryVerdict::Special(FileKind::Junction) => {
             return Err(io::Error::other("it is a junction or link; sync its target as a separate folder"));
         }
-        EntryVerdict::Special(_) if scanned.key.is_some_and(|key| folder.record.file(key, name).is_some()) => {
+        EntryVerdict::Special(_) if scanned.key.is_some_and(|key| folder.inventory.file(key, name).is_some()) => {
             return Err(io::Error::other("it was replaced by a pipe, socket or device"));
         }
         EntryVerdict::CloudStub => return Err(io::Error::other("it is in iCloud only; download it in Finder")),
@@ -267,11 +268,11 @@ fn check_members(folder: &OpenFolder, scanned: &DirectoryOnDisk, name: &str, ent
 }
 
 /// Prevents the [index and empty logs](p2p_node_vfs::two_way::database_scraps) of a `database` from counting as new
-/// or deleted. The record can contain such a file if it arrived before its database, or under an earlier release.
+/// or deleted. The inventory can contain such a file if it arrived before its database, or under an earlier release.
 fn hide_scraps(folder: &OpenFolder, scanned: &mut DirectoryOnDisk, database: &str, known: DirectoryAsKnown<'_>) {
     for name in companions(database) {
         let is_index = name.ends_with(DATABASE_INDEX);
-        let note = known.key.and_then(|key| folder.record.file(key, &name));
+        let note = known.key.and_then(|key| folder.inventory.file(key, &name));
         let is_noted = note.is_some_and(|note| note.kind == StateKind::File && (is_index || note.size == 0));
         let is_scrap = match known.listing.has(&name).then(|| known.directory.status_of(&name)) {
             Some(Ok(found)) => found.kind == FileKind::File && (is_index || is_noted && found.size == 0),
@@ -291,7 +292,7 @@ fn add_entry(
     kind: FileKind,
     known: DirectoryAsKnown<'_>,
 ) -> io::Result<Option<DiskEntry>> {
-    check_length(&folder.record.name, &scanned.path, name)?;
+    check_length(&folder.inventory.name, &scanned.path, name)?;
     if composed(name) != name && known.listing.has(&composed(name)) {
         return Err(io::Error::other("another file has this name in another Unicode form; rename one"));
     }
@@ -346,7 +347,7 @@ fn with_companions(mut names: BTreeSet<String>) -> BTreeSet<String> {
     names
 }
 
-impl TwoWayRecord {
+impl Inventory {
     /// Marks the entries of a `scanned` directory that `filter` excludes as hidden.
     pub(crate) fn hide_excluded(&mut self, key: DirectoryKey, scanned: &DirectoryOnDisk, filter: &FolderFilter) {
         let files = if scanned.has_recorded_files { None } else { Some(self.visible_files(key)) };

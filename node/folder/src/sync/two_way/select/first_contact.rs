@@ -5,8 +5,8 @@ use p2p_node_vfs::tree::composed_path;
 use p2p_protocol::two_way::StateLayout;
 
 use crate::sync::two_way::{
+    inventory::{DirectoryNote, FileNote, Inventory, InventoryChange},
     listing::FolderScan,
-    record::{DirectoryNote, FileNote, RecordChange, TwoWayRecord},
 };
 
 /// How the files of a folder compare with those of the name that it joins.
@@ -48,8 +48,8 @@ impl FirstContact {
     }
 }
 
-impl TwoWayRecord {
-    /// Fills an empty record with `base`, the version that the folder came from. Files that are unchanged since that
+impl Inventory {
+    /// Fills an empty inventory with `base`, the version that the folder came from. Files that are unchanged since that
     /// version are then updated from the store, and missing files are fetched.
     pub(crate) fn begin_at(&mut self, base: &StateLayout, now: &StateLayout) {
         // If `base` predates the name's conversion to two-way sync, its dots are meaningless in the current state.
@@ -64,11 +64,11 @@ impl TwoWayRecord {
                 is_hidden: true,
                 ..DirectoryNote::default()
             };
-            self.change(RecordChange::Directory(key, Some(note)));
+            self.change(InventoryChange::Directory(key, Some(note)));
             for (name, file) in base.files(key as usize) {
                 let mut note = FileNote { is_hidden: true, ..FileNote::of(&file, &name, &name) };
                 note.dots.retain(|_| is_merged);
-                self.change(RecordChange::File(key, name, Some(note)));
+                self.change(InventoryChange::File(key, name, Some(note)));
             }
         }
     }

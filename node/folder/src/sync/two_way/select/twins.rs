@@ -21,9 +21,9 @@ use crate::sync::{
     two_way::{
         context::RoundContext,
         disk::child_path,
+        inventory::Inventory,
         listing::{DirectoryOnDisk, FolderScan, ReadEntry},
         read::{EntryToRead, ReadPlace, chunker, read_entries},
-        record::TwoWayRecord,
     },
     unblock,
 };
@@ -37,7 +37,7 @@ pub(crate) async fn recognise_stored(
     scan: &mut FolderScan,
     changed: &mut Vec<(usize, String)>,
 ) -> Result<()> {
-    let twins = stored_twins(&round.locked().record, scan, &round.snapshot.layout, changed);
+    let twins = stored_twins(&round.locked().inventory, scan, &round.snapshot.layout, changed);
     let unproven: Vec<_> = twins
         .keys()
         .filter(|(index, name)| {
@@ -92,7 +92,7 @@ fn read_on(file: File) -> io::Result<Option<(Bytes, File)>> {
 /// Returns the `changed` files that may equal a stored file, each with the content ids that would prove it. Hashing
 /// these files first avoids sending them again.
 fn stored_twins(
-    record: &TwoWayRecord,
+    inventory: &Inventory,
     scan: &FolderScan,
     layout: &StateLayout,
     changed: &[(usize, String)],
@@ -103,7 +103,7 @@ fn stored_twins(
         let there = layout.find(&composed_path(&scanned.path)).map(|number| layout.files(number)).unwrap_or_default();
         for (index, name) in files {
             let file = &scanned.files[name];
-            let note = scanned.key.and_then(|key| record.file(key, name));
+            let note = scanned.key.and_then(|key| inventory.file(key, name));
             let stored = there.get(&*composed(name)).map(|there| there.content()).map(|of| (of.kind, of.size, of.id));
             let is_alike = |(kind, size, _): &(StateKind, u64, _)| *kind == file.kind && *size == file.size;
             let alike = stored.into_iter().chain(note.map(|note| (note.kind, note.size, note.id))).filter(is_alike);

@@ -29,7 +29,7 @@ use crate::sync::{
 /// other work.
 pub(crate) async fn resend_lost(round: &mut RoundContext<'_>) {
     let deps = &round.worker.deps;
-    if !round.order.changed.is_everything() || !round.locked().record.is_joined {
+    if !round.order.changed.is_everything() || !round.locked().inventory.is_joined {
         return;
     }
     let signs = LossSigns::now(deps);

@@ -45,33 +45,33 @@ fn read_file(content: u8) -> ScannedFile {
     }
 }
 
-fn scan(record: &TwoWayRecord, files: &Files) -> FolderScan {
+fn scan(inventory: &Inventory, files: &Files) -> FolderScan {
     let mut directories = BTreeMap::from([("", DirectoryOnDisk::default())]);
     for (path, content) in files {
         let (above, name) = path.split_once('/').unwrap_or(("", path));
         directories.entry(above).or_default().files.insert(name.to_owned(), read_file(*content));
     }
     for (name, scanned) in &mut directories {
-        scanned.key = if name.is_empty() { Some(TOP) } else { record.directory(TOP).children.get(*name).copied() };
+        scanned.key = if name.is_empty() { Some(TOP) } else { inventory.directory(TOP).children.get(*name).copied() };
         scanned.path = name.split_terminator('/').map(str::to_owned).collect();
     }
     FolderScan { directories: directories.into_values().collect(), ..FolderScan::default() }
 }
 
 /// Commits the content of a simulated disk, and returns the number of files that the deletion guard has counted.
-fn send(record: &mut TwoWayRecord, state: &mut Arc<TwoWayState>, files: &Files, handling: LossHandling) -> u64 {
+fn send(inventory: &mut Inventory, state: &mut Arc<TwoWayState>, files: &Files, handling: LossHandling) -> u64 {
     let layout = StateLayout::of(state.clone());
-    let scan = scan(record, files);
-    let losses = FolderLosses::of(record, &scan, &layout, true);
+    let scan = scan(inventory, files);
+    let losses = FolderLosses::of(inventory, &scan, &layout, true);
     let count = losses.count();
     let writer = StateWriter { id: 1, label: String::new(), time: WriteTime::default() };
-    let mut plan = CommitPlan::new(record, &layout, StateWrite::new(state.clone(), writer), losses, handling);
+    let mut plan = CommitPlan::new(inventory, &layout, StateWrite::new(state.clone(), writer), losses, handling);
     plan.add_found(&scan);
     plan.add_losses();
     if let Some(next) = plan.write.finish() {
         *state = next.into();
     }
-    plan.changes.into_iter().for_each(|change| record.change(change));
+    plan.changes.into_iter().for_each(|change| inventory.change(change));
     count
 }
 
@@ -100,11 +100,11 @@ fn only_real_losses_count_and_wait() {
         ("d/a=1 d/b=2", "", "", Commit, 2, ""),
         ("d/a=1 b=2", "d", "", Commit, 1, "d/a=1"),
     ] {
-        let mut record = TwoWayRecord::in_memory();
+        let mut inventory = Inventory::in_memory();
         let mut state = Arc::default();
-        send(&mut record, &mut state, &parse(before), Commit);
-        record.hide(TOP, hidden);
-        let count = send(&mut record, &mut state, &parse(after), handling);
+        send(&mut inventory, &mut state, &parse(before), Commit);
+        inventory.hide(TOP, hidden);
+        let count = send(&mut inventory, &mut state, &parse(after), handling);
         assert_eq!((count, stored(&state)), (counted, parse(expected)), "{before} to {after}, {handling:?}");
     }
 }
@@ -118,26 +118,26 @@ proptest! {
 
     #[test]
     fn the_state_follows_a_lone_disk_and_then_rests(disks in disks(0..4), waits: bool) {
-        let mut record = TwoWayRecord::in_memory();
+        let mut inventory = Inventory::in_memory();
         let mut state = Arc::default();
         for files in &disks {
-            send(&mut record, &mut state, files, if waits { Wait } else { Commit });
-            send(&mut record, &mut state, files, Commit);
+            send(&mut inventory, &mut state, files, if waits { Wait } else { Commit });
+            send(&mut inventory, &mut state, files, Commit);
             prop_assert_eq!(&stored(&state), files);
-            prop_assert_eq!(record.file_count(), files.len() as u64);
+            prop_assert_eq!(inventory.file_count(), files.len() as u64);
             let before = state.clone();
-            prop_assert_eq!(send(&mut record, &mut state, files, Commit), 0);
+            prop_assert_eq!(send(&mut inventory, &mut state, files, Commit), 0);
             prop_assert!(Arc::ptr_eq(&before, &state));
         }
     }
 
     #[test]
     fn no_commit_removes_what_its_disk_has_not_shown(own in disks(0..4), others in disks(4..8)) {
-        let [mut record, mut other] = [(); 2].map(|()| TwoWayRecord::in_memory());
+        let [mut inventory, mut other] = [(); 2].map(|()| Inventory::in_memory());
         let mut state = Arc::default();
         for (own, others) in own.iter().zip(&others) {
             send(&mut other, &mut state, others, Commit);
-            send(&mut record, &mut state, own, Commit);
+            send(&mut inventory, &mut state, own, Commit);
             let mut expected: Vec<_> = own.values().chain(others.values()).copied().collect();
             let mut found: Vec<_> = stored(&state).into_values().collect();
             expected.sort_unstable();

@@ -1,11 +1,11 @@
-//! Reads the record format of release 0.2: a log of frames of changes. Each frame is either applied in full or ignored.
+//! Reads the inventory format of release 0.2: a log of frames of changes. Each frame is either applied in full or ignored.
 
 use std::io::{self, BufReader, Read as _};
 
 use p2p_node_platform::{Dir, FileHandle as _};
 
 use super::{
-    RecordChange,
+    InventoryChange,
     file::{FILE, damaged},
 };
 
@@ -17,7 +17,7 @@ pub(crate) fn header(changes: &[u8]) -> Vec<u8> {
     [&(changes.len() as u64).to_le_bytes(), &blake3::hash(changes).as_bytes()[..8]].concat()
 }
 
-/// Returns whether the record has this format. Blocks.
+/// Returns whether the inventory has this format. Blocks.
 pub(crate) fn is_in(private: &Dir) -> io::Result<bool> {
     let mut start = Vec::new();
     private.open_file(FILE)?.take(MAGIC.len() as u64).read_to_end(&mut start)?;
@@ -25,7 +25,7 @@ pub(crate) fn is_in(private: &Dir) -> io::Result<bool> {
 }
 
 /// Calls `apply` for each change. Fails if any frame other than the last is damaged. Blocks.
-pub(crate) fn read(private: &Dir, mut apply: impl FnMut(RecordChange)) -> io::Result<()> {
+pub(crate) fn read(private: &Dir, mut apply: impl FnMut(InventoryChange)) -> io::Result<()> {
     let file = private.open_file(FILE)?;
     let size = file.status()?.size;
     let mut file = BufReader::new(file);

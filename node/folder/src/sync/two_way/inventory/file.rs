@@ -1,4 +1,4 @@
-//! Stores a two-way folder's record in a `redb` file with a single table. The file is open only during a round, so that
+//! Stores a two-way folder's inventory in a `redb` file with a single table. The file is open only during a round, so that
 //! an idle disk can be ejected. It is opened read-only until something changes, so that a scan does not wake a disk to
 //! write.
 
@@ -54,18 +54,18 @@ impl StorageBackend for UnlockedFile {
     }
 }
 
-enum RecordDatabase {
+enum InventoryDatabase {
     Closed,
     Reading(ReadOnlyDatabase),
     Writing(Database, FileId),
 }
 
-/// The `redb` file of a record. Every method blocks, and reports corruption as an error of kind `InvalidData`.
+/// The `redb` file of an inventory. Every method blocks, and reports corruption as an error of kind `InvalidData`.
 #[derive(derive_more::Debug)]
-pub(crate) struct RecordFile {
+pub(crate) struct InventoryFile {
     pub(crate) private: Dir,
     #[debug(skip)]
-    database: Mutex<RecordDatabase>,
+    database: Mutex<InventoryDatabase>,
 }
 
 pub(crate) fn damaged() -> io::Error {
@@ -106,31 +106,31 @@ fn commit(database: &Database, changes: &RowChanges) -> Result<(), redb::Error> 
     Ok(transaction.commit()?)
 }
 
-impl RecordFile {
+impl InventoryFile {
     pub(crate) fn in_directory(private: &Dir) -> io::Result<Self> {
-        Ok(Self { private: private.open_directory(".")?, database: Mutex::new(RecordDatabase::Closed) })
+        Ok(Self { private: private.open_directory(".")?, database: Mutex::new(InventoryDatabase::Closed) })
     }
 
     /// Verifies the whole file, and recovers from a commit that a crash has interrupted. The caller must hold the
     /// directory's lock.
     pub(crate) fn verify(&self) -> io::Result<()> {
         let database = &mut *lock(&self.database);
-        *database = RecordDatabase::Closed;
+        *database = InventoryDatabase::Closed;
         let mut builder = builder();
         builder.set_check_integrity_on_open(true);
         *database =
             guarded(|| match builder.open_read_only_with_backend(UnlockedFile(self.private.open_file(FILE)?)) {
-                Ok(reading) => Ok(RecordDatabase::Reading(reading)),
+                Ok(reading) => Ok(InventoryDatabase::Reading(reading)),
                 Err(DatabaseError::Storage(redb::StorageError::Io(why))) => Err(why.into()),
                 Err(_needs_repair) => self.open_to_write(&builder),
             })?;
         Ok(())
     }
 
-    fn open_to_write(&self, builder: &Builder) -> Result<RecordDatabase, redb::Error> {
+    fn open_to_write(&self, builder: &Builder) -> Result<InventoryDatabase, redb::Error> {
         let file = self.private.open_writable(FILE)?;
         let id = file.status()?.id;
-        Ok(RecordDatabase::Writing(builder.create_with_backend(UnlockedFile(file))?, id))
+        Ok(InventoryDatabase::Writing(builder.create_with_backend(UnlockedFile(file))?, id))
     }
 
     /// Returns the rows whose keys begin with `prefix`, in key order and with the prefix removed.
@@ -138,12 +138,12 @@ impl RecordFile {
         let database = &mut *lock(&self.database);
         guarded(|| {
             let transaction = match database {
-                RecordDatabase::Reading(open) => open.begin_read()?,
-                RecordDatabase::Writing(open, _) => open.begin_read()?,
-                RecordDatabase::Closed => {
+                InventoryDatabase::Reading(open) => open.begin_read()?,
+                InventoryDatabase::Writing(open, _) => open.begin_read()?,
+                InventoryDatabase::Closed => {
                     let open = builder().open_read_only_with_backend(UnlockedFile(self.private.open_file(FILE)?))?;
                     let transaction = open.begin_read()?;
-                    *database = RecordDatabase::Reading(open);
+                    *database = InventoryDatabase::Reading(open);
                     transaction
                 }
             };
@@ -161,7 +161,7 @@ impl RecordFile {
     /// Opens the file for [`write`](Self::write). Returns `false` if it was already open for writing.
     pub(crate) fn begin_writing(&self) -> io::Result<bool> {
         let database = &mut *lock(&self.database);
-        if matches!(database, RecordDatabase::Writing(..)) {
+        if matches!(database, InventoryDatabase::Writing(..)) {
             return Ok(false);
         }
         *database = guarded(|| self.open_to_write(&builder()))?;
@@ -171,7 +171,7 @@ impl RecordFile {
     /// Writes all `changes` atomically and durably.
     pub(crate) fn write(&self, changes: &RowChanges) -> io::Result<()> {
         match &*lock(&self.database) {
-            RecordDatabase::Writing(open, id) if self.status()?.id == *id => guarded(|| commit(open, changes)),
+            InventoryDatabase::Writing(open, id) if self.status()?.id == *id => guarded(|| commit(open, changes)),
             _ => Err(replaced()),
         }
     }
@@ -180,7 +180,7 @@ impl RecordFile {
     /// file intact.
     pub(crate) fn create(&self, rows: &RowChanges) -> io::Result<()> {
         let database = &mut *lock(&self.database);
-        *database = RecordDatabase::Closed;
+        *database = InventoryDatabase::Closed;
         let _absent = self.private.remove_file(NEW_FILE);
         let written = guarded(|| {
             let new = builder().create_with_backend(UnlockedFile(self.private.create_file(NEW_FILE, 0o600)?))?;
@@ -197,9 +197,9 @@ impl RecordFile {
 
     pub(crate) fn close(&self) -> io::Result<()> {
         let database = &mut *lock(&self.database);
-        match std::mem::replace(database, RecordDatabase::Closed) {
-            RecordDatabase::Writing(open, _) => guarded(|| Ok(open.close()?)),
-            RecordDatabase::Reading(_) | RecordDatabase::Closed => Ok(()),
+        match std::mem::replace(database, InventoryDatabase::Closed) {
+            InventoryDatabase::Writing(open, _) => guarded(|| Ok(open.close()?)),
+            InventoryDatabase::Reading(_) | InventoryDatabase::Closed => Ok(()),
         }
     }
 

@@ -1,9 +1,9 @@
-//! The record of a two-way folder: every path that has been synced to this disk, with its dots. A local change replaces
+//! The inventory of a two-way folder: every path that has been synced to this disk, with its dots. A local change replaces
 //! exactly these dots, because they are the writes that the user has seen.
 //!
-//! The record is not a cache. It is stored inside the folder, so that a backup restores both together.
+//! The inventory is not a cache. It is stored inside the folder, so that a backup restores both together.
 
-use self::rows::{DISPLACED, INTENT, RecordStorage, numbered};
+use self::rows::{DISPLACED, INTENT, InventoryStorage, numbered};
 use super::disk::entry::EntryDigest;
 
 mod file;
@@ -28,7 +28,7 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::rows::MIN_REUSED_BYTES;
 
-/// Identifies a directory in the record. The key does not change when the directory moves, so a move does not touch the
+/// Identifies a directory in the inventory. The key does not change when the directory moves, so a move does not touch the
 /// entries inside it.
 pub(crate) type DirectoryKey = u64;
 pub(crate) const TOP: DirectoryKey = 0;
@@ -170,7 +170,7 @@ pub(crate) struct DisplacedFile {
     pub(crate) since: u64,
 }
 
-/// The creation, replacement or deletion of one file on disk. The record describes the file that is there beforehand.
+/// The creation, replacement or deletion of one file on disk. The inventory describes the file that is there beforehand.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct FileSwap {
     pub(crate) slot: u64,
@@ -195,18 +195,18 @@ pub(crate) struct RepositoryBase {
 /// A write-ahead intent: a step that is recorded before it is performed. After a crash, the state or the disk shows
 /// whether it took place.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) enum RecordIntent {
-    /// A commit. The changes apply to the record once the state includes the writes in the version vector.
-    Commit(VersionVector, Vec<RecordChange>),
+pub(crate) enum InventoryIntent {
+    /// A commit. The changes apply to the inventory once the state includes the writes in the version vector.
+    Commit(VersionVector, Vec<InventoryChange>),
     /// A move of a directory to the location in the note.
     Move(DirectoryKey, DirectoryNote),
     Swaps(Vec<FileSwap>),
 }
 
-/// One change to the record. These are serialised in intents and in the log of release 0.2, so new variants must be
+/// One change to the inventory. These are serialised in intents and in the log of release 0.2, so new variants must be
 /// added at the end.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) enum RecordChange {
+pub(crate) enum InventoryChange {
     Name(String),
     /// The folder's first sync with its name is complete.
     Joined,
@@ -216,7 +216,7 @@ pub(crate) enum RecordChange {
     Directory(DirectoryKey, Option<DirectoryNote>),
     File(DirectoryKey, String, Option<FileNote>),
     Displaced(u64, Option<Box<DisplacedFile>>),
-    Intent(Option<RecordIntent>),
+    Intent(Option<InventoryIntent>),
     /// The commit recorded in the intent has succeeded.
     Committed,
 }
@@ -259,36 +259,36 @@ impl NotedDirectory {
 }
 
 #[derive(Default, Debug)]
-pub(crate) struct TwoWayRecord {
+pub(crate) struct Inventory {
     pub(crate) name: String,
     pub(crate) is_joined: bool,
-    /// A version vector that covers all dots in the record.
+    /// A version vector that covers all dots in the inventory.
     pub(crate) seen: VersionVector,
     /// All recorded directories. The map always contains the top directory, and the parent and children of each entry.
     /// The values are boxed because the map's nodes stay half empty.
     pub(crate) directories: BTreeMap<DirectoryKey, Box<NotedDirectory>>,
     /// The displaced files, by their slot numbers in the private directory.
     pub(crate) displaced: BTreeMap<u64, DisplacedFile>,
-    pub(crate) intent: Option<RecordIntent>,
-    storage: RecordStorage,
+    pub(crate) intent: Option<InventoryIntent>,
+    storage: InventoryStorage,
 }
 
-impl TwoWayRecord {
-    /// Returns an empty record that has no backing file.
+impl Inventory {
+    /// Returns an empty inventory that has no backing file.
     pub(crate) fn in_memory() -> Self {
         Self { directories: [(TOP, Box::default())].into(), ..Self::default() }
     }
 
     /// Applies a change in memory. The next [`flush`](Self::flush) saves all pending changes atomically.
-    pub(crate) fn change(&mut self, change: RecordChange) {
+    pub(crate) fn change(&mut self, change: InventoryChange) {
         self.storage.has_changes = true;
         match change {
-            RecordChange::Name(name) => self.name = name,
-            RecordChange::Joined => self.is_joined = true,
-            RecordChange::Seen(seen) => self.seen.join(&seen),
-            RecordChange::SeenOnly(seen) => self.seen = seen,
-            RecordChange::Directory(TOP, _) => {}
-            RecordChange::Directory(key, note) => {
+            InventoryChange::Name(name) => self.name = name,
+            InventoryChange::Joined => self.is_joined = true,
+            InventoryChange::Seen(seen) => self.seen.join(&seen),
+            InventoryChange::SeenOnly(seen) => self.seen = seen,
+            InventoryChange::Directory(TOP, _) => {}
+            InventoryChange::Directory(key, note) => {
                 // Remove the directory's files too, because its key may be reused.
                 if note.is_none() && self.directories.contains_key(&key) {
                     self.forget_files(key);
@@ -296,31 +296,31 @@ impl TwoWayRecord {
                 self.storage.unsaved_directories.insert(key);
                 self.place_directory(key, note);
             }
-            RecordChange::File(key, name, note) => self.set_file(key, name, note),
-            RecordChange::Displaced(slot, file) => {
+            InventoryChange::File(key, name, note) => self.set_file(key, name, note),
+            InventoryChange::Displaced(slot, file) => {
                 self.storage.set_row(numbered(DISPLACED, slot), file.as_ref());
                 match file {
                     Some(file) => self.displaced.insert(slot, *file),
                     None => self.displaced.remove(&slot),
                 };
             }
-            RecordChange::Intent(intent) => {
+            InventoryChange::Intent(intent) => {
                 self.storage.set_row(vec![INTENT], intent.as_ref());
                 self.intent = intent;
             }
-            RecordChange::Committed => {
-                if let Some(RecordIntent::Commit(seen, changes)) = self.intent.take() {
+            InventoryChange::Committed => {
+                if let Some(InventoryIntent::Commit(seen, changes)) = self.intent.take() {
                     self.seen.join(&seen);
                     changes.into_iter().for_each(|change| self.change(change));
                 }
-                self.change(RecordChange::Intent(None));
+                self.change(InventoryChange::Intent(None));
             }
         }
     }
 
     pub(crate) fn forget_files(&mut self, key: DirectoryKey) {
         for name in Vec::from_iter(self.files(key).keys().cloned()) {
-            self.change(RecordChange::File(key, name, None));
+            self.change(InventoryChange::File(key, name, None));
         }
     }
 
@@ -356,7 +356,7 @@ impl TwoWayRecord {
         }
     }
 
-    /// Returns the directory with this `key`, which must have come from this record.
+    /// Returns the directory with this `key`, which must have come from this inventory.
     pub(crate) fn directory(&self, key: DirectoryKey) -> &NotedDirectory {
         &self.directories[&key]
     }
@@ -424,15 +424,15 @@ impl TwoWayRecord {
     /// a deletion.
     pub(crate) fn hide(&mut self, above: DirectoryKey, name: &str) {
         if let Some(note) = self.file(above, name).filter(|note| !note.is_hidden).cloned() {
-            self.change(RecordChange::File(above, name.to_owned(), Some(FileNote { is_hidden: true, ..note })));
+            self.change(InventoryChange::File(above, name.to_owned(), Some(FileNote { is_hidden: true, ..note })));
         }
         let Some(child) = self.directory(above).children.get(name) else { return };
         for key in self.below(*child, |_| true) {
             let note = &self.directory(key).note;
             let files = self.visible_files(key).map(|(name, note)| {
-                RecordChange::File(key, name.clone(), Some(FileNote { is_hidden: true, ..FileNote::clone(note) }))
+                InventoryChange::File(key, name.clone(), Some(FileNote { is_hidden: true, ..FileNote::clone(note) }))
             });
-            let own = || RecordChange::Directory(key, Some(DirectoryNote { is_hidden: true, ..note.clone() }));
+            let own = || InventoryChange::Directory(key, Some(DirectoryNote { is_hidden: true, ..note.clone() }));
             let changes: Vec<_> = files.chain((!note.is_hidden).then(own)).collect();
             changes.into_iter().for_each(|change| self.change(change));
         }
@@ -446,17 +446,17 @@ impl TwoWayRecord {
         if seen.is_unrelated_to(&self.seen) {
             self.is_joined = false;
         }
-        let mut changes = vec![RecordChange::SeenOnly(seen.clone())];
+        let mut changes = vec![InventoryChange::SeenOnly(seen.clone())];
         for (key, noted) in &self.directories {
             let note = &noted.note;
             if !note.heads.iter().all(|head| seen.has_seen(head.place.dot)) {
                 let heads = note.heads.iter().filter(|head| seen.has_seen(head.id)).cloned().collect();
-                changes.push(RecordChange::Directory(*key, Some(DirectoryNote { heads, ..note.clone() })));
+                changes.push(InventoryChange::Directory(*key, Some(DirectoryNote { heads, ..note.clone() })));
             }
             for (name, note) in
                 self.files(*key).iter().filter(|(_, note)| !note.dots.iter().all(|(_, dot)| seen.has_seen(*dot)))
             {
-                changes.push(RecordChange::File(*key, name.clone(), Some(note.as_new())));
+                changes.push(InventoryChange::File(*key, name.clone(), Some(note.as_new())));
             }
         }
         changes.into_iter().for_each(|change| self.change(change));

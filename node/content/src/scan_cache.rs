@@ -1,15 +1,15 @@
 //! Caches the stamp (size, times and inode) and the CID of each path in a folder, so that unchanged files need not be
-//! read or written again. `add`, `sync` and `get` all keep such a *folder record*.
+//! read or written again. `add`, `sync` and `get` all keep such a *scan cache*.
 //!
-//! A record says nothing about where chunks are stored, and is rarely synced to disk. A missing or damaged part only
-//! causes files to be read again. Names are stored as hashes. A folder has one record for each combination of key and
+//! A scan cache says nothing about where chunks are stored, and is rarely synced to disk. A missing or damaged part only
+//! causes files to be read again. Names are stored as hashes. A folder has one scan cache for each combination of key and
 //! chunker, because these determine the CIDs, and one for each stored name that is written to the folder.
 //!
 //! The file consists of a header and a log with one block per directory. Only changed directories are appended, and the
 //! log is compacted once half of it is obsolete. Memory holds 100 bytes per directory, plus the blocks of the open
 //! directories.
 //!
-//! Even with a record, an add examines the attributes of every file, and sorts all chunks of the tree if any file has
+//! Even with a scan cache, an add examines the attributes of every file, and sorts all chunks of the tree if any file has
 //! changed. A file that is moved without its directory is read again, and a second concurrent add of the same path
 //! reads every file.
 
@@ -38,12 +38,12 @@ pub(crate) use self::{
     stamp::FileStamp,
 };
 
-/// Subdirectory of the data directory for the daemon's records.
+/// Subdirectory of the data directory for the daemon's scan caches.
 pub const SCANS: &str = "scans";
-/// Subdirectory of another Unix user's cache directory that holds that user's records. An add excludes it if it
+/// Subdirectory of another Unix user's cache directory that holds that user's scan caches. An add excludes it if it
 /// contains the [`MARKER`] file.
 pub const OTHER_USER_SCANS: &str = "p2p-node-scans";
-/// Name of an empty file beside the records. Its mtime is the time of the last search for unused records.
+/// Name of an empty file beside the scan caches. Its mtime is the time of the last search for unused records.
 pub(crate) const MARKER: &str = "scan-records";
 /// Name of the note in which a scan cache has the CID of its content. No file name contains a slash.
 pub(crate) const CONTENT_NOTE: &[u8] = b"/content";
@@ -51,14 +51,14 @@ pub(crate) const CONTENT_NOTE: &[u8] = b"/content";
 const HEADER_BYTES: u64 = 32;
 /// The start of a block: the directory's id, the length of the body (4 bytes), and its checksum (16).
 const BLOCK_HEADER_BYTES: u64 = 36;
-/// Age at which an unused record is deleted. By then, all its files are long overdue for their periodic re-read.
+/// Age at which an unused cache is deleted. By then, all its files are long overdue for their periodic re-read.
 const MAX_AGE: Duration = Duration::from_secs(90 * 86_400);
 /// Interval between searches for unused records.
 const PRUNE_INTERVAL: Duration = Duration::from_secs(86_400);
 
-/// What the entries of a record describe.
+/// What the entries of a scan cache describe.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum RecordUse {
+pub(crate) enum CacheUse {
     /// Files that were read from the folder.
     Read,
     /// Files that were written to the folder.
@@ -66,7 +66,7 @@ pub(crate) enum RecordUse {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct RecordBlock {
+struct CacheBlock {
     offset: u64,
     /// Length in bytes, including the block's header.
     length: u64,
@@ -74,23 +74,23 @@ struct RecordBlock {
     live: bool,
 }
 
-/// The record of one tree, locked for one scan. Every method blocks.
+/// The scan cache of one tree, locked for one scan. Every method blocks.
 #[derive(Debug)]
-pub(crate) struct FolderRecord {
+pub(crate) struct ScanCache {
     path: PathBuf,
     file: File,
     root: PathId,
-    purpose: RecordUse,
-    blocks: HashMap<PathId, RecordBlock>,
+    purpose: CacheUse,
+    blocks: HashMap<PathId, CacheBlock>,
     end: u64,
     /// The Unix time of the last committed scan, or 0.
     pub(crate) scanned_at: u64,
 }
 
-impl FolderRecord {
-    /// Opens or creates the record in `directory` that `identity` selects. It starts empty if it was written with
+impl ScanCache {
+    /// Opens or creates the scan cache in `directory` that `identity` selects. It starts empty if it was written with
     /// another `secret`. Fails with [`io::ErrorKind::WouldBlock`] if it is in use.
-    pub(crate) fn open(directory: &Path, purpose: RecordUse, identity: &[u8], secret: &[u8]) -> io::Result<Self> {
+    pub(crate) fn open(directory: &Path, purpose: CacheUse, identity: &[u8], secret: &[u8]) -> io::Result<Self> {
         let read = || Self::read(record_path(directory, identity), purpose, PathId::root(identity, secret));
         let opened =
             platform::create_private_directory(directory).and_then(|()| prune(directory)).and_then(|()| read());
@@ -101,26 +101,26 @@ impl FolderRecord {
         record_path(directory, identity).exists()
     }
 
-    fn read(path: PathBuf, purpose: RecordUse, root: PathId) -> io::Result<Self> {
+    fn read(path: PathBuf, purpose: CacheUse, root: PathId) -> io::Result<Self> {
         let file = platform::open_private_file(&path)?;
         file.try_lock()?;
-        let mut record = Self { path, file, root, purpose, blocks: HashMap::new(), end: HEADER_BYTES, scanned_at: 0 };
-        let header = record.read_at(0, HEADER_BYTES).unwrap_or_default();
+        let mut cache = Self { path, file, root, purpose, blocks: HashMap::new(), end: HEADER_BYTES, scanned_at: 0 };
+        let header = cache.read_at(0, HEADER_BYTES).unwrap_or_default();
         if let Some(mut numbers) = header.strip_prefix(&root.0) {
-            let committed = numbers.get_u64().min(record.file.metadata()?.len());
-            record.scanned_at = numbers.get_u64();
-            while let Ok(mut head) = record.read_at(record.end, BLOCK_HEADER_BYTES) {
+            let committed = numbers.get_u64().min(cache.file.metadata()?.len());
+            cache.scanned_at = numbers.get_u64();
+            while let Ok(mut head) = cache.read_at(cache.end, BLOCK_HEADER_BYTES) {
                 let id = PathId(head.get_u128().to_be_bytes());
                 let length = BLOCK_HEADER_BYTES + u64::from(head.get_u32());
-                if record.end + length > committed {
+                if cache.end + length > committed {
                     break;
                 }
-                record.blocks.insert(id, RecordBlock { offset: record.end, length, live: false });
-                record.end += length;
+                cache.blocks.insert(id, CacheBlock { offset: cache.end, length, live: false });
+                cache.end += length;
             }
         }
-        record.file.set_len(record.end)?;
-        Ok(record)
+        cache.file.set_len(cache.end)?;
+        Ok(cache)
     }
 
     /// Returns the id from which the ids of all entries derive.
@@ -167,7 +167,7 @@ impl FolderRecord {
     }
 
     /// Saves opaque bytes under `id`. Saving an empty note under a directory's id erases that directory from the
-    /// record.
+    /// scan cache.
     pub(crate) fn save_note(&mut self, id: PathId, body: &[u8]) {
         self.keep_or_append(id, (self.load_note(id) != body).then_some(body));
     }
@@ -180,7 +180,7 @@ impl FolderRecord {
         let block = [&block_header(id, body, false)[..], body].concat();
         match self.file.write_all_at(&block, self.end) {
             Ok(()) => {
-                self.blocks.insert(id, RecordBlock { offset: self.end, length: block.len() as u64, live: true });
+                self.blocks.insert(id, CacheBlock { offset: self.end, length: block.len() as u64, live: true });
                 self.end += block.len() as u64;
             }
             Err(error) => {
@@ -232,7 +232,7 @@ impl FolderRecord {
         }
         self.write_header(compacted.as_file(), end)?;
         if let Err(refused) = compacted.persist(&self.path) {
-            // Windows cannot replace a file that is open, whether by this record or by a scan that has started since.
+            // Windows cannot replace a file that is open, whether by this scan cache or by a scan that has started since.
             // Close it and retry.
             let path = self.path.clone();
             drop(self);
@@ -252,7 +252,7 @@ impl FolderRecord {
 }
 
 /// Unlocks explicitly. Closing is not enough, because a child forked by another thread briefly shares the file.
-impl Drop for FolderRecord {
+impl Drop for ScanCache {
     fn drop(&mut self) {
         let _ = self.file.unlock();
     }
@@ -273,24 +273,24 @@ fn block_header(id: PathId, body: &[u8], is_earlier: bool) -> Vec<u8> {
 /// Blocks.
 ///
 /// # Errors
-/// Fails if the directory cannot be listed, or if a record cannot be deleted.
+/// Fails if the directory cannot be listed, or if a scan cache cannot be deleted.
 pub fn drop_unstored(directory: &Path, is_stored: impl Fn(Cid) -> bool) -> io::Result<()> {
     for entry in platform::if_found(fs::read_dir(directory))?.into_iter().flatten() {
         let path = entry?.path();
         let mut root = PathId([0; 16]);
         let opened = File::open(&path).and_then(|file| file.read_exact_at(&mut root.0, 0));
-        // A record that is in use is skipped, because its scan is about to give it a new root.
-        let Ok(record) = opened.and_then(|()| FolderRecord::read(path.clone(), RecordUse::Read, root)) else {
+        // A scan cache that is in use is skipped, because its scan is about to give it a new root.
+        let Ok(cache) = opened.and_then(|()| ScanCache::read(path.clone(), CacheUse::Read, root)) else {
             continue;
         };
-        if Cid::from_bytes(&record.load_note(root.child(CONTENT_NOTE))).is_ok_and(|content| !is_stored(content)) {
+        if Cid::from_bytes(&cache.load_note(root.child(CONTENT_NOTE))).is_ok_and(|content| !is_stored(content)) {
             fs::remove_file(&path)?;
         }
     }
     Ok(())
 }
 
-/// Deletes the records that were not used for [`MAX_AGE`].
+/// Deletes the scan caches that were not used for [`MAX_AGE`].
 fn prune(directory: &Path) -> io::Result<()> {
     let age = |path: &Path| fs::metadata(path).ok()?.modified().ok()?.elapsed().ok();
     if age(&directory.join(MARKER)).is_some_and(|age| age < PRUNE_INTERVAL) {

@@ -7,15 +7,15 @@ use p2p_node_platform::FileKind;
 use p2p_protocol::{ChunkRef, Cid, cid::CID_BYTES, dag::DagLink};
 
 use super::{
-    FileStamp, PathId, RecordUse, RecordedBlock, RecordedEntry, RecordedPiece,
+    CacheUse, FileStamp, PathId, RecordedBlock, RecordedEntry, RecordedPiece,
     entry::{KINDS, decode_metadata},
 };
 
 /// Converts a block of release 0.1 to the current layout.
-pub(super) fn convert(block: &[u8], purpose: RecordUse) -> Option<Vec<u8>> {
+pub(super) fn convert(block: &[u8], purpose: CacheUse) -> Option<Vec<u8>> {
     let (mut rest, next): (_, fn(&mut &[u8]) -> _) = match purpose {
-        RecordUse::Read => (block, read_entry),
-        RecordUse::Written => (block.split_last()?.1, written_entry),
+        CacheUse::Read => (block, read_entry),
+        CacheUse::Written => (block.split_last()?.1, written_entry),
     };
     let mut converted = RecordedBlock::default();
     while !rest.is_empty() {

@@ -1,4 +1,4 @@
-//! Encodes and decodes the entries of one directory in a folder record.
+//! Encodes and decodes the entries of one directory in a scan cache.
 
 use std::collections::HashMap;
 

@@ -13,54 +13,54 @@ use p2p_node_platform::{Dir, FileHandle as _};
 use p2p_node_util::lock;
 use p2p_node_vfs::StandInNames;
 
-use super::{TOP, TwoWayRecord, file::RecordFile};
+use super::{Inventory, TOP, file::InventoryFile};
 
-/// Gives commands read access to a folder's record, even while a round keeps the record's file open for hours.
+/// Gives commands read access to a folder's inventory, even while a round keeps the inventory's file open for hours.
 #[derive(Default, Debug)]
-pub(crate) struct RecordAccess(Mutex<Weak<RecordFile>>);
+pub(crate) struct InventoryAccess(Mutex<Weak<InventoryFile>>);
 
-impl RecordAccess {
-    /// Opens the record's file for a round, and shares it with readers. Blocks.
-    pub(crate) fn open(&self, private: &Dir) -> io::Result<Arc<RecordFile>> {
-        let file = Arc::new(RecordFile::in_directory(private)?);
+impl InventoryAccess {
+    /// Opens the inventory's file for a round, and shares it with readers. Blocks.
+    pub(crate) fn open(&self, private: &Dir) -> io::Result<Arc<InventoryFile>> {
+        let file = Arc::new(InventoryFile::in_directory(private)?);
         *lock(&self.0) = Arc::downgrade(&file);
         Ok(file)
     }
 }
 
-impl StandInNames for RecordAccess {
+impl StandInNames for InventoryAccess {
     fn to_stored_names(&self, folder: &Path, names: &mut [String]) {
         // Holding the lock prevents a round from starting during the lookup.
         let of_round = lock(&self.0);
-        let Ok(record) = of_round.upgrade().map_or_else(|| idle_record(folder), TwoWayRecord::peek) else { return };
+        let Ok(inventory) = of_round.upgrade().map_or_else(|| idle_inventory(folder), Inventory::peek) else { return };
         let folds_case = folder.join(TWO_WAY_DIRECTORY).join("RECORD").exists();
         let mut key = TOP;
         for name in names {
-            if let Some((disk_name, file)) = find(&record.saved_files(key).unwrap_or_default(), name, folds_case) {
+            if let Some((disk_name, file)) = find(&inventory.saved_files(key).unwrap_or_default(), name, folds_case) {
                 return file.name(disk_name).clone_into(name);
             }
-            let Some((_, child)) = find(&record.directory(key).children, name, folds_case) else { return };
+            let Some((_, child)) = find(&inventory.directory(key).children, name, folds_case) else { return };
             key = *child;
-            name.clone_from(&record.directory(key).note.name);
+            name.clone_from(&inventory.directory(key).note.name);
         }
     }
 }
 
-/// Returns the name under which the folder is stored, according to its record. Blocks.
+/// Returns the name under which the folder is stored, according to its inventory. Blocks.
 pub(crate) fn recorded_name(folder: &Path) -> Option<String> {
-    Some(idle_record(folder).ok()?.name)
+    Some(idle_inventory(folder).ok()?.name)
 }
 
-fn idle_record(folder: &Path) -> io::Result<TwoWayRecord> {
+fn idle_inventory(folder: &Path) -> io::Result<Inventory> {
     let private = Dir::open(&folder.join(TWO_WAY_DIRECTORY))?;
-    let file = Arc::new(RecordFile::in_directory(&private)?);
-    match TwoWayRecord::peek(file.clone()) {
+    let file = Arc::new(InventoryFile::in_directory(&private)?);
+    match Inventory::peek(file.clone()) {
         // After the daemon was killed, the file must be repaired before it can be read.
         Err(_) if private.claim() => {
-            TwoWayRecord::load(file.clone())?.close()?;
-            TwoWayRecord::peek(file)
+            Inventory::load(file.clone())?.close()?;
+            Inventory::peek(file)
         }
-        record => record,
+        inventory => inventory,
     }
 }
 

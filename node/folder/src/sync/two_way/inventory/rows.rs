@@ -1,4 +1,4 @@
-//! Loads and saves a two-way folder's record as key-value rows (`SPEC.md`, "The record of a two-way folder").
+//! Loads and saves a two-way folder's inventory as key-value rows (`SPEC.md`, "The inventory of a two-way folder").
 //!
 //! All directories are kept in memory, and their files are loaded on demand. If loading fails, the directory appears
 //! empty and every later flush fails. That is safe, because no commit, move or swap happens before its intent is
@@ -12,8 +12,8 @@ use p2p_protocol::two_way::{ContentId, VersionVector};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{
-    DirectoryKey, FileNote, NotedFiles, TOP, TwoWayRecord,
-    file::{RecordFile, RowChanges, damaged, replaced},
+    DirectoryKey, FileNote, Inventory, NotedFiles, TOP,
+    file::{InventoryFile, RowChanges, damaged, replaced},
     old_log,
 };
 
@@ -30,7 +30,7 @@ pub(crate) const DISPLACED: u8 = b'x';
 pub(crate) const MIN_REUSED_BYTES: u64 = 64 << 10;
 
 #[derive(Serialize, Deserialize)]
-struct RecordHead {
+struct InventoryHead {
     /// A random value that changes with each flush. On FAT, size and time alone would not reveal that the file was
     /// restored from a backup.
     mark: u64,
@@ -39,12 +39,12 @@ struct RecordHead {
     seen: VersionVector,
 }
 
-/// The persistence state of a record: its file and its unsaved changes.
+/// The persistence state of an inventory: its file and its unsaved changes.
 #[derive(Default, Debug)]
-pub(crate) struct RecordStorage {
-    /// The record's file. It is set only during a round.
-    file: Option<Arc<RecordFile>>,
-    /// The `mark` of the saved `RecordHead`, or `None` if the record has never been saved.
+pub(crate) struct InventoryStorage {
+    /// The inventory's file. It is set only during a round.
+    file: Option<Arc<InventoryFile>>,
+    /// The `mark` of the saved `InventoryHead`, or `None` if the inventory has never been saved.
     mark: Option<u64>,
     /// The status of the file at the end of the last round.
     status: Option<FileStatus>,
@@ -86,11 +86,11 @@ fn decode_file(value: &[u8]) -> io::Result<FileNote> {
     Ok(FileNote { earliest_date, base, ..note })
 }
 
-fn head_of(file: &RecordFile) -> io::Result<RecordHead> {
+fn head_of(file: &InventoryFile) -> io::Result<InventoryHead> {
     decode(&file.rows(&[HEAD])?.first().ok_or_else(damaged)?.1)
 }
 
-impl RecordStorage {
+impl InventoryStorage {
     pub(crate) fn set_row(&mut self, key: Vec<u8>, value: Option<&impl Serialize>) {
         let encode = |value| postcard::to_allocvec(value).expect("only a sequence of unknown length fails");
         self.unsaved.insert(key, value.map(encode));
@@ -112,7 +112,7 @@ impl RecordStorage {
         self.unsaved_directories.insert(key);
     }
 
-    fn file(&self) -> io::Result<Arc<RecordFile>> {
+    fn file(&self) -> io::Result<Arc<InventoryFile>> {
         self.file.clone().ok_or_else(|| io::Error::other("its record is closed"))
     }
 
@@ -135,58 +135,58 @@ impl RecordStorage {
 }
 
 /// Every method may block.
-impl TwoWayRecord {
-    /// Returns an empty record, which replaces `file` when it is first flushed.
-    pub(crate) fn new(name: &str, file: Arc<RecordFile>) -> Self {
-        let mut record = Self::in_memory();
-        record.name = name.to_owned();
-        record.storage.file = Some(file);
-        record
+impl Inventory {
+    /// Returns an empty inventory, which replaces `file` when it is first flushed.
+    pub(crate) fn new(name: &str, file: Arc<InventoryFile>) -> Self {
+        let mut inventory = Self::in_memory();
+        inventory.name = name.to_owned();
+        inventory.storage.file = Some(file);
+        inventory
     }
 
-    /// Verifies and loads a record, converting it if it is in the format of release 0.2. The caller must hold the
+    /// Verifies and loads an inventory, converting it if it is in the format of release 0.2. The caller must hold the
     /// directory's lock.
-    pub(crate) fn load(file: Arc<RecordFile>) -> io::Result<Self> {
+    pub(crate) fn load(file: Arc<InventoryFile>) -> io::Result<Self> {
         if !old_log::is_in(&file.private)? {
             file.verify()?;
         }
-        let mut record = Self::peek(file)?;
-        record.flush()?;
-        Ok(record)
+        let mut inventory = Self::peek(file)?;
+        inventory.flush()?;
+        Ok(inventory)
     }
 
-    /// Loads a record without writing anything.
-    pub(crate) fn peek(file: Arc<RecordFile>) -> io::Result<Self> {
-        let mut record = Self::new("", file.clone());
+    /// Loads an inventory without writing anything.
+    pub(crate) fn peek(file: Arc<InventoryFile>) -> io::Result<Self> {
+        let mut inventory = Self::new("", file.clone());
         if old_log::is_in(&file.private)? {
-            old_log::read(&file.private, |change| record.change(change))?;
-            return Ok(record);
+            old_log::read(&file.private, |change| inventory.change(change))?;
+            return Ok(inventory);
         }
         let head = head_of(&file)?;
-        record.name = head.name;
-        record.is_joined = head.is_joined;
-        record.seen = head.seen;
-        record.storage.mark = Some(head.mark);
+        inventory.name = head.name;
+        inventory.is_joined = head.is_joined;
+        inventory.seen = head.seen;
+        inventory.storage.mark = Some(head.mark);
         for (key, value) in file.rows(&[DIRECTORY])? {
             let (key, _) = split_key(&key)?;
             let (note, counts) = decode(&value)?;
             if key != TOP {
-                record.place_directory(key, Some(note));
+                inventory.place_directory(key, Some(note));
             }
-            record.directories.entry(key).or_default().counts = counts;
+            inventory.directories.entry(key).or_default().counts = counts;
         }
         for (slot, value) in file.rows(&[DISPLACED])? {
-            record.displaced.insert(split_key(&slot)?.0, decode(&value)?);
+            inventory.displaced.insert(split_key(&slot)?.0, decode(&value)?);
         }
         if let Some((_, value)) = file.rows(&[INTENT])?.first() {
-            record.intent = Some(decode(value)?);
+            inventory.intent = Some(decode(value)?);
         }
-        Ok(record)
+        Ok(inventory)
     }
 
-    /// Reopens a record after [`close`](Self::close). Returns `None` if the file has changed in the meantime, for
+    /// Reopens an inventory after [`close`](Self::close). Returns `None` if the file has changed in the meantime, for
     /// example because it was restored from a backup.
-    pub(crate) fn reopen(mut self, file: Arc<RecordFile>) -> Option<Self> {
+    pub(crate) fn reopen(mut self, file: Arc<InventoryFile>) -> Option<Self> {
         if !self.storage.status?.has_same_content(&file.status().ok()?)
             || self.storage.mark? != head_of(&file).ok()?.mark
         {
@@ -196,7 +196,7 @@ impl TwoWayRecord {
         Some(self)
     }
 
-    /// Saves the changes, closes the record's file, and drops the notes of all files from memory.
+    /// Saves the changes, closes the inventory's file, and drops the notes of all files from memory.
     pub(crate) fn close(&mut self) -> io::Result<()> {
         self.flush()?;
         for directory in self.directories.values_mut() {
@@ -209,7 +209,7 @@ impl TwoWayRecord {
         Ok(())
     }
 
-    /// Returns whether the record has never been saved.
+    /// Returns whether the inventory has never been saved.
     pub(crate) fn is_new(&self) -> bool {
         self.storage.mark.is_none()
     }
@@ -228,7 +228,7 @@ impl TwoWayRecord {
             storage.set_row(numbered(DIRECTORY, key), row.as_ref());
         }
         let mark = rand::random();
-        let head = RecordHead { mark, name: self.name.clone(), is_joined: self.is_joined, seen: self.seen.clone() };
+        let head = InventoryHead { mark, name: self.name.clone(), is_joined: self.is_joined, seen: self.seen.clone() };
         storage.set_row(vec![HEAD], Some(&head));
         if let Err(why) = storage.write() {
             // Remember the cause, because redb refuses all further writes without giving it.
@@ -259,7 +259,7 @@ impl TwoWayRecord {
         })
     }
 
-    /// Like [`files`](Self::files), but for a record from [`peek`](Self::peek), whose saved rows a round may be
+    /// Like [`files`](Self::files), but for an inventory from [`peek`](Self::peek), whose saved rows a round may be
     /// changing concurrently.
     pub(crate) fn saved_files(&self, key: DirectoryKey) -> io::Result<NotedFiles> {
         if self.is_new() { Ok(self.files(key).clone()) } else { self.storage.read_files(key) }

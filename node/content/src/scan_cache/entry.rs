@@ -1,4 +1,4 @@
-//! Defines an entry of a folder record, which holds enough to recognise an unchanged file and list its chunks. It does
+//! Defines an entry of a scan cache, which holds enough to recognise an unchanged file and list its chunks. It does
 //! not hold the file's name.
 
 use bytes::{Buf as _, BufMut as _};

@@ -1,4 +1,4 @@
-//! Tests of the on-disk format of a folder record.
+//! Tests of the on-disk format of a scan cache.
 
 use p2p_node_platform::FileKind;
 use p2p_protocol::{
@@ -15,26 +15,26 @@ fn entry(content: u8) -> RecordedEntry {
     RecordedEntry { stamp: Some(FileStamp { attributes: 1, inode: 2 }), ..entry }
 }
 
-/// Records a directory with one file for each byte of `contents`. Returns the record and the entries that it had
+/// Records a directory with one file for each byte of `contents`. Returns the scan cache and the entries that it had
 /// before.
-fn scan(place: &Path, contents: &[u8]) -> (FolderRecord, Vec<Option<RecordedEntry>>) {
-    let mut record = FolderRecord::open(place, RecordUse::Read, b"tree", b"").expect("it opens");
+fn scan(place: &Path, contents: &[u8]) -> (ScanCache, Vec<Option<RecordedEntry>>) {
+    let mut cache = ScanCache::open(place, CacheUse::Read, b"tree", b"").expect("it opens");
     let visit = |(at, content): (u8, &u8)| {
-        let (directory, mut block) = (record.root().child(&[at]), RecordedBlock::default());
-        let (file, before) = (directory.child(b"file"), record.load(directory));
+        let (directory, mut block) = (cache.root().child(&[at]), RecordedBlock::default());
+        let (file, before) = (directory.child(b"file"), cache.load(directory));
         block.put(file, &entry(*content));
-        record.save(directory, block, before.as_ref());
+        cache.save(directory, block, before.as_ref());
         before?.get(file)
     };
     let before = (0..).zip(contents).map(visit).collect();
-    (record, before)
+    (cache, before)
 }
 
-/// Commits a scan and returns the record's path and bytes.
+/// Commits a scan and returns the scan cache's path and bytes.
 fn commit(place: &Path, contents: &[u8]) -> (PathBuf, Vec<u8>) {
-    let (record, _) = scan(place, contents);
-    let path = record.path.clone();
-    record.commit(1);
+    let (cache, _) = scan(place, contents);
+    let path = cache.path.clone();
+    cache.commit(1);
     let bytes = fs::read(&path).expect("it exists");
     (path, bytes)
 }
@@ -52,11 +52,11 @@ fn only_changed_directories_are_written_and_the_file_stays_bounded() {
 }
 
 #[test]
-fn an_unfinished_scan_locks_the_record_and_leaves_no_trace() {
+fn an_unfinished_scan_locks_the_cache_and_leaves_no_trace() {
     let place = tempfile::tempdir().expect("a directory");
     commit(place.path(), &[1]);
     let unfinished = scan(place.path(), &[2, 2]);
-    assert!(FolderRecord::open(place.path(), RecordUse::Read, b"tree", b"").is_err());
+    assert!(ScanCache::open(place.path(), CacheUse::Read, b"tree", b"").is_err());
     drop(unfinished);
     assert_eq!(scan(place.path(), &[3, 3]).1, [Some(entry(1)), None]);
 }
@@ -77,7 +77,7 @@ fn damage_never_yields_a_wrong_entry() {
 }
 
 #[test]
-fn records_that_were_unused_for_long_are_deleted() {
+fn caches_that_were_unused_for_long_are_deleted() {
     let place = tempfile::tempdir().expect("a directory");
     let (path, _) = commit(place.path(), &[0]);
     for (age, stays) in [(MAX_AGE / 2, true), (MAX_AGE * 2, false)] {
@@ -85,7 +85,7 @@ fn records_that_were_unused_for_long_are_deleted() {
             let file = File::options().write(true).open(file).expect("it exists");
             file.set_modified(SystemTime::now() - age).expect("a new time");
         }
-        FolderRecord::open(place.path(), RecordUse::Read, b"another tree", b"").expect("it opens");
+        ScanCache::open(place.path(), CacheUse::Read, b"another tree", b"").expect("it opens");
         assert_eq!(path.exists(), stays);
     }
 }
@@ -97,19 +97,19 @@ proptest! {
         fields in prop::collection::vec(any::<(u8, bool, Option<u64>, Option<u16>, Option<(i64, u16)>, bool)>(), 0..8),
     ) {
         let place = tempfile::tempdir().expect("a directory");
-        let open = || FolderRecord::open(place.path(), RecordUse::Written, b"tree", b"").expect("it opens");
-        let (mut record, mut block, mut saved) = (open(), RecordedBlock::default(), Vec::new());
+        let open = || ScanCache::open(place.path(), CacheUse::Written, b"tree", b"").expect("it opens");
+        let (mut cache, mut block, mut saved) = (open(), RecordedBlock::default(), Vec::new());
         for (at, (content, complete, attributes, mode, time, decrypted)) in (0..).zip(fields) {
             let metadata = FileMetadata { mode: mode.map(u32::from), mtime: time.map(|time| (time.0, time.1.into())) };
             let mut entry = RecordedEntry { complete, attributes, metadata, ..entry(content) };
             entry.pieces.push(RecordedPiece::new(entry.link.cid, &[content], decrypted));
-            block.put(record.root().child(&[at]), &entry);
-            saved.push((record.root().child(&[at]), entry));
+            block.put(cache.root().child(&[at]), &entry);
+            saved.push((cache.root().child(&[at]), entry));
         }
-        record.save(record.root(), block, None);
-        record.commit(1);
-        let record = open();
-        let loaded = record.load(record.root()).expect("it is known");
+        cache.save(cache.root(), block, None);
+        cache.commit(1);
+        let cache = open();
+        let loaded = cache.load(cache.root()).expect("it is known");
         prop_assert_eq!(loaded.ids().len(), saved.len());
         prop_assert!(saved.into_iter().all(|(id, entry)| loaded.get(id) == Some(entry)));
     }

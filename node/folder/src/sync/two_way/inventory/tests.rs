@@ -1,11 +1,11 @@
-//! Tests saving and loading a two-way folder's record.
+//! Tests saving and loading a two-way folder's inventory.
 
 use std::{fs, io, path::PathBuf, sync::Arc};
 
 use p2p_node_platform::Dir;
 
 use super::{
-    file::RecordFile,
+    file::InventoryFile,
     old_log::{MAGIC, header},
     *,
 };
@@ -41,18 +41,18 @@ impl PrivateDirectory {
         fs::read(self.path()).expect("a record")
     }
 
-    fn file(&self) -> Arc<RecordFile> {
-        Dir::open(self.0.path()).and_then(|private| RecordFile::in_directory(&private)).expect("a directory").into()
+    fn file(&self) -> Arc<InventoryFile> {
+        Dir::open(self.0.path()).and_then(|private| InventoryFile::in_directory(&private)).expect("a directory").into()
     }
 
-    fn load(&self) -> io::Result<TwoWayRecord> {
-        TwoWayRecord::load(self.file())
+    fn load(&self) -> io::Result<Inventory> {
+        Inventory::load(self.file())
     }
 }
 
-fn put_large(record: &mut TwoWayRecord, name: &str) {
-    let note = FileNote { size: MIN_REUSED_BYTES, ..record.file(1, "f").expect("it is recorded").clone() };
-    record.change(RecordChange::File(1, name.to_owned(), Some(note)));
+fn put_large(inventory: &mut Inventory, name: &str) {
+    let note = FileNote { size: MIN_REUSED_BYTES, ..inventory.file(1, "f").expect("it is recorded").clone() };
+    inventory.change(InventoryChange::File(1, name.to_owned(), Some(note)));
 }
 
 #[test]
@@ -60,13 +60,13 @@ fn an_old_log_is_converted_with_its_stamps_also_after_a_kill() -> io::Result<()>
     let private = PrivateDirectory::with(&old_log());
     fs::write(private.path().with_extension("new"), "the start of an earlier conversion")?;
     for _ in 0..2 {
-        let record = private.load()?;
-        let file = record.file(1, "f").expect("it is recorded");
+        let inventory = private.load()?;
+        let file = inventory.file(1, "f").expect("it is recorded");
         assert_eq!(
-            (&*record.directory(1).note.name, file.size, file.mode, file.stamp),
+            (&*inventory.directory(1).note.name, file.size, file.mode, file.stamp),
             ("d:", 5, Some(0o644), Some(6))
         );
-        assert!(private.bytes().starts_with(b"redb") && record.name == "n");
+        assert!(private.bytes().starts_with(b"redb") && inventory.name == "n");
     }
     Ok(())
 }
@@ -99,19 +99,19 @@ fn rows_have_their_specified_bytes() -> io::Result<()> {
 #[test]
 fn a_date_is_saved_after_the_note() -> io::Result<()> {
     let private = PrivateDirectory::with(&old_log());
-    let mut record = private.load()?;
-    let undated = record.file(1, "f").expect("it is recorded").clone();
+    let mut inventory = private.load()?;
+    let undated = inventory.file(1, "f").expect("it is recorded").clone();
     let dated = FileNote { earliest_date: Some(-5), ..undated.clone() };
-    record.change(RecordChange::File(1, "f".to_owned(), Some(dated.clone())));
-    record.close()?;
+    inventory.change(InventoryChange::File(1, "f".to_owned(), Some(dated.clone())));
+    inventory.close()?;
     let (key, row) = private.file().rows(b"")?.remove(1);
     assert_eq!(postcard::from_bytes::<FileNote>(&row).expect("it starts with a note"), undated);
 
-    let mut record = private.load()?;
-    assert_eq!(record.file(1, "f"), Some(&dated));
-    record.storage.set_row(key, Some(&undated));
-    record.storage.has_changes = true;
-    record.close()?;
+    let mut inventory = private.load()?;
+    assert_eq!(inventory.file(1, "f"), Some(&dated));
+    inventory.storage.set_row(key, Some(&undated));
+    inventory.storage.has_changes = true;
+    inventory.close()?;
     assert_eq!(private.load()?.file(1, "f"), Some(&undated));
     Ok(())
 }
@@ -119,34 +119,34 @@ fn a_date_is_saved_after_the_note() -> io::Result<()> {
 #[test]
 fn a_kill_keeps_what_was_flushed_and_reading_writes_nothing() -> io::Result<()> {
     let private = PrivateDirectory::with(&old_log());
-    let mut record = private.load()?;
-    put_large(&mut record, "flushed");
-    record.flush()?;
-    put_large(&mut record, "later");
-    record.unload(1);
-    assert_eq!(record.files(1).len(), 3);
+    let mut inventory = private.load()?;
+    put_large(&mut inventory, "flushed");
+    inventory.flush()?;
+    put_large(&mut inventory, "later");
+    inventory.unload(1);
+    assert_eq!(inventory.files(1).len(), 3);
     let killed = PrivateDirectory::with(&private.bytes());
     assert!(killed.load()?.files(1).keys().eq(["f", "flushed"]));
 
-    record.close()?;
+    inventory.close()?;
     let before = fs::metadata(private.path())?.modified()?;
-    let mut record = record.reopen(private.file()).expect("nothing has changed");
-    assert_eq!(record.find_content(&[8; 32]).expect("it is large").1, "flushed");
-    record.close()?;
+    let mut inventory = inventory.reopen(private.file()).expect("nothing has changed");
+    assert_eq!(inventory.find_content(&[8; 32]).expect("it is large").1, "flushed");
+    inventory.close()?;
     assert_eq!(fs::metadata(private.path())?.modified()?, before);
-    assert!(record.reopen(killed.file()).is_none());
+    assert!(inventory.reopen(killed.file()).is_none());
     Ok(())
 }
 
 #[test]
 fn a_removed_directory_leaves_no_rows() -> io::Result<()> {
     let private = PrivateDirectory::with(&old_log());
-    let mut record = private.load()?;
-    put_large(&mut record, "large");
-    record.close()?;
-    let mut record = private.load()?;
-    record.change(RecordChange::Directory(1, None));
-    record.close()?;
+    let mut inventory = private.load()?;
+    put_large(&mut inventory, "large");
+    inventory.close()?;
+    let mut inventory = private.load()?;
+    inventory.change(InventoryChange::Directory(1, None));
+    inventory.close()?;
     assert_eq!(private.file().rows(b"")?.len(), 1);
     Ok(())
 }
@@ -163,11 +163,11 @@ fn damage_is_reported_and_never_taken_for_an_empty_directory() -> io::Result<()>
     }
 
     let file = private.file();
-    let mut record = TwoWayRecord::load(file.clone())?;
+    let mut inventory = Inventory::load(file.clone())?;
     file.close()?;
     fs::write(private.path(), "damaged under a round")?;
-    assert!(record.files(1).is_empty());
+    assert!(inventory.files(1).is_empty());
     fs::write(private.path(), whole)?;
-    assert!(record.flush().is_err());
+    assert!(inventory.flush().is_err());
     Ok(())
 }
