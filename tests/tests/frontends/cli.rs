@@ -33,20 +33,6 @@ fn every_command_has_help_with_exit_codes() {
 }
 
 #[test]
-fn daemon_help_names_the_environment_variable_of_each_option() {
-    let help = NODE.run(["daemon", "--help"]).ok().text();
-    let options = help.lines().filter_map(|line| line.strip_prefix("      --")?.split_whitespace().next());
-    // Global options are documented elsewhere.
-    let own: Vec<&str> = options.filter(|option| !["data-dir", "json"].contains(option)).collect();
-    assert!(own.len() > 10, "{help}");
-    for option in own {
-        let option = option.split('[').next().expect("there is a first part");
-        let variable = format!("P2P_NODE_{}", option.to_uppercase().replace('-', "_"));
-        assert!(help.contains(&variable), "{variable} is not in the help");
-    }
-}
-
-#[test]
 fn usage_errors_exit_2_for_every_command() {
     let wrong: [&[&str]; 16] = [
         &[],

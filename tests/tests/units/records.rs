@@ -19,6 +19,8 @@ struct GoldenSample {
     format: &'static dyn StoredFormat,
     key: Vec<u8>,
     value: Vec<u8>,
+    /// Whether the value is converted to that of the next sample.
+    is_earlier: bool,
 }
 
 fn from_hex(text: &str) -> Vec<u8> {
@@ -27,12 +29,16 @@ fn from_hex(text: &str) -> Vec<u8> {
 
 fn samples() -> Vec<GoldenSample> {
     let parse = |line: &str| {
-        let [name, rest, value] = line.splitn(3, ' ').collect::<Vec<_>>()[..] else { panic!("{line}") };
+        let earlier = line.strip_prefix("earlier ");
+        let [name, rest, value] = earlier.unwrap_or(line).splitn(3, ' ').collect::<Vec<_>>()[..] else {
+            panic!("{line}")
+        };
         let format = stored_formats().into_iter().find(|format| format.name() == name);
         GoldenSample {
             format: format.unwrap_or_else(|| panic!("nothing reads {name}")),
             key: [name.as_bytes(), &from_hex(&rest[2..])].concat(),
             value: value.strip_prefix("0x").map_or_else(|| value.replace('¶', "\n").into_bytes(), from_hex),
+            is_earlier: earlier.is_some(),
         }
     };
     SAMPLES.lines().filter(|line| !line.is_empty() && !line.starts_with('#')).map(parse).collect()
@@ -54,16 +60,18 @@ fn has_all_of(new: &Value, old: &Value) -> bool {
 #[test]
 fn every_sample_is_read_and_written_with_the_same_bytes() {
     let mut changed = Vec::new();
-    for GoldenSample { format, key, value } in samples() {
-        let written = format.rewrite(&key, &value);
+    let samples = samples();
+    for (index, GoldenSample { format, key, value, is_earlier }) in samples.iter().enumerate() {
+        let written = format.rewrite(key, value);
+        let value = &samples[index + usize::from(*is_earlier)].value;
         let json = |bytes: &[u8]| serde_json::from_slice::<Value>(bytes).ok();
-        let mut old = json(&value);
+        let mut old = json(value);
         if let Some(Value::Object(fields)) = &mut old {
             fields.retain(|field, _| !RETIRED_FIELDS.contains(&(format.name(), field)));
         }
         let is_kept = match written.as_deref().and_then(json).zip(old) {
             Some((new, old)) if new != old => has_all_of(&new, &old),
-            _ => written.as_ref() == Some(&value),
+            _ => written.as_ref() == Some(value),
         };
         if !is_kept {
             changed.push((format.name(), written.map(Bytes::from)));

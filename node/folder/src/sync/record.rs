@@ -72,19 +72,19 @@ pub(crate) struct SyncRecord {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum DirectionState {
-    OneWay(OneWayState),
-    TwoWay(TwoWayState),
+    OneWay(OneWayFields),
+    TwoWay(TwoWayFields),
 }
 
 impl Default for DirectionState {
     fn default() -> Self {
-        Self::OneWay(OneWayState::default())
+        Self::OneWay(OneWayFields::default())
     }
 }
 
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct OneWayState {
+pub(crate) struct OneWayFields {
     /// The sequence number of the base. A version with neither this number nor that of the last attempt is older, or
     /// was made after the data directory was backed up.
     pub(super) base_sequence: u64,
@@ -101,7 +101,7 @@ pub(crate) struct OneWayState {
 /// A two-way folder keeps the rest of its state on its own disk.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct TwoWayState {
+pub(crate) struct TwoWayFields {
     /// The file identity of the folder's `.p2p-sync` directory. It changes when the folder is copied or restored.
     pub(super) private_identity: Option<u64>,
     /// The [network tag](super::network_mark) that this daemon last wrote into the folder.
@@ -166,7 +166,7 @@ impl SyncRecord {
 
     /// Converts the record of a one-way folder into an unsaved record for two-way sync.
     pub(super) fn into_two_way(self) -> Self {
-        let direction = DirectionState::TwoWay(TwoWayState::default());
+        let direction = DirectionState::TwoWay(TwoWayFields::default());
         Self { setup: self.setup, base: self.base, direction, ..Self::default() }
     }
 
@@ -190,19 +190,19 @@ impl SyncRecord {
     }
 
     /// Returns the state of a one-way folder. It is empty for a two-way folder.
-    pub(super) fn one_way(&self) -> &OneWayState {
-        static EMPTY: LazyLock<OneWayState> = LazyLock::new(OneWayState::default);
+    pub(super) fn one_way(&self) -> &OneWayFields {
+        static EMPTY: LazyLock<OneWayFields> = LazyLock::new(OneWayFields::default);
         if let DirectionState::OneWay(state) = &self.direction { state } else { &EMPTY }
     }
 
     /// Only for the worker of a one-way folder. A folder that becomes two-way gets a new worker.
-    pub(super) fn one_way_mut(&mut self) -> &mut OneWayState {
+    pub(super) fn one_way_mut(&mut self) -> &mut OneWayFields {
         let DirectionState::OneWay(state) = &mut self.direction else { unreachable!("the folder is two-way") };
         state
     }
 
     /// Only for the worker of a two-way folder.
-    pub(super) fn two_way(&mut self) -> &mut TwoWayState {
+    pub(super) fn two_way(&mut self) -> &mut TwoWayFields {
         let DirectionState::TwoWay(state) = &mut self.direction else { unreachable!("the folder is one-way") };
         state
     }
