@@ -77,7 +77,7 @@ impl ChangedPaths {
             || self.0.range(directory.clone()..).next().is_some_and(|path| path.starts_with(&directory))
     }
 
-    fn has_ancestor_of(&self, path: &[String]) -> bool {
+    pub(super) fn has_ancestor_of(&self, path: &[String]) -> bool {
         (0..path.len()).any(|end| self.0.contains(&path[..end]))
     }
 }

@@ -108,7 +108,9 @@ impl HandledPaths {
             Some(relabelled) if self.saved_path(path).is_some() => relabelled.clone(),
             _ => Handling::Written,
         };
-        let pending = pending.paths().map(|path| (path.clone(), handling_of(path)));
+        // The rename of a directory moves the marks below it to paths that have had no event of their own.
+        let moved = self.marks.keys().filter(|path| pending.has_ancestor_of(path));
+        let pending = pending.paths().chain(moved).map(|path| (path.clone(), handling_of(path)));
         self.marks = pending.chain(unsaved.map(|path| (path, Handling::Written))).collect();
     }
 }
@@ -156,6 +158,9 @@ mod tests {
                 }
             }
             assert_eq!(handled.saved_path(&path_of("d/f")), expected.map(path_of), "{events}");
+            let pending = events.split("; ").flat_map(|event| event.split(' ').skip(1).map(path_of));
+            handled.note_saved(std::iter::empty(), &ChangedPaths::exactly(pending));
+            assert_eq!(handled.saved_path(&path_of("d/f")), expected.map(path_of), "{events}, during a round");
         }
     }
 }
