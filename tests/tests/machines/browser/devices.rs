@@ -190,7 +190,7 @@ fn settings() {
     browser.assert_accessible("phones and alerts");
     assert_eq!(
         saved(),
-        format!("https = true\nhttp = \"0.0.0.0:{port}\"\nalert-url = \"http://{}/topic\"\n", webhook.address)
+        format!("http = \"0.0.0.0:{port}\"\nhttps = true\nalert-url = \"http://{}/topic\"\n", webhook.address)
     );
     browser.open_view("Machines");
     browser.click("#alerts button", "Send a test alert");
