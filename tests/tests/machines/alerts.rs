@@ -10,7 +10,7 @@ use p2p_tests::process::{
     Cluster, Daemon, ScratchDir, TIMEOUT,
     prometheus::{self, Prometheus, fixed_address},
     segments::corrupt,
-    text, tree, utf8,
+    spare_port, text, tree, utf8,
     wait::check,
     wait_until,
 };
@@ -67,11 +67,11 @@ fn monitored_cluster(
     capacity: impl Fn(usize) -> &'static str,
 ) -> (Cluster, Vec<SocketAddr>, Prometheus) {
     let addresses: Vec<SocketAddr> = (0..count).map(|_| fixed_address()).collect();
-    let mut cluster = Cluster::start_with(NODE, count, |index, options| {
+    let cluster = Cluster::start_with(NODE, count, |index, options| {
         let metrics = ["--metrics".to_owned(), addresses[index].to_string()];
+        let options = options.listen([format!("/ip4/127.0.0.1/tcp/{}", spare_port())]);
         options.arguments(arguments.iter().copied()).arguments(metrics).capacity(capacity(index))
     });
-    cluster.nodes.iter_mut().for_each(Daemon::keep_addresses);
     let prometheus = Prometheus::start(&addresses);
     (cluster, addresses, prometheus)
 }
