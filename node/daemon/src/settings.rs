@@ -87,8 +87,9 @@ impl Settings {
             saved => saved.unwrap_or_default(),
         };
         let mut settings = Self::new(data_dir)?;
-        for source in [&saved, &environment, options] {
-            source.apply(&mut settings)?;
+        let sources = [&saved, &environment, options];
+        for (index, source) in sources.iter().enumerate() {
+            source.apply(&mut settings, &sources[index + 1..])?;
         }
         settings.file = Some(path);
         settings.overridden = environment.0.keys().chain(options.0.keys()).copied().collect();

@@ -2,7 +2,10 @@
 
 use std::fmt;
 
-use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches, ValueHint};
+use clap::{
+    Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches, ValueHint,
+    builder::{OsStringValueParser, TypedValueParser as _},
+};
 use p2p_node_daemon::settings::{GivenSettings, HelpSection, SETTINGS, Setting, Settings, ValueForm, default_settings};
 
 /// The settings on the command line. They are parsed when they are loaded, like those from the other sources.
@@ -26,7 +29,9 @@ fn option(setting: &Setting<Settings>, defaults: &Settings) -> Arg {
             option.value_name("BOOL").num_args(0..=1).require_equals(true).default_missing_value("true")
         }
         ValueForm::One(placeholder) => option.value_name(placeholder),
-        ValueForm::File => option.value_name("FILE").value_hint(ValueHint::FilePath),
+        ValueForm::File => option.value_name("FILE").value_hint(ValueHint::FilePath).value_parser(
+            OsStringValueParser::new().try_map(|path| path.into_string().or(Err("the path is not UTF-8"))),
+        ),
         ValueForm::Many(placeholder) => option.value_name(placeholder).action(ArgAction::Append),
     };
     match setting.section {

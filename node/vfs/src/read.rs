@@ -172,9 +172,10 @@ impl Fs {
         options.synced = synced.map(|folder| (folder.path, folder.exclude)).collect();
         let export = &self.deps.export;
         let found = export.resolve(&options).await?;
-        let logs = self.logs_beside(&found, &options.reference).await?;
+        // A database is written even if its log is unavailable, which is reported afterwards.
+        let logs = self.logs_beside(&found, &options.reference).await;
         let mut written = export.write(found, options.clone(), progress).await?;
-        for (kind, log) in logs {
+        for (kind, log) in logs? {
             export.write(log, written.plan_log(kind.ending(), &options), progress).await?;
         }
         if let Some((name, base)) = &written.base

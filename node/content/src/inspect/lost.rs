@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use futures::{StreamExt as _, stream::FuturesUnordered};
 use p2p_node_cluster::copies::fetch::{ChunkSource, FetchError};
 use p2p_protocol::{
-    Chunk, Cid, Codec, Multihash,
+    Cid, Codec, Multihash,
     dag::{DagNode, DirectoryEntry, ShardLink, decode},
 };
 
@@ -148,8 +148,9 @@ async fn examine<S: ChunkSource>(
         }
         // Even a leaf that was reported missing is fetched: cached chunks do not count as copies, but `get` can read
         // them. A node that is assumed lost is fetched, to find the files below it.
-        let chunk = if is_cut_off && cid.codec == Codec::Raw { None } else { fetch(source, cid, reference).await? };
-        let node = chunk.map(|chunk| decode(&chunk)).transpose().map_err(|why| dag_error(reference, why))?;
+        let node = if is_cut_off && cid.codec == Codec::Raw { Ok(None) } else { fetch(source, cid, reference).await };
+        // A forecast goes on to the other files.
+        let node = node.or_else(|error| if missing.is_assumed { Ok(None) } else { Err(error) })?;
         entry.size = entry.size.or(node.as_ref().and_then(DagNode::file_size));
         match node {
             Some(DagNode::Directory { entries, .. }) => {
@@ -180,9 +181,9 @@ async fn examine<S: ChunkSource>(
     Ok(entry)
 }
 
-async fn fetch<S: ChunkSource>(source: &S, cid: Cid, reference: &str) -> Result<Option<Chunk>> {
+async fn fetch<S: ChunkSource>(source: &S, cid: Cid, reference: &str) -> Result<Option<DagNode>> {
     match source.chunk(cid, NODE_BYTES).await {
-        Ok((chunk, _)) => Ok(Some(chunk)),
+        Ok((chunk, _)) => decode(&chunk).map(Some).map_err(|why| dag_error(reference, why)),
         Err(FetchError::NotFound { .. }) => Ok(None),
         Err(why) => Err(fetch_error(reference, &why)),
     }

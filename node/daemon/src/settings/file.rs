@@ -72,7 +72,7 @@ pub fn save_setting(path: &Path, key: &str, texts: &[String]) -> Result<()> {
         (None, _) => remove_key(&mut document, &name),
     }
     let new = document.to_string();
-    parse(&new, path)?.apply(&mut Settings::new(path)?)?;
+    parse(&new, path)?.apply(&mut Settings::new(path)?, &[])?;
     replace(path, &new).map_err(|why| failed(why.to_string()))
 }
 
@@ -197,7 +197,7 @@ mod tests {
 
     fn load(text: &str) -> Result<Settings> {
         let mut settings = Settings::new(Path::new("/d"))?;
-        parse(&decode(text.as_bytes()).expect("UTF-8"), Path::new("f"))?.apply(&mut settings)?;
+        parse(&decode(text.as_bytes()).expect("UTF-8"), Path::new("f"))?.apply(&mut settings, &[])?;
         Ok(settings)
     }
 

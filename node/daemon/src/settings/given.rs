@@ -65,9 +65,9 @@ impl GivenSettings {
         self.0.get(key)?.1.first().map(String::as_str)
     }
 
-    /// Parses the texts into `settings`.
-    pub(super) fn apply(&self, settings: &mut Settings) -> Result<()> {
-        for setting in SETTINGS {
+    /// Parses the texts into `settings`. A text that one of the `later` sources overrides is not even checked.
+    pub(super) fn apply(&self, settings: &mut Settings, later: &[&Self]) -> Result<()> {
+        for setting in SETTINGS.iter().filter(|setting| later.iter().all(|later| !later.0.contains_key(setting.key))) {
             let Some((source, texts)) = self.0.get(setting.key) else { continue };
             match setting.key {
                 "join" | "join-file" if self.0.contains_key("network") => {

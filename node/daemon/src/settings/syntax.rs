@@ -129,8 +129,11 @@ pub(super) const ROLE: ValueSyntax<MachineRole> = plain("full|light");
 pub(super) const LOG_FORMAT: ValueSyntax<LogFormat> = plain("text|json");
 pub(super) const LABEL: ValueSyntax<Label> = displayed(ValueForm::One("NAME"), |text, _| label(text));
 pub(super) const GROUP: ValueSyntax<String> = displayed(ValueForm::One("GROUP"), |text, _| Ok(text.to_owned()));
-pub(super) const FILE: ValueSyntax<PathBuf> =
-    ValueSyntax::new(ValueForm::File, |text, _| Ok(text.into()), |path| Some(path.display().to_string()));
+pub(super) const FILE: ValueSyntax<PathBuf> = ValueSyntax::new(
+    ValueForm::File,
+    |text, _| if text.is_empty() { Err("the path is empty".to_owned()) } else { Ok(text.into()) },
+    |path| Some(path.display().to_string()),
+);
 
 /// Format of the log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, derive_more::Display)]

@@ -109,6 +109,14 @@ fn options_override_environment_which_overrides_file() -> Result<()> {
 }
 
 #[test]
+fn overridden_value_causes_no_error_or_warning() -> Result<()> {
+    let settings = load(&[("replicas", "2"), ("capacity", "5GiB")], &[], "replicas = 0\ncapacity = 500")?;
+    assert_eq!((settings.replicas, settings.warnings.len()), (2, 0));
+    assert!(load(&[("mount-check", "")], &[], "").is_err(), "an empty path would switch the check off");
+    Ok(())
+}
+
+#[test]
 fn ambiguous_amounts_keep_their_meaning_and_get_a_warning() -> Result<()> {
     let settings = load(&[], &[], "capacity = 500\nupload-rate = '10Mb/s'\ndownload-rate = '8Mbit'")?;
     assert_eq!([settings.capacity_bytes, Some(settings.upload_rate)], [Some(500), Some(10_000_000)]);
