@@ -1,7 +1,7 @@
 //! Implements what is done with a backup. Each operation except a [`restore`] is a [`job`] of one backup.
 //!
-//! A [`run`] writes a snapshot for each version in the [`selection`], a [`check`] reads the snapshots back, a [`repair`]
-//! fixes their faults, and [`prune`] frees space. An [`update`] does whichever of these are due.
+//! A [`run`] writes a snapshot for each version in the [`selection`], a [`check`] reads the snapshots back, a
+//! [`repair`] fixes their faults, and [`prune`] frees space. An [`update`] does whichever of these are due.
 
 pub(crate) mod check;
 pub(crate) mod deps;

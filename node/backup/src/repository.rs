@@ -1,7 +1,8 @@
 //! Implements restic's repository format on a [`storage`](crate::storage).
 //!
 //! A [`connection`] reads single files and notes their [`faults`]. With the [`keys`] it opens a [`session`], whose
-//! [`backend`] catches the errors that `rustic_core` ignores. The other modules each handle one kind of restic's objects.
+//! [`backend`] catches the errors that `rustic_core` ignores. The other modules each handle one kind of restic's
+//! objects.
 
 pub(crate) mod backend;
 pub(crate) mod blobs;

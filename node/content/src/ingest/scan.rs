@@ -1,7 +1,8 @@
-//! Uses a folder's [scan cache](crate::scan_cache) to decide which files an add must read, and records what the walk finds.
+//! Uses a folder's [scan cache](crate::scan_cache) to decide which files an add must read, and records what the walk
+//! finds.
 //!
-//! A chunk that the scan cache already has for the same path is *unsent*: it is listed in the manifest, but not submitted
-//! for storage. The add [confirms](super::unsent) afterwards that these chunks are still stored.
+//! A chunk that the scan cache already has for the same path is *unsent*: it is listed in the manifest, but not
+//! submitted for storage. The add [confirms](super::unsent) afterwards that these chunks are still stored.
 
 use std::{
     collections::HashSet,
@@ -35,7 +36,8 @@ pub struct ScanOptions {
     pub reread_period: Duration,
 }
 
-/// Reads and updates a folder's scan cache during one walk. Dropping it without a commit leaves the scan cache unchanged.
+/// Reads and updates a folder's scan cache during one walk. Dropping it without a commit leaves the scan cache
+/// unchanged.
 #[derive(Debug)]
 pub struct TreeScan {
     cache: ScanCache,
@@ -99,8 +101,8 @@ impl TreeScan {
         let chunker = match options.chunker {
             ChunkerKind::Fixed { bytes } => bytes,
             ChunkerKind::FastCdc => 0,
-            // The adaptive chunker shares the scan cache of the standard chunker, so that a synced folder can continue from
-            // the scan cache of an `add` or of an earlier release.
+            // The adaptive chunker shares the scan cache of the standard chunker, so that a synced folder can continue
+            // from the scan cache of an `add` or of an earlier release.
             ChunkerKind::Adaptive => STANDARD_CHUNK_BYTES,
         };
         let flags = [options.preserve, options.key.is_some()].map(u8::from);
@@ -234,8 +236,8 @@ impl TreeScan {
         self.reading.insert(ScanReading { id, stamp, kind, has_extended, pieces: Vec::new(), recorded, renumbered })
     }
 
-    /// Records the chunks that the current entry added to `batch` after `from`. Chunks that the scan cache already had are
-    /// removed from `batch.chunks`, so that they are not sent.
+    /// Records the chunks that the current entry added to `batch` after `from`. Chunks that the scan cache already had
+    /// are removed from `batch.chunks`, so that they are not sent.
     pub(super) fn collect(&mut self, batch: &mut IngestBatch, from: BatchPosition) {
         let Some(reading) = &mut self.reading else { return };
         if batch.marks[from.marks..].iter().any(|(_, mark)| *mark == IngestMarker::Drop) {

@@ -18,7 +18,8 @@ const SAVE_TIME: Duration = Duration::from_secs(3600);
 pub(super) type VacatedModes = RecentValues<Vec<String>, (u32, Instant), 4096>;
 
 impl DavCall {
-    /// Returns the private or executable mode of the file at `path`, or of the file that was just moved away from there.
+    /// Returns the private or executable mode of the file at `path`, or of the file that was just moved away from
+    /// there.
     pub(super) async fn notable_mode_at(&self, path: &[String]) -> HttpResult<Option<u32>> {
         let Some(mut entry) = self.lookup(path).await? else {
             let vacated = self.vacated_modes.get(&path.to_vec());

@@ -123,8 +123,8 @@ impl<'a> RoundContext<'a> {
         must_ask && self.snapshot.layout.state.seen.is_unrelated_to(&self.locked().inventory.seen)
     }
 
-    /// Reconciles the inventory with the merged state, and resolves a commit that was left pending. Returns `false` while
-    /// the inventory includes writes that the state lacks, because their files would look deleted.
+    /// Reconciles the inventory with the merged state, and resolves a commit that was left pending. Returns `false`
+    /// while the inventory includes writes that the state lacks, because their files would look deleted.
     pub(crate) async fn meet_state(&mut self) -> Result<bool> {
         if self.locked().inventory.intent.is_some() {
             self.snapshot = self.worker.direction.name.snapshot(&self.order.wishes).await?;
@@ -133,8 +133,8 @@ impl<'a> RoundContext<'a> {
         let mut gives_up = self.order.answer == Some(UserAnswer::GoOn);
         // A machine that has lost its data does not know that other machines exist until it connects to one.
         let may_be_lost = !self.snapshot.is_published && self.worker.deps.locate.connected().is_empty();
-        // If the inventory may come from another network, the absence of its name in this network does not prove that its
-        // versions are lost.
+        // If the inventory may come from another network, the absence of its name in this network does not prove that
+        // its versions are lost.
         let may_be_foreign = !self.snapshot.is_published && self.worker.record.two_way().is_stranger;
         if is_ahead && self.snapshot.is_complete && !may_be_lost && !may_be_foreign {
             let has_heard_all = self.worker.direction.name.hear_all().await;
@@ -157,8 +157,8 @@ impl<'a> RoundContext<'a> {
         Ok(met.await?)
     }
 
-    /// Updates the round's snapshot to the newest merged state. Returns `false` if the folder's inventory is ahead of that
-    /// state.
+    /// Updates the round's snapshot to the newest merged state. Returns `false` if the folder's inventory is ahead of
+    /// that state.
     pub(crate) async fn catch_up(&mut self) -> Result<bool> {
         self.snapshot = self.worker.direction.name.snapshot(&self.order.wishes).await?;
         self.meet_state().await

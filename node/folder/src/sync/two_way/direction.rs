@@ -184,8 +184,8 @@ impl TwoWayWorker {
             self.record.two_way().is_stranger = false;
             lock(&folder.0).settings.now.network = Some(mark_of(&self.deps));
         }
-        // After a disk error, discard the in-memory inventory: only the inventory file and the disk can show how far a step
-        // got.
+        // After a disk error, discard the in-memory inventory: only the inventory file and the disk can show how far a
+        // step got.
         let is_sound = !matches!(outcome, Err(FolderSyncError::Disk(_)));
         let closed = folder.with(move |folder| {
             if folder.inventory.is_new() {

@@ -55,8 +55,8 @@ pub(crate) struct TwoWayOrder {
     pub(crate) kind: OrderKind,
     pub(crate) wishes: TwoWayWishes,
     pub(crate) answer: Option<UserAnswer>,
-    /// Whether an inventory is created for a folder that has none. `has_consent` says whether that folder may then differ
-    /// from the stored name.
+    /// Whether an inventory is created for a folder that has none. `has_consent` says whether that folder may then
+    /// differ from the stored name.
     pub(crate) may_begin: bool,
     pub(crate) has_consent: bool,
     pub(crate) progress: watch::Sender<JobProgress>,

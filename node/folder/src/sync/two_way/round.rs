@@ -55,8 +55,9 @@ pub(crate) enum RoundRemainder {
 ///
 /// The round first sends. It *scans* the folder for files that differ from the inventory, *selects* those to send now,
 /// *sends* their chunks, and *commits* a version. It then receives. It *plans* the steps that make the disk match the
-/// merged state, *fetches* their files in batches, and *applies* each batch to the disk and the inventory. Sending comes
-/// first, so that the merged state has turned any concurrent local change into a conflict copy before it is applied.
+/// merged state, *fetches* their files in batches, and *applies* each batch to the disk and the inventory. Sending
+/// comes first, so that the merged state has turned any concurrent local change into a conflict copy before it is
+/// applied.
 ///
 /// There are three exceptions. An inventory that is ahead of the state stops the round, because its files would look
 /// deleted. A machine that cannot send, for example for lack of space, still receives. And small rounds may

@@ -32,8 +32,8 @@ use super::{
 };
 use crate::sync::Result;
 
-/// Finds all changes that are due. They include whatever earlier rounds left unsaved, and so replace the list of unsaved
-/// paths.
+/// Finds all changes that are due. They include whatever earlier rounds left unsaved, and so replace the list of
+/// unsaved paths.
 pub(crate) async fn find_all_changes(round: &mut RoundContext<'_>) -> Result<FoundChanges> {
     let has_base = recall_base(round).await;
     let found = find_changes(round).await?;

@@ -1,7 +1,7 @@
 //! Turns a scan into a commit and the matching changes to the folder's inventory. Does no I/O.
 //!
-//! A local change replaces only the dots that the inventory lists for its path, because the merged state may contain newer
-//! writes that have not reached the disk.
+//! A local change replaces only the dots that the inventory lists for its path, because the merged state may contain
+//! newer writes that have not reached the disk.
 
 #[cfg(test)]
 mod tests;
@@ -316,8 +316,8 @@ impl<'a> CommitPlan<'a> {
     }
 }
 
-/// Returns the inventory's note, without dots, for a file that was `read`. The stored mode is kept if the mode on disk has
-/// not changed.
+/// Returns the inventory's note, without dots, for a file that was `read`. The stored mode is kept if the mode on disk
+/// has not changed.
 fn note_of(read: &ReadEntry, old: Option<&FileNote>) -> FileNote {
     let EntryContent { kind, id, size, mode: disk_mode, .. } = read.content;
     let mode = old.filter(|old| old.kind == kind && old.disk_mode == disk_mode).and_then(|old| old.mode).or(disk_mode);

@@ -12,8 +12,8 @@ pub(crate) struct FoundChanges {
     pub(crate) scan: FolderScan,
     /// The entries to read, each with the index of its directory.
     pub(crate) changed: Vec<(usize, String)>,
-    /// The files whose content matches the inventory but whose stamps have changed. They stay here until their times have
-    /// been checked.
+    /// The files whose content matches the inventory but whose stamps have changed. They stay here until their times
+    /// have been checked.
     pub(crate) touched: Vec<TouchedFile>,
     /// The slots of the displaced files that have changed and must be read.
     pub(crate) changed_slots: Vec<u64>,
