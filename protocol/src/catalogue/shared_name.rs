@@ -108,11 +108,12 @@ impl SharedName {
         self.timelines.iter().find(|timeline| timeline.includes(version))
     }
 
-    /// Returns the active timeline in which `publisher` has content, preferring a timeline that `publisher` started.
+    /// Returns the active timeline in which `publisher` has content, preferring a timeline that `publisher` started,
+    /// and then one that is listed under `publisher` because it wrote the current version.
     pub fn timeline_by(&self, publisher: &PeerId) -> Option<&Timeline> {
         let founded = [TimelineOrigin::first(publisher)].into();
         let joined = self.active().filter(|timeline| timeline.newest_by(publisher).is_some());
-        joined.min_by_key(|timeline| !timeline.shares_founder(&founded))
+        joined.min_by_key(|timeline| (!timeline.shares_founder(&founded), timeline.current().publisher != *publisher))
     }
 
     /// Returns the timeline of `version` if it is active, or else the timeline that was started in its place after it

@@ -357,6 +357,10 @@ pub async fn fire(world: &mut World, step: &Step) -> Verdict {
     // A missing archive is reported as a separate invariant, so that shrinking a failing trace does not remove the
     // `archive` step.
     require!("the trace has an archive", !archives.is_empty(), "`{step}` finds none");
+    // The only copy of a scratch folder may have been lost before, in which case the archive can never be complete.
+    if archives[0].missing_bytes > 0 && witness.ls().await.iter().any(|line| line.name.starts_with(SCRATCH)) {
+        return Ok(());
+    }
     require!(SURVIVORS_CAN_BE_READ, archives[0].missing_bytes == 0, "the archive has not caught up: {archives:?}");
     let mut versions = Vec::new();
     for line in witness.ls().await.into_iter().filter(|line| super::steps::is_name(&line.name)) {

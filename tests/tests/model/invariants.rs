@@ -443,7 +443,8 @@ pub async fn at_the_end(world: &mut World, seed: u64, removal: FinalRemoval) -> 
         // Errors are ignored here, because the check below reports any data that remains.
         match removal {
             FinalRemoval::ThroughTrash => {
-                let _removed = client.command::<RmRequest>(json!({ "references": [reference] })).await;
+                let removed = client.command::<RmRequest>(json!({ "references": [reference] })).await;
+                tracing::info!("rm {reference}: {removed:?}");
             }
             // `--now` skips the trash only for the versions of the machine that runs it.
             FinalRemoval::Immediate => {

@@ -256,3 +256,15 @@ fn a_copy_from_an_earlier_network_and_its_original_are_one_version() {
         assert_eq!(united(&removed, other).concat(), [0; 0]);
     }
 }
+
+#[test]
+fn machine_that_wrote_to_two_namesakes_names_the_one_that_is_listed_under_it() {
+    let mut node = NameReplica::default();
+    let [nas, laptop] = [(NAS, 1), (LAPTOP, 2)].map(|(machine, size)| node.merge(&content(machine, size)));
+    let edited = node.add(SERVER, 3, from(&nas));
+    let listed = node.add(SERVER, 4, from(&laptop));
+    node.add(NAS, 5, from(&edited));
+    let name = node.name();
+    assert_eq!(name.active().count(), 2);
+    assert_eq!(name.timeline_by(&peer(SERVER)).map(Timeline::current), Some(&listed));
+}
