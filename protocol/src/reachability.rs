@@ -22,6 +22,8 @@ pub const CLOCK_SLACK: Duration = Duration::from_secs(6 * 60 * 60);
 const MAX_RELAYS: usize = 64;
 /// Maximum number of this node's external addresses: two per transport and address family.
 const MAX_EXTERNAL_ADDRESSES: usize = 8;
+/// Delay before an accepted reservation is requested again. It has usually ended because its connection was replaced.
+const RENEW_DELAY: Duration = Duration::from_millis(200);
 /// Initial retry delay after a refused reservation. It doubles up to [`MAX_BACKOFF`].
 const MIN_BACKOFF: Duration = Duration::from_secs(5);
 /// Maximum retry delay after a refused reservation.
@@ -43,6 +45,17 @@ pub fn is_global(ip: &IpAddr) -> bool {
     }
 }
 
+/// What shows that this node can be reached at an address.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Evidence {
+    /// The address is public and on a local interface, with no NAT in between.
+    OwnAddress,
+    /// A member of a private network reported it. One such report is enough.
+    Member,
+    /// The host at this IP address reported it. Anyone can join an open network, so a second host must confirm it.
+    Stranger(IpAddr),
+}
+
 /// An event for the reachability state machine.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ReachabilityInput<A> {
@@ -58,24 +71,15 @@ pub enum ReachabilityInput<A> {
         /// The peer.
         peer: PeerId,
     },
-    /// An unsolicited connection arrived from a public address.
+    /// An unsolicited connection arrived from a public address, or a member connected through a VPN. Members outside
+    /// that VPN can reach that member only through a relay.
     Reached {
         /// This node's address as observed by the peer.
         address: A,
         /// The local address that accepted the connection.
         local_ip: IpAddr,
-        /// Whether the observed address is on a local interface, with no NAT in between.
-        without_nat: bool,
-        /// The peer's address.
-        remote_ip: IpAddr,
-    },
-    /// A member connected to this node through a VPN. Members outside that VPN can reach that member only through a
-    /// relay, so this node offers to be one.
-    ReachedOverVpn {
-        /// This node's listen address in the VPN.
-        address: A,
-        /// The IP address in `address`.
-        local_ip: IpAddr,
+        /// Why the address is believed.
+        evidence: Evidence,
     },
     /// The router's port mappings were updated.
     PortsMapped {
@@ -147,9 +151,8 @@ struct ExternalAddress<A> {
     address: A,
     local_ip: IpAddr,
     without_nat: bool,
-    /// The first host that reported the address; `None` for a router mapping. An address behind a NAT needs
-    /// confirmation from a second source.
-    reported_by: Option<IpAddr>,
+    /// The first evidence of the address; `None` for a router mapping.
+    reported_by: Option<Evidence>,
     confirmed: bool,
 }
 
@@ -192,24 +195,25 @@ impl<A: Clone + Eq> Reachability<A> {
         }
     }
 
-    fn on_reached(&mut self, address: A, local_ip: IpAddr, without_nat: bool, remote_ip: IpAddr) {
+    fn on_reached(&mut self, address: A, local_ip: IpAddr, evidence: Evidence) {
         let was_relaying = self.is_relaying();
         let advertised = match self.external.iter_mut().find(|known| known.address == address) {
-            Some(known) if known.confirmed || known.reported_by == Some(remote_ip) => return,
+            Some(known) if known.confirmed || known.reported_by == Some(evidence) => return,
             Some(known) => {
                 let advertised = known.is_advertised();
                 known.confirmed = true;
                 advertised
             }
             None => {
-                if !self.insert_external(ExternalAddress {
+                let confirmed = !matches!(evidence, Evidence::Stranger(_));
+                let inserted = self.insert_external(ExternalAddress {
                     address: address.clone(),
                     local_ip,
-                    without_nat,
-                    reported_by: Some(remote_ip),
-                    confirmed: without_nat,
-                }) || !without_nat
-                {
+                    without_nat: evidence == Evidence::OwnAddress,
+                    reported_by: Some(evidence),
+                    confirmed,
+                });
+                if !inserted || !confirmed {
                     return;
                 }
                 false
@@ -219,26 +223,19 @@ impl<A: Clone + Eq> Reachability<A> {
         self.outputs.extend((!was_relaying).then_some(ReachabilityOutput::SetRelaying(true)));
     }
 
-    /// Advertises a VPN address at which a member reached this node, and starts relaying. The address is of no use
-    /// outside the VPN, so this node still needs its own reservations.
-    fn on_reached_over_vpn(&mut self, address: A, local_ip: IpAddr) {
-        let was_relaying = self.is_relaying();
-        let is_known = self.external.iter().any(|known| known.address == address);
-        let reported_by = Some(local_ip);
-        let reached =
-            ExternalAddress { address: address.clone(), local_ip, without_nat: false, reported_by, confirmed: true };
-        if !is_known && self.insert_external(reached) {
-            self.outputs.push_back(ReachabilityOutput::Advertise(address));
-            self.outputs.extend((!was_relaying).then_some(ReachabilityOutput::SetRelaying(true)));
-        }
-    }
-
     /// Adds an external address. Returns `false` if the table is full.
     fn insert_external(&mut self, reached: ExternalAddress<A>) -> bool {
         if self.external.len() == MAX_EXTERNAL_ADDRESSES {
-            // Make space by evicting an unconfirmed address, which only one host has reported.
-            let Some(unconfirmed) = self.external.iter().position(|known| !known.is_advertised()) else { return false };
-            self.external.remove(unconfirmed);
+            if let Some(unconfirmed) = self.external.iter().position(|known| !known.is_advertised()) {
+                self.external.remove(unconfirmed);
+            } else if reached.confirmed
+                && let Some(oldest) = self.external.iter().position(|known| known.reported_by == Some(Evidence::Member))
+            {
+                // Nothing announces the end of a router's public address, and many change every night.
+                self.outputs.push_back(ReachabilityOutput::Withdraw(self.external.remove(oldest).address));
+            } else {
+                return false;
+            }
         }
         self.external.push(reached);
         true
@@ -291,7 +288,10 @@ impl<A: Clone + Eq> Reachability<A> {
 
     fn on_refused(&mut self, peer: &PeerId, now: Instant) {
         if let Some(relay) = self.relays.get_mut(peer) {
-            relay.reservation = ReservationState::None;
+            if std::mem::replace(&mut relay.reservation, ReservationState::None) == ReservationState::Accepted {
+                relay.retry_at = now + RENEW_DELAY;
+                return;
+            }
             relay.failures = relay.failures.saturating_add(1);
             let doubled = MIN_BACKOFF.saturating_mul(2_u32.saturating_pow((relay.failures - 1).min(16)));
             relay.retry_at = now + doubled.min(MAX_BACKOFF);
@@ -326,10 +326,7 @@ impl<A: Clone + Eq> StateMachine for Reachability<A> {
         match input {
             ReachabilityInput::Connected { peer, is_relay } => self.on_connected(peer, is_relay, now),
             ReachabilityInput::Disconnected { peer } => drop(self.relays.remove(&peer)),
-            ReachabilityInput::Reached { address, local_ip, without_nat, remote_ip } => {
-                self.on_reached(address, local_ip, without_nat, remote_ip)
-            }
-            ReachabilityInput::ReachedOverVpn { address, local_ip } => self.on_reached_over_vpn(address, local_ip),
+            ReachabilityInput::Reached { address, local_ip, evidence } => self.on_reached(address, local_ip, evidence),
             ReachabilityInput::PortsMapped { addresses, local_ip: to } => self.on_ports_mapped(addresses, to),
             ReachabilityInput::AddressExpired { local_ip } => self.withdraw(|known| known.local_ip == local_ip),
             ReachabilityInput::ClockJumped => {
@@ -405,11 +402,11 @@ mod tests {
     }
 
     #[test]
-    fn node_in_a_vpn_relays_while_it_has_its_address_and_still_reserves() {
+    fn node_that_one_member_reached_relays_while_it_has_its_address_and_still_reserves() {
         let (mut reach, now, relay) = (Reachability::new(&peer()), Instant::now(), peer());
         let local_ip = parse_ip("100.101.1.1");
         for _ in 0..2 {
-            reach.handle(now, ReachabilityInput::ReachedOverVpn { address: 1, local_ip });
+            reach.handle(now, ReachabilityInput::Reached { address: 1, local_ip, evidence: Evidence::Member });
         }
         assert_eq!(outputs(&mut reach), [ReachabilityOutput::Advertise(1), ReachabilityOutput::SetRelaying(true)]);
         reach.handle(now, ReachabilityInput::Connected { peer: relay, is_relay: true });
@@ -434,6 +431,10 @@ mod tests {
             at = due;
         }
         reach.handle(at, ReachabilityInput::Reserved { relay });
+        reach.handle(at, ReachabilityInput::Refused { relay });
+        assert_eq!(reach.poll_timeout().map(|(due, _)| due - at), Some(RENEW_DELAY));
+        at += RENEW_DELAY;
+        reach.handle_timeout(at);
         reach.handle(at, ReachabilityInput::Refused { relay });
         assert_eq!(reach.poll_timeout().map(|(due, _)| due - at), Some(MIN_BACKOFF), "success resets the backoff");
     }
@@ -464,9 +465,9 @@ mod tests {
     #[test]
     fn reachable_node_relays_until_its_address_expires() {
         let (mut reach, now) = (Reachability::new(&peer()), Instant::now());
-        let (own, remote_ip) = (parse_ip("198.51.100.1"), parse_ip("203.0.113.9"));
+        let own = parse_ip("198.51.100.1");
         for address in [1, 1, 2] {
-            reach.handle(now, ReachabilityInput::Reached { address, local_ip: own, without_nat: true, remote_ip });
+            reach.handle(now, ReachabilityInput::Reached { address, local_ip: own, evidence: Evidence::OwnAddress });
         }
         assert_eq!(
             outputs(&mut reach),
@@ -489,11 +490,24 @@ mod tests {
     }
 
     #[test]
-    fn nat_address_needs_reports_from_two_hosts() {
+    fn new_public_address_replaces_the_oldest() {
+        let (mut reach, now, local_ip) = (Reachability::new(&peer()), Instant::now(), parse_ip("192.168.1.2"));
+        for address in 0..=MAX_EXTERNAL_ADDRESSES as u8 {
+            outputs(&mut reach);
+            reach.handle(now, ReachabilityInput::Reached { address, local_ip, evidence: Evidence::Member });
+        }
+        assert_eq!(outputs(&mut reach), [ReachabilityOutput::Withdraw(0), ReachabilityOutput::Advertise(8)]);
+    }
+
+    #[test]
+    fn nat_address_in_an_open_network_needs_reports_from_two_hosts() {
         let (mut reach, now) = (Reachability::new(&peer()), Instant::now());
         let (inner, one, other) = (parse_ip("192.168.1.2"), parse_ip("198.51.100.1"), parse_ip("203.0.113.9"));
         let mut report = |address, remote_ip| {
-            reach.handle(now, ReachabilityInput::Reached { address, local_ip: inner, without_nat: false, remote_ip });
+            reach.handle(
+                now,
+                ReachabilityInput::Reached { address, local_ip: inner, evidence: Evidence::Stranger(remote_ip) },
+            );
             outputs(&mut reach)
         };
         assert_eq!(report(1, one), vec![]);
@@ -524,12 +538,12 @@ mod tests {
         // A flood of reports does not evict mapped addresses.
         (10..100).for_each(|address| {
             assert_eq!(
-                handle(ReachabilityInput::Reached { address, local_ip: to, without_nat: false, remote_ip }),
+                handle(ReachabilityInput::Reached { address, local_ip: to, evidence: Evidence::Stranger(remote_ip) }),
                 vec![]
             );
         });
         assert_eq!(
-            handle(ReachabilityInput::Reached { address: 1, local_ip: to, without_nat: false, remote_ip }),
+            handle(ReachabilityInput::Reached { address: 1, local_ip: to, evidence: Evidence::Stranger(remote_ip) }),
             vec![ReachabilityOutput::SetRelaying(true)]
         );
         let closed = vec![ReachabilityOutput::Withdraw(1), ReachabilityOutput::SetRelaying(false)];

@@ -45,7 +45,7 @@ impl Default for SwarmOptions {
         Self {
             keypair: None,
             network: "test".to_owned(),
-            listen: Listen::Default { port: 0 },
+            listen: Listen::Default { ports: vec![0] },
             bootstrap: Vec::new(),
             known: Vec::new(),
             transport: TransportKind::Memory,

@@ -206,6 +206,7 @@ struct NodeInner {
     monitor: Arc<Monitor>,
     shares: Shares,
     backups: BackupService,
+    bandwidth: net::BandwidthLimiter,
     logins: Arc<DeviceLogins>,
     https: Option<Arc<HttpsCertificate>>,
     /// The settings with which the node was started. They may contain secrets, such as an alert's URL.
@@ -367,7 +368,7 @@ impl LocalNode {
             ChangeLog::new(Instant::now().into_std(), replication.repair_delay, names, joined, membership.key_version())
         };
         let listen = if settings.listen.is_empty() {
-            Listen::Default { port: port.unwrap_or(DEFAULT_PORT) }
+            Listen::Default { ports: [DEFAULT_PORT].into_iter().chain(port).collect() }
         } else {
             Listen::Exact(settings.listen.clone())
         };
@@ -476,7 +477,7 @@ impl LocalNode {
             data_dir: settings.data_dir.clone(),
             scratch: p2p_node_content::ingest::scratch(Some(&settings.data_dir)),
             network_id: membership.id().to_owned(),
-            bandwidth,
+            bandwidth: bandwidth.clone(),
             tasks: services.top_tasks.clone(),
         });
         let https = HttpsCertificate::start(settings, &services.top_tasks).await;
@@ -486,6 +487,7 @@ impl LocalNode {
                 monitor,
                 shares: Shares::open(settings, membership.id(), services.store.unreadable()),
                 backups,
+                bandwidth,
                 logins: Arc::new(DeviceLogins::open(&settings.data_dir, services.store.unreadable())),
                 settings: settings.clone(),
                 https,
@@ -586,6 +588,11 @@ impl LocalNode {
     /// Returns the settings with which the node was started.
     pub fn settings(&self) -> &Settings {
         &self.inner.settings
+    }
+
+    /// Returns the limiter that all traffic outside the local network shares.
+    pub fn bandwidth(&self) -> &net::BandwidthLimiter {
+        &self.inner.bandwidth
     }
 
     /// Returns the node's services.
@@ -769,17 +776,19 @@ fn bootstrap(settings: &Settings, admission: &Admission, alone: bool) -> Vec<Mul
     }
 }
 
-/// Saves a port that was chosen because the default was in use, so that the next start tries it first.
+/// Saves a port that was chosen because the default was in use, so that the daemon keeps one address for as long as
+/// that is the case.
 async fn remember_port(store: &Store, network: &Network, before: Option<u16>) {
     let table = Arc::clone(&network.peers().borrow());
     let port = table.listen.iter().flat_map(Multiaddr::iter).find_map(|part| match part {
         Protocol::Tcp(port) => Some(port),
         _ => None,
     });
-    let Some(port) = port.filter(|port| Some(*port) != before && (before.is_some() || *port != DEFAULT_PORT)) else {
-        return;
-    };
-    if let Err(error) = PORT.put(store, PORT.prefix(), &port).await {
+    let Some(port) = port.filter(|port| *port != DEFAULT_PORT) else { return };
+    tracing::info!("port {DEFAULT_PORT} is in use; listening for other machines on port {port} until the next start");
+    if Some(port) != before
+        && let Err(error) = PORT.put(store, PORT.prefix(), &port).await
+    {
         // This is not fatal: the next start just picks a free port again.
         tracing::warn!(%error, port, "cannot save the port for the next start");
     }

@@ -14,16 +14,14 @@ use std::{
 };
 
 use futures::{AsyncRead, AsyncWrite};
-use if_addrs::IfAddr;
-use if_watch::IpNet;
-use libp2p::{
-    Multiaddr,
-    core::muxing::{StreamMuxerBox, SubstreamBox},
-};
+use libp2p::core::muxing::{StreamMuxerBox, SubstreamBox};
 use p2p_node_util::lock;
 use tokio::time::{Instant, Sleep, sleep_until};
 
-use super::{address, mapped_muxer::MappedMuxer};
+use super::{
+    mapped_muxer::MappedMuxer,
+    route::{LocalNetwork, Route},
+};
 
 /// A stream transfers at most `rate / TURNS_PER_SECOND` bytes at a time, before other streams get their turn.
 const TURNS_PER_SECOND: u64 = 20;
@@ -93,15 +91,27 @@ impl BandwidthLimiter {
 
     /// Charges received bytes against the download limit, and waits until more may be read.
     pub async fn charge_download(&self, bytes: usize) {
-        if let Some(schedule) = &self.download {
-            sleep_until(schedule.charge(bytes)).await;
+        let Some(schedule) = &self.download else { return };
+        // Other streams get their turns in between.
+        for start in (0..bytes).step_by(schedule.turn()) {
+            sleep_until(schedule.charge(schedule.turn().min(bytes - start))).await;
         }
     }
 
-    /// Applies the limits to a direct connection if `remote` is outside the local network. A relayed connection needs
-    /// no wrapper, because it is paced as a stream of the connection to its relay.
-    pub(super) fn wrap(self, connection: StreamMuxerBox, remote: &Multiaddr) -> StreamMuxerBox {
-        if self.upload.is_none() && self.download.is_none() || is_on_local_network(remote) {
+    /// Returns whether traffic with the host `remote` is limited: a limit is set, and the host is not local.
+    pub fn applies_to(&self, remote: IpAddr) -> bool {
+        self.has_limit() && !LocalNetwork::read().contains(remote)
+    }
+
+    /// Returns whether a limit is set in either direction.
+    pub fn has_limit(&self) -> bool {
+        self.upload.is_some() || self.download.is_some()
+    }
+
+    /// Applies the limits to a connection that leaves the local network. A relayed connection needs no wrapper, because
+    /// it is paced as a stream of the connection to its relay.
+    pub(super) fn wrap(self, connection: StreamMuxerBox, route: Route) -> StreamMuxerBox {
+        if !self.has_limit() || route != Route::Direct {
             return connection;
         }
         StreamMuxerBox::new(MappedMuxer { inner: connection, wrap: move |stream: SubstreamBox| self.pace(stream) })
@@ -111,30 +121,6 @@ impl BandwidthLimiter {
         let pacer = |schedule: &Option<_>| StreamPacer { schedule: schedule.clone(), pause: None };
         PacedStream { inner, reading: pacer(&self.download), writing: pacer(&self.upload) }
     }
-}
-
-/// Returns whether an address is on this machine or on its local network.
-pub(super) fn is_on_local_network(address: &Multiaddr) -> bool {
-    is_local(address, &own_subnets())
-}
-
-/// Returns the subnets of this machine's interfaces. Point-to-point interfaces are skipped: a VPN has a subnet too, but
-/// its traffic crosses the internet.
-fn own_subnets() -> Vec<IpNet> {
-    let interfaces = if_addrs::get_if_addrs().unwrap_or_default().into_iter().filter(|interface| !interface.is_p2p);
-    let subnets = interfaces.map(|interface| match interface.addr {
-        IfAddr::V4(own) => IpNet::new(own.ip.into(), own.prefixlen),
-        IfAddr::V6(own) => IpNet::new(own.ip.into(), own.prefixlen),
-    });
-    subnets.flatten().collect()
-}
-
-/// Returns whether `remote` is a loopback address or lies in one of `subnets`. A public IPv4 address never counts,
-/// because its subnet holds the provider's other customers, whereas a home has an IPv6 subnet to itself.
-fn is_local(remote: &Multiaddr, subnets: &[IpNet]) -> bool {
-    let is_neighbour = |ip: IpAddr| subnets.iter().any(|subnet| subnet.contains(&ip));
-    address::ip(remote)
-        .is_some_and(|ip| ip.is_loopback() || is_neighbour(ip) && (ip.is_ipv6() || address::is_private(remote)))
 }
 
 /// Paces one direction of one stream.
@@ -215,14 +201,5 @@ mod tests {
         limiter.pace(futures::io::repeat(0)).read_exact(&mut vec![0; 600_000]).await?;
         assert_eq!(began.elapsed().as_secs_f64().round(), 10.0);
         Ok(())
-    }
-
-    #[test]
-    fn only_the_own_private_subnets_are_local() {
-        let subnets =
-            ["192.168.1.5/24", "198.51.100.5/24", "2001:db8:1::5/64"].map(|net| net.parse().expect("a subnet"));
-        let is_local = |address: &str| is_local(&address.parse().expect("an address"), &subnets);
-        assert!(["/ip4/127.0.0.2", "/ip4/192.168.1.9", "/ip6/2001:db8:1::9"].into_iter().all(is_local));
-        assert!(!["/ip4/192.168.2.9", "/ip4/198.51.100.9", "/ip6/2001:db8:2::9"].into_iter().any(is_local));
     }
 }

@@ -1,21 +1,33 @@
 //! Defines the swarm's `NetworkBehaviour`, and configures its libp2p protocols: Kademlia, gossipsub, mDNS, identify,
 //! relays and connection limits.
 
-use std::{num::NonZeroUsize, time::Duration};
+use std::{num::NonZeroUsize, sync::LazyLock, time::Duration};
 
 use libp2p::{
-    PeerId, StreamProtocol,
+    Multiaddr, PeerId, StreamProtocol,
     allow_block_list::{self, BlockedPeers},
     connection_limits::{self, ConnectionLimits},
+    core::ConnectedPoint,
     dcutr, gossipsub, identify,
     identity::Keypair,
     kad, relay,
-    swarm::{NetworkBehaviour, behaviour::toggle::Toggle},
+    swarm::{
+        ConnectionClosed, ConnectionId, FromSwarm, NetworkBehaviour,
+        behaviour::{ConnectionEstablished, toggle::Toggle},
+    },
 };
 
 use super::{
-    NetError, NetTuning, address_limit::AddressLimit, bounded_identify::BoundedIdentify, dht::Dht, mdns::MdnsThread,
-    ping::OnDemandPing, protocol_name, providers::ProviderStore, rate_limit::RateLimitedBehaviour, reachability,
+    NetError, NetTuning,
+    address_limit::AddressLimit,
+    bounded_identify::BoundedIdentify,
+    dht::Dht,
+    mdns::MdnsThread,
+    ping::OnDemandPing,
+    protocol_name,
+    providers::{ProviderStore, RECORD_TTL},
+    rate_limit::RateLimitedBehaviour,
+    reachability,
     unsolicited::UnsolicitedTracker,
 };
 
@@ -117,9 +129,9 @@ fn kademlia(local: PeerId, network: &str, tuning: &NetTuning) -> Result<kad::Beh
         .set_replication_interval(None)
         .set_publication_interval(None)
         .set_caching(kad::Caching::Disabled)
-        .set_provider_record_ttl(Some(Duration::from_secs(48 * 60 * 60)))
-        // Each announcement of a published root costs about 50 KB of traffic.
-        .set_provider_publication_interval(Some(Duration::from_secs(12 * 60 * 60)))
+        .set_provider_record_ttl(Some(RECORD_TTL))
+        // Kademlia would announce every root for ever. The daemon instead announces those that it still publishes.
+        .set_provider_publication_interval(None)
         // Periodic bootstrap is disabled, because the discovery state machine schedules its own lookups.
         .set_periodic_bootstrap_interval(None)
         .set_substreams_timeout(Duration::from_secs(5))
@@ -157,6 +169,9 @@ fn gossip(network: &str) -> Result<gossipsub::Behaviour, NetError> {
         // make that traffic grow with the network.
         .gossip_factor(0.0)
         .gossip_lazy(2)
+        // A receiver drops the stream after 16 KiB of control data in one message, which is 481 ids. This
+        // setting limits the ids in one `IHAVE` or `IWANT`.
+        .max_control_messages_sent(400)
         .duplicate_cache_time(Duration::from_secs(300))
         .connection_handler_queue_len(1024)
         .build()
@@ -173,6 +188,32 @@ fn start_mdns(local: PeerId, on: bool, ipv6: bool) -> Option<MdnsThread> {
     MdnsThread::start(local, ipv6)
         .inspect_err(|error| tracing::warn!(ipv6, "cannot search the local network for other machines: {error}"))
         .ok()
+}
+
+/// The endpoint of the events below. Their recipients do not use it.
+static NO_ENDPOINT: LazyLock<ConnectedPoint> =
+    LazyLock::new(|| ConnectedPoint::Listener { local_addr: Multiaddr::empty(), send_back_addr: Multiaddr::empty() });
+
+/// Builds the event with which the swarm reports a peer's first connection to a behaviour.
+pub(super) fn established_event(peer_id: PeerId, connection_id: ConnectionId) -> FromSwarm<'static> {
+    FromSwarm::ConnectionEstablished(ConnectionEstablished {
+        peer_id,
+        connection_id,
+        endpoint: &NO_ENDPOINT,
+        failed_addresses: &[],
+        other_established: 0,
+    })
+}
+
+/// Builds the event with which the swarm reports that one of a peer's two connections has closed.
+pub(super) fn closed_event(peer_id: PeerId, connection_id: ConnectionId) -> FromSwarm<'static> {
+    FromSwarm::ConnectionClosed(ConnectionClosed {
+        peer_id,
+        connection_id,
+        endpoint: &NO_ENDPOINT,
+        cause: None,
+        remaining_established: 1,
+    })
 }
 
 /// Converts a protocol name, which must start with `/`, to libp2p's type.

@@ -16,7 +16,19 @@ use std::{
     time::{Duration, Instant},
 };
 
-use futures::{AsyncRead, AsyncWrite, io::IoSlice, task::AtomicWaker};
+use futures::{
+    AsyncRead, AsyncWrite, TryFutureExt as _,
+    future::{Either, MapOk},
+    io::IoSlice,
+    task::AtomicWaker,
+};
+use libp2p::{
+    PeerId,
+    core::{
+        UpgradeInfo,
+        upgrade::{InboundConnectionUpgrade, OutboundConnectionUpgrade},
+    },
+};
 use p2p_node_util::runner::now;
 use tokio::time::sleep;
 
@@ -131,6 +143,58 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for CoalescingStream<S> {
     fn poll_close(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(self.write_buffered(context))?;
         Pin::new(&mut self.inner).poll_close(context)
+    }
+}
+
+/// Wraps the security upgrade (TLS or Noise), so that writes to the secured connection are coalesced.
+#[derive(Clone)]
+pub(super) struct CoalescingUpgrade<U>(pub U);
+
+impl<U: UpgradeInfo> UpgradeInfo for CoalescingUpgrade<U> {
+    type Info = U::Info;
+    type InfoIter = U::InfoIter;
+
+    fn protocol_info(&self) -> Self::InfoIter {
+        self.0.protocol_info()
+    }
+}
+
+type SecuredConnection<A, B> = Either<(PeerId, A), (PeerId, B)>;
+type CoalescedConnection<A, B> = (PeerId, CoalescingStream<Either<A, B>>);
+type WrapConnection<A, B> = fn(SecuredConnection<A, B>) -> CoalescedConnection<A, B>;
+
+fn wrap<A: AsyncWrite, B: AsyncWrite>(secured: SecuredConnection<A, B>) -> CoalescedConnection<A, B> {
+    let (peer, stream) = secured.factor_first();
+    (peer, CoalescingStream::new(stream))
+}
+
+impl<C, A, B, U> InboundConnectionUpgrade<C> for CoalescingUpgrade<U>
+where
+    A: AsyncWrite,
+    B: AsyncWrite,
+    U: InboundConnectionUpgrade<C, Output = SecuredConnection<A, B>>,
+{
+    type Output = CoalescedConnection<A, B>;
+    type Error = U::Error;
+    type Future = MapOk<U::Future, WrapConnection<A, B>>;
+
+    fn upgrade_inbound(self, socket: C, protocol: Self::Info) -> Self::Future {
+        self.0.upgrade_inbound(socket, protocol).map_ok(wrap)
+    }
+}
+
+impl<C, A, B, U> OutboundConnectionUpgrade<C> for CoalescingUpgrade<U>
+where
+    A: AsyncWrite,
+    B: AsyncWrite,
+    U: OutboundConnectionUpgrade<C, Output = SecuredConnection<A, B>>,
+{
+    type Output = CoalescedConnection<A, B>;
+    type Error = U::Error;
+    type Future = MapOk<U::Future, WrapConnection<A, B>>;
+
+    fn upgrade_outbound(self, socket: C, protocol: Self::Info) -> Self::Future {
+        self.0.upgrade_outbound(socket, protocol).map_ok(wrap)
     }
 }
 

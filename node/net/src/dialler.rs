@@ -15,7 +15,9 @@ use super::{
     NetError, NetReply, PeerSource, address,
     bans::BANNED_REASON,
     driver::SwarmLoop,
+    peers::AddressNews,
     pending_dials::{DialAttempt, describe_error},
+    route::LocalNetwork,
 };
 
 const SELF_DIAL_REASON: &str = "that is this machine itself";
@@ -61,10 +63,38 @@ impl SwarmLoop {
         }
     }
 
-    /// Opens an additional connection to a connected peer, to retry hole punching. No caller waits for the result.
+    /// Opens an additional connection to a connected peer at any of its addresses. No caller waits for the result.
     pub fn dial_again(&mut self, peer: PeerId) {
-        let dialled = self.swarm.dial(new_connection(peer, self.peers.addresses(&peer)));
-        tracing::debug!(%peer, ?dialled, "retrying hole punching");
+        self.dial_again_at(peer, self.known_addresses(&peer));
+    }
+
+    /// Like [`dial_again`](Self::dial_again), at one of `addresses`.
+    pub fn dial_again_at(&mut self, peer: PeerId, addresses: Vec<Multiaddr>) {
+        tracing::debug!(%peer, ?addresses, "dialling a connected peer");
+        if let Err(error) = self.swarm.dial(new_connection(peer, addresses)) {
+            tracing::debug!(%peer, %error, "the dial was not started");
+        }
+    }
+
+    /// Tries those of a connected peer's `addresses` that have a better route than its connection.
+    pub fn offer_addresses(&mut self, peer: PeerId, addresses: &[Multiaddr], news: AddressNews) {
+        if self.peers.could_have_better_route(&peer) {
+            self.peers.offer_addresses(peer, addresses, news, &LocalNetwork::read(), Instant::now());
+        }
+    }
+
+    /// Reconsiders the addresses of all connected peers, because this machine's own subnets have changed.
+    pub fn reconsider_routes(&mut self) {
+        let network = LocalNetwork::read();
+        for peer in Vec::from_iter(self.peers.connected().copied()) {
+            let addresses = self.peers.addresses(&peer);
+            self.peers.offer_addresses(peer, &addresses, AddressNews::Added, &network, Instant::now());
+        }
+    }
+
+    fn known_addresses(&self, peer: &PeerId) -> Vec<Multiaddr> {
+        let known = self.discovery.machine().addresses(peer).into_iter().chain(self.peers.addresses(peer));
+        address::usable(known, true)
     }
 
     /// Dials a peer at its known addresses.
@@ -73,10 +103,9 @@ impl SwarmLoop {
             let _ = reply.send(outcome);
             return;
         }
-        let known = self.discovery.machine().addresses(&peer).into_iter().chain(self.peers.addresses(&peer));
         let options = DialOpts::peer_id(peer)
             .condition(PeerCondition::DisconnectedAndNotDialing)
-            .addresses(address::usable(known, true))
+            .addresses(self.known_addresses(&peer))
             .extend_addresses_through_behaviour()
             .allocate_new_port()
             .build();

@@ -16,7 +16,7 @@ use libp2p::{
     connection_limits::ConnectionLimits,
     core::transport::ListenerId,
     dcutr, identify, kad, mdns, relay,
-    swarm::{StreamUpgradeError, SwarmEvent},
+    swarm::{NetworkBehaviour as _, StreamUpgradeError, SwarmEvent},
 };
 use p2p_node_util::runner::wait_until;
 use p2p_protocol::{
@@ -33,18 +33,18 @@ use tokio_util::task::AbortOnDropHandle;
 use super::{
     COMMAND_QUEUE_LEN, NetCommand, NetConfig, NetError, NetTuning, Network, PeerSource, PeerTable, address,
     bans::{BAN_DURATION, BANNED_REASON, Bans},
-    behaviour::{Behaviour, BehaviourEvent},
+    behaviour::{Behaviour, BehaviourEvent, established_event},
     dht::Dht,
     dial_limit::DialLimiter,
     discovery::DiscoveryDriver,
     gossip::{Gossip, ValidatedMessage},
     listen,
-    liveness::LivenessTracker,
-    peers::{IdentifyOutcome, PeerTracker, PunchRetry},
+    liveness::LinkTable,
+    peers::{AddressNews, IdentifyOutcome, PeerTracker, PunchRetry},
     pending_dials::{self, PendingDials},
     port_mapping::PortMapper,
     reachability::ReachabilityDriver,
-    streams::StreamManager,
+    streams::{self, StreamManager},
     suspend::SuspendDetector,
     transport,
 };
@@ -53,7 +53,8 @@ use super::{
 /// of this machine from silent peers, and one second is precise enough for bans and dial timeouts.
 const TICK: Duration = Duration::from_secs(1);
 /// Replaces [`TICK`] while nothing happens, because wake-ups are most of an idle daemon's processor time. It is shorter
-/// than the gap that the peer table takes for a suspend, and than the wait before a silent peer is pinged.
+/// than the gap that the peer table takes for a suspend, and no longer than the wait before a silent peer is
+/// pinged.
 const IDLE_TICK: Duration = Duration::from_secs(4);
 /// How long a peer may take to identify itself.
 const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -76,9 +77,9 @@ pub async fn start_tuned(config: NetConfig, tuning: NetTuning) -> Result<(Networ
     let membership = config.keyring.current();
     let behaviour = Behaviour::new(&config.keypair, membership.id(), config.mdns, client, &tuning)?;
     let control = behaviour.streams.new_control();
-    let (tracker, dial_limiter) = (LivenessTracker::default(), DialLimiter::default());
+    let (links, dial_limiter) = (LinkTable::default(), DialLimiter::default());
     config.bootstrap.iter().for_each(|address| dial_limiter.trust(address));
-    let swarm = transport::build_swarm(&config, behaviour, relayed, &tuning, &tracker, &dial_limiter)?;
+    let swarm = transport::build_swarm(&config, behaviour, relayed, &tuning, &links, &dial_limiter)?;
     let (commands, command_rx) = mpsc::channel(COMMAND_QUEUE_LEN);
     let (table, table_rx) = watch::channel(Arc::new(PeerTable::default()));
     let now = Instant::now();
@@ -88,13 +89,15 @@ pub async fn start_tuned(config: NetConfig, tuning: NetTuning) -> Result<(Networ
         swarm,
         dials: PendingDials::new(dial_timeout),
         dial_limiter,
-        peers: PeerTracker::new(membership.id(), tuning.clone(), tracker, table),
+        peers: PeerTracker::new(local, membership.id(), tuning.clone(), table),
+        links,
+        has_new_subnets: false,
         discovery: DiscoveryDriver::new(local, &config, &tuning, SeededRng::new(rand::random()), now),
         reachability: ReachabilityDriver::new(&local, config.relays, membership.is_private()),
         port_mapper: PortMapper::new(&local, config.mdns),
         dht: Dht::new(local),
         gossip: Gossip::default(),
-        streams: StreamManager::new(control),
+        streams: StreamManager::new(control, table_rx.clone()),
         bans: Bans::default(),
         listeners: Vec::new(),
         suspend: SuspendDetector::default(),
@@ -138,6 +141,9 @@ pub(super) struct SwarmLoop {
     pub dials: PendingDials,
     dial_limiter: DialLimiter,
     pub peers: PeerTracker,
+    links: LinkTable,
+    /// Whether this machine's addresses have changed since the last tick. Hundreds may change at once.
+    has_new_subnets: bool,
     pub discovery: DiscoveryDriver,
     reachability: ReachabilityDriver,
     port_mapper: PortMapper,
@@ -209,7 +215,7 @@ impl SwarmLoop {
             NetCommand::OpenStream { peer, protocol, reply } => {
                 let (connected, connected_rx) = oneshot::channel();
                 self.dial_peer(peer, connected);
-                self.streams.open(peer, protocol, connected_rx, self.peers.liveness(&peer), reply);
+                self.streams.open(peer, protocol, connected_rx, reply);
             }
             // Send errors are ignored here and below: the caller has stopped waiting.
             NetCommand::AcceptStreams { protocol, streams, reply } => {
@@ -237,7 +243,9 @@ impl SwarmLoop {
             SwarmEvent::Behaviour(event) => self.on_behaviour_event(event, now),
             SwarmEvent::ConnectionEstablished { peer_id: peer, connection_id: id, endpoint, .. } => {
                 tracing::debug!(%peer, %id, dialled = endpoint.is_dialer(), "connection established");
-                self.peers.on_established(peer, id, &endpoint, now);
+                if self.peers.on_established(peer, id, &endpoint, self.links.get(peer, &endpoint), now) {
+                    self.check_connections(now);
+                }
                 self.discovery.on_established(id, peer);
                 if let Some(attempt) = self.dials.on_established(id, peer) {
                     self.discovery.learn(peer, vec![attempt.address], attempt.source);
@@ -251,6 +259,10 @@ impl SwarmLoop {
                 if self.peers.on_closed(peer, id, now) {
                     self.discovery.handle(DiscoveryInput::Lost { peer });
                     self.dials.on_lost(peer, "it closed the connection");
+                } else {
+                    // gossipsub sends its subscriptions only on a peer's first connection. A peer that has restarted,
+                    // or that noticed the dead connection first, needs them again.
+                    self.swarm.behaviour_mut().gossipsub.on_swarm_event(established_event(peer, id));
                 }
                 if !self.peers.is_direct(&peer) {
                     self.reachability.handle(ReachabilityInput::Disconnected { peer });
@@ -275,6 +287,7 @@ impl SwarmLoop {
                 self.reachability.on_listen(&address);
                 // The addresses bound at startup, while `listeners` is still empty, do not count as a network change.
                 if address::ip(&address).is_some() && !self.listeners.is_empty() {
+                    self.has_new_subnets = true;
                     self.port_mapper.on_network_change(now);
                     self.discovery.handle(DiscoveryInput::NetworkChanged);
                 }
@@ -335,6 +348,8 @@ impl SwarmLoop {
                     Some(IdentifyOutcome::Member { addresses, first }) => {
                         self.reachability.on_identify(&mut self.swarm, &self.peers, connection_id, peer, &info);
                         Dht::insert(&mut self.swarm.behaviour_mut().kad, peer, &addresses);
+                        let news = if first { AddressNews::Connected } else { AddressNews::Announced };
+                        self.offer_addresses(peer, &addresses, news);
                         if first {
                             let source = source.unwrap_or(PeerSource::Incoming);
                             self.discovery.handle(DiscoveryInput::Connected { peer, addresses, source });
@@ -385,6 +400,7 @@ impl SwarmLoop {
             let mut peers: BTreeMap<PeerId, Vec<Multiaddr>> = BTreeMap::new();
             found.into_iter().for_each(|(peer, address)| peers.entry(peer).or_default().push(address));
             for (peer, addresses) in peers {
+                self.offer_addresses(peer, &address::usable(addresses.clone(), false), AddressNews::Added);
                 self.discovery.learn(peer, addresses, PeerSource::Mdns);
                 self.peers.update_source(&peer, PeerSource::Mdns);
             }
@@ -400,7 +416,8 @@ impl SwarmLoop {
     /// Handles a change of local addresses or a resume from suspend, either of which may have broken existing
     /// connections.
     fn on_network_change(&mut self, now: Instant) {
-        self.peers.mark_all_suspect();
+        self.peers.mark_all_suspect(now);
+        self.has_new_subnets = true;
         self.port_mapper.on_network_change(now);
         self.discovery.handle(DiscoveryInput::NetworkChanged);
         self.check_connections(now);
@@ -416,6 +433,9 @@ impl SwarmLoop {
             }
         }
         self.retry_listening();
+        if std::mem::take(&mut self.has_new_subnets) {
+            self.reconsider_routes();
+        }
         self.check_connections(now);
         self.peers.forget_old(now);
         self.bans.tick(&mut self.swarm.behaviour_mut().blocked, now);
@@ -435,16 +455,23 @@ impl SwarmLoop {
         self.peers.set_awaited_listen(awaited);
     }
 
-    /// Closes dead and surplus connections, pings those that may be dead, and retries hole punching.
+    /// Closes dead and surplus connections, pings or replaces those that may be dead, and tries better routes.
     fn check_connections(&mut self, now: Instant) {
         let overdue = self.peers.check_connections(IDENTIFY_TIMEOUT, now);
         for id in overdue.close {
+            tracing::debug!(%id, "closing a connection");
             self.swarm.close_connection(id);
         }
         for (peer, id) in overdue.ping {
             self.swarm.behaviour_mut().ping.ping(peer, id);
         }
-        for step in self.peers.punch_retries(&self.local, now) {
+        for peer in overdue.redial {
+            self.dial_again(peer);
+        }
+        for (peer, addresses) in self.peers.better_route_dials(now) {
+            self.dial_again_at(peer, addresses);
+        }
+        for step in self.peers.punch_retries(now) {
             match step {
                 PunchRetry::Dial(peer) => self.dial_again(peer),
                 PunchRetry::Close(id) => drop(self.swarm.close_connection(id)),
@@ -484,6 +511,10 @@ impl SwarmLoop {
     }
 
     fn publish(&mut self) {
+        // Streams are steered first, because services reopen them as soon as they see the new epoch.
+        for preferred in self.peers.take_preferred() {
+            streams::steer(&mut self.swarm.behaviour_mut().streams, &preferred);
+        }
         let complete = self.is_complete();
         self.peers.publish(self.discovery.machine().discovered(), complete);
     }

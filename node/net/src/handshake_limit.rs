@@ -15,11 +15,10 @@ use std::{
 
 use futures::{FutureExt as _, future::BoxFuture};
 use libp2p::{
-    Multiaddr, PeerId,
+    Multiaddr,
     core::{
         Transport,
-        muxing::StreamMuxerBox,
-        transport::{DialOpts, ListenerId, TransportError, TransportEvent},
+        transport::{Boxed, DialOpts, ListenerId, TransportError, TransportEvent},
     },
 };
 use p2p_node_util::runner::now;
@@ -27,7 +26,7 @@ use p2p_protocol::token_bucket::TokenBucket;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{quic::tasks::run_with_tasks, system, transport::AdmittedTransport};
+use super::{quic::tasks::run_with_tasks, system, transport::AdmittedConnection};
 
 /// Burst size and rate of failed handshakes that do not yet count as a flood. Port scans and retries by nodes of other
 /// networks on the LAN cause some failures in normal operation.
@@ -126,15 +125,15 @@ impl Drop for HandshakeLimiter {
 
 /// Transport that runs inbound handshakes through a [`HandshakeLimiter`].
 pub(super) struct HandshakeLimitTransport {
-    pub inner: AdmittedTransport,
+    pub inner: Boxed<AdmittedConnection>,
     pub limiter: Arc<HandshakeLimiter>,
 }
 
 impl Transport for HandshakeLimitTransport {
-    type Output = (PeerId, StreamMuxerBox);
+    type Output = AdmittedConnection;
     type Error = io::Error;
     type ListenerUpgrade = BoxFuture<'static, io::Result<Self::Output>>;
-    type Dial = <AdmittedTransport as Transport>::Dial;
+    type Dial = <Boxed<AdmittedConnection> as Transport>::Dial;
 
     fn listen_on(&mut self, id: ListenerId, address: Multiaddr) -> Result<(), TransportError<io::Error>> {
         self.inner.listen_on(id, address)

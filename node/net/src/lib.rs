@@ -34,6 +34,7 @@ mod quic;
 mod rate_limit;
 mod reachability;
 mod resolve;
+mod route;
 #[cfg(any(test, feature = "simulated"))]
 pub mod simulated;
 mod streams;
@@ -59,7 +60,7 @@ pub use dial_limit::DialLimiter;
 pub use driver::{NetDriver, start, start_tuned};
 use futures::{AsyncRead, AsyncWrite};
 use libp2p::{Multiaddr, PeerId, identity::Keypair};
-pub use liveness::{Liveness, LivenessTracker};
+pub use liveness::{LinkTable, Liveness};
 use p2p_node_platform::network as system;
 use p2p_node_util::timing::DurationHistogram;
 pub use p2p_protocol::{discovery::PeerSource, wire::version::protocol_name};
@@ -95,10 +96,10 @@ pub enum Listen {
     /// Listen on exactly these addresses. An address that is in use is an error, and an address that this machine does
     /// not have yet is retried. Port 0 picks a free port.
     Exact(Vec<Multiaddr>),
-    /// TCP and QUIC on all IPv4 and IPv6 interfaces. Falls back to another port if `port` is in use.
+    /// TCP and QUIC on all IPv4 and IPv6 interfaces. Falls back to any free port if all of `ports` are in use.
     Default {
-        /// The port that is tried first.
-        port: u16,
+        /// The ports to try, in order.
+        ports: Vec<u16>,
     },
 }
 
@@ -118,9 +119,9 @@ pub struct NetTuning {
     pub bandwidth: BandwidthLimiter,
     /// Timeout for establishing a connection, including upgrades.
     pub handshake_timeout: Duration,
-    /// A peer is pinged after sending nothing for this long.
+    /// A connection is pinged after receiving nothing for this long.
     pub ping_after_idle: Duration,
-    /// A peer is pinged after leaving sent data unanswered for this long.
+    /// A connection is pinged after leaving sent data unanswered for this long.
     pub ping_after_unanswered: Duration,
     /// A connection is closed if nothing arrives this long after a ping.
     pub ping_timeout: Duration,
@@ -149,8 +150,8 @@ impl Default for NetTuning {
             ping_after_idle: Duration::from_secs(600),
             // Together these two values detect a dead peer within 20 s while data is being sent to it. They are safe on
             // a busy link, because any received byte counts as a reply.
-            ping_after_unanswered: Duration::from_secs(8),
-            ping_timeout: Duration::from_secs(10),
+            ping_after_unanswered: Duration::from_secs(4),
+            ping_timeout: Duration::from_secs(14),
             // 64 idle connections take a few MiB, and the networks that this program is designed for have fewer peers.
             full_mesh: 64,
             mdns_wait: Duration::from_millis(1500),
@@ -175,7 +176,7 @@ pub const COMMAND_QUEUE_LEN: usize = 256;
 pub struct PeerInfo {
     /// Whether the peer is connected and has completed identify.
     pub connected: bool,
-    /// Whether all its connections are relayed.
+    /// Whether the connection that carries new streams is relayed.
     pub relayed: bool,
     /// Dialable addresses, without `/p2p/…`.
     pub addresses: Vec<Multiaddr>,
@@ -185,9 +186,10 @@ pub struct PeerInfo {
     pub agent: Option<String>,
     /// How the peer was discovered.
     pub source: PeerSource,
-    /// Reconnection counter. A change means that streams to the peer must be reopened.
+    /// Counts the changes of connection. A change means that streams to the peer must be reopened.
     pub epoch: u64,
-    /// Last-seen time and round-trip time. They update without the table being republished.
+    /// Last-seen time and round-trip time of the connection that carries new streams. They update without the table
+    /// being republished.
     pub liveness: Liveness,
 }
 

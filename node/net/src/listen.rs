@@ -83,12 +83,10 @@ fn free_addresses(listen: &Listen, transport: TransportKind) -> Result<ListenPla
         (Listen::Default { .. }, TransportKind::Memory) => {
             Ok(ListenPlan { sets: vec![vec![Multiaddr::empty().with(Protocol::Memory(0))]], awaited: Vec::new() })
         }
-        (Listen::Default { port }, TransportKind::Real) => {
+        (Listen::Default { ports }, TransportKind::Real) => {
             let hosts = wildcard_ips();
-            let mut sets = Vec::new();
-            if is_free(&hosts, *port) {
-                sets.push(addresses_for_port(&hosts, *port));
-            }
+            let free = ports.iter().filter(|port| is_free(&hosts, **port));
+            let mut sets = Vec::from_iter(free.map(|port| addresses_for_port(&hosts, *port)));
             // Several fallback ports are collected, because another process may take one in the meantime.
             for _ in 0..PORT_ATTEMPTS {
                 if sets.len() >= 4 {
@@ -257,7 +255,7 @@ mod tests {
         assert!(matches!(&error, NetError::Listen { address, .. } if *address == named), "{error}");
         assert!(error.to_string().contains("in use"), "{error}");
 
-        let plan = free_addresses(&Listen::Default { port }, TransportKind::Real).expect("another port");
+        let plan = free_addresses(&Listen::Default { ports: vec![port] }, TransportKind::Real).expect("another port");
         let first = plan.sets.first().expect("a set");
         let ports: Vec<_> = first.iter().filter_map(address::port).collect();
         assert!(ports.iter().all(|p| *p == ports[0] && *p != port && *p != 0), "{ports:?}");

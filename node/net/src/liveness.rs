@@ -1,40 +1,32 @@
-//! Passive liveness tracking: when each peer was last seen, since when a reply is outstanding, and its round-trip time.
-//! Connections update the timestamps as bytes pass. There are no probes and no notifications.
+//! Passive liveness tracking: when each connection last received data, since when a reply is outstanding, and its
+//! round-trip time. Connections update the timestamps as bytes pass. There are no probes and no notifications.
 
 use std::{
     collections::HashMap,
     io,
     pin::Pin,
     sync::{
-        Arc, Mutex, Weak,
+        Arc, Mutex,
         atomic::{AtomicU64, Ordering},
     },
     task::{Context, Poll},
     time::{Duration, Instant},
 };
 
-use futures::{
-    AsyncRead, AsyncWrite, TryFutureExt as _,
-    future::{Either, MapOk},
-    io::IoSlice,
-};
+use futures::{AsyncRead, AsyncWrite, io::IoSlice};
 use libp2p::{
     PeerId,
-    core::{
-        UpgradeInfo,
-        muxing::StreamMuxer,
-        upgrade::{InboundConnectionUpgrade, OutboundConnectionUpgrade},
-    },
+    core::{ConnectedPoint, muxing::StreamMuxer},
 };
 use p2p_node_util::{lock, runner::now};
 
-use super::{coalesce::CoalescingStream, mapped_muxer::MappedMuxer};
+use super::{mapped_muxer::MappedMuxer, route::Route};
 
 /// Data sent within this time after receiving counts as a reply, and so expects no answer. Otherwise the last message
 /// of every exchange would trigger a ping. The window is longer than a round trip.
 const REPLY_WINDOW: Duration = Duration::from_secs(2);
 
-/// A peer's timestamps, in microseconds after `since`. They are independent hints, so relaxed ordering suffices.
+/// A connection's timestamps, in microseconds after `since`. They are independent hints, so relaxed ordering suffices.
 #[derive(Debug)]
 struct LivenessStamps {
     since: Instant,
@@ -45,24 +37,24 @@ struct LivenessStamps {
     round_trip: AtomicU64,
 }
 
-/// Live view of a peer's timestamps. Clones share state.
+/// Live view of a connection's timestamps. Clones share state.
 #[derive(Clone, Debug)]
 pub struct Liveness(Arc<LivenessStamps>);
 
 impl Default for Liveness {
-    /// Creates the record of a peer first seen now.
+    /// Creates the timestamps of a connection that was opened now.
     fn default() -> Self {
         Self::since(now())
     }
 }
 
 impl Liveness {
-    fn since(since: Instant) -> Self {
+    pub(super) fn since(since: Instant) -> Self {
         let (received, sent, round_trip) = (AtomicU64::new(0), AtomicU64::new(0), AtomicU64::new(0));
         Self(Arc::new(LivenessStamps { since, received, sent, round_trip }))
     }
 
-    /// Returns when the last byte arrived on any of the peer's connections.
+    /// Returns when the last byte arrived.
     pub fn last_seen(&self) -> Instant {
         self.0.since + Duration::from_micros(self.0.received.load(Ordering::Relaxed))
     }
@@ -73,7 +65,7 @@ impl Liveness {
         (sent > received).then(|| self.0.since + Duration::from_micros(sent))
     }
 
-    /// The last measured round trip, while the peer is connected.
+    /// The last measured round trip, while the connection is open.
     pub fn latency(&self) -> Option<Duration> {
         self.0.round_trip.load(Ordering::Relaxed).checked_sub(1).map(Duration::from_micros)
     }
@@ -97,13 +89,23 @@ impl Liveness {
         self.0.round_trip.store(stamp, Ordering::Relaxed);
     }
 
+    /// Records the traffic of `inner`.
+    pub(super) fn track<S>(self, inner: S) -> TrackedStream<S> {
+        TrackedStream { inner, liveness: self }
+    }
+
     /// Records the traffic of each stream of a natively multiplexed connection (QUIC).
     pub(super) fn track_streams<M: StreamMuxer>(
         self,
         connection: M,
     ) -> MappedMuxer<M, impl Fn(M::Substream) -> TrackedStream<M::Substream>> {
-        let wrap = move |inner: M::Substream| TrackedStream { inner, liveness: self.clone() };
+        let wrap = move |inner: M::Substream| self.clone().track(inner);
         MappedMuxer { inner: connection, wrap }
+    }
+
+    /// Returns whether anything else still holds these timestamps.
+    fn is_shared(&self) -> bool {
+        Arc::strong_count(&self.0) > 1
     }
 
     fn micros(&self, at: Instant) -> u64 {
@@ -125,42 +127,44 @@ impl PartialEq for Liveness {
 
 impl Eq for Liveness {}
 
-/// Maps each peer to its timestamps. The references are weak: the peer's connections and its row in the peer table keep
-/// them alive.
+/// What a transport knows about one of its connections.
+#[derive(Clone, Debug)]
+pub(super) struct ConnectionLink {
+    pub liveness: Liveness,
+    pub route: Route,
+}
+
+/// Passes each connection's [`ConnectionLink`] from the transports to the driver, because the swarm carries nothing but
+/// the multiplexer. The key is the peer and the connection's endpoint.
 #[derive(Clone, Debug, Default)]
-pub struct LivenessTracker(Arc<Mutex<HashMap<PeerId, Weak<LivenessStamps>>>>);
+pub struct LinkTable(Arc<Mutex<HashMap<(PeerId, ConnectedPoint), ConnectionLink>>>);
 
-impl LivenessTracker {
-    /// Returns a peer's record, creating it if necessary.
-    pub fn get_or_create(&self, peer: &PeerId) -> Liveness {
-        let mut all = lock(&self.0);
-        if let Some(stamps) = all.get(peer).and_then(Weak::upgrade) {
-            return Liveness(stamps);
-        }
-        // New peers are rare, so this is a cheap time to prune dead entries.
-        all.retain(|_, stamps| stamps.strong_count() > 0);
-        let liveness = Liveness::default();
-        all.insert(*peer, Arc::downgrade(&liveness.0));
-        liveness
+impl LinkTable {
+    /// Records a connection that is about to reach the swarm.
+    pub(super) fn insert(&self, peer: PeerId, endpoint: &ConnectedPoint, link: ConnectionLink) {
+        let mut links = lock(&self.0);
+        // New connections are rare, so this is a cheap time to remove the closed ones.
+        links.retain(|_, link| link.liveness.is_shared());
+        links.insert((peer, endpoint.clone()), link);
     }
 
-    /// Returns the approximate number of connected peers.
-    pub(super) fn peer_count(&self) -> usize {
-        lock(&self.0).values().filter(|stamps| stamps.strong_count() > 0).count()
+    /// Returns the link of a connection that the swarm has just reported.
+    pub(super) fn get(&self, peer: PeerId, endpoint: &ConnectedPoint) -> ConnectionLink {
+        let link = lock(&self.0).get(&(peer, endpoint.clone())).cloned();
+        // The entry is gone only if the connection has already closed.
+        link.unwrap_or_else(|| ConnectionLink { liveness: Liveness::default(), route: Route::of(endpoint) })
     }
 
-    /// Marks a peer as seen after its handshake, and returns its record.
-    pub(super) fn on_handshake(&self, peer: &PeerId) -> Liveness {
-        let liveness = self.get_or_create(peer);
-        liveness.record_received(now());
-        liveness
+    /// Returns the approximate number of open connections.
+    pub(super) fn connection_count(&self) -> usize {
+        lock(&self.0).values().filter(|link| link.liveness.is_shared()).count()
     }
 }
 
-/// A stream that records its traffic in the peer's timestamps.
+/// A stream that records its traffic in a connection's timestamps.
 pub(super) struct TrackedStream<S> {
     inner: S,
-    liveness: Liveness,
+    pub liveness: Liveness,
 }
 
 impl<S: AsyncRead + Unpin> AsyncRead for TrackedStream<S> {
@@ -206,67 +210,6 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for TrackedStream<S> {
     }
 }
 
-/// Wraps the security upgrade (TLS or Noise) to track liveness below the multiplexer, so that window updates and pings
-/// count too. Writes are coalesced ([`CoalescingStream`]).
-#[derive(Clone)]
-pub(super) struct TrackingUpgrade<U> {
-    /// The security upgrade.
-    pub upgrade: U,
-    /// The tracker to update.
-    pub tracker: LivenessTracker,
-}
-
-impl<U: UpgradeInfo> UpgradeInfo for TrackingUpgrade<U> {
-    type Info = U::Info;
-    type InfoIter = U::InfoIter;
-
-    fn protocol_info(&self) -> Self::InfoIter {
-        self.upgrade.protocol_info()
-    }
-}
-
-type SecuredConnection<A, B> = Either<(PeerId, A), (PeerId, B)>;
-type TrackedConnection<A, B> = (PeerId, TrackedStream<CoalescingStream<Either<A, B>>>);
-type WrapConnection<A, B> = Box<dyn FnOnce(SecuredConnection<A, B>) -> TrackedConnection<A, B> + Send>;
-
-fn wrap<A: AsyncWrite, B: AsyncWrite>(tracker: LivenessTracker) -> WrapConnection<A, B> {
-    Box::new(move |secured| {
-        let (peer, stream) = secured.factor_first();
-        let inner = CoalescingStream::new(stream);
-        (peer, TrackedStream { inner, liveness: tracker.on_handshake(&peer) })
-    })
-}
-
-impl<C, A, B, U> InboundConnectionUpgrade<C> for TrackingUpgrade<U>
-where
-    A: AsyncWrite,
-    B: AsyncWrite,
-    U: InboundConnectionUpgrade<C, Output = SecuredConnection<A, B>>,
-{
-    type Output = TrackedConnection<A, B>;
-    type Error = U::Error;
-    type Future = MapOk<U::Future, WrapConnection<A, B>>;
-
-    fn upgrade_inbound(self, socket: C, protocol: Self::Info) -> Self::Future {
-        self.upgrade.upgrade_inbound(socket, protocol).map_ok(wrap(self.tracker))
-    }
-}
-
-impl<C, A, B, U> OutboundConnectionUpgrade<C> for TrackingUpgrade<U>
-where
-    A: AsyncWrite,
-    B: AsyncWrite,
-    U: OutboundConnectionUpgrade<C, Output = SecuredConnection<A, B>>,
-{
-    type Output = TrackedConnection<A, B>;
-    type Error = U::Error;
-    type Future = MapOk<U::Future, WrapConnection<A, B>>;
-
-    fn upgrade_outbound(self, socket: C, protocol: Self::Info) -> Self::Future {
-        self.upgrade.upgrade_outbound(socket, protocol).map_ok(wrap(self.tracker))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -305,17 +248,20 @@ mod tests {
     }
 
     #[test]
-    fn records_are_shared_and_pruned_when_unused() {
-        let (tracker, peer) = (LivenessTracker::default(), PeerId::random());
-        let (one, two) = (tracker.get_or_create(&peer), tracker.get_or_create(&peer));
-        assert_eq!(one, two);
-        drop(one);
-        assert_eq!(tracker.get_or_create(&peer), two, "the record is still in use");
-        drop(two);
+    fn link_is_kept_only_while_its_connection_is_open() {
+        let address = libp2p::Multiaddr::empty();
+        let endpoint = ConnectedPoint::Listener { local_addr: address.clone(), send_back_addr: address };
+        let (links, peer, open) = (LinkTable::default(), PeerId::random(), Liveness::default());
+        links.insert(peer, &endpoint, ConnectionLink { liveness: open.clone(), route: Route::Local });
         for _ in 0..100 {
-            drop(tracker.get_or_create(&PeerId::random()));
+            links.insert(
+                PeerId::random(),
+                &endpoint,
+                ConnectionLink { liveness: Liveness::default(), route: Route::Local },
+            );
         }
+        assert_eq!(links.get(peer, &endpoint).liveness, open);
         // The private map is inspected, because the public interface does not reveal this memory bound.
-        assert_eq!(tracker.0.lock().expect("nothing panicked").len(), 1, "only the newest entry remains");
+        assert_eq!((links.connection_count(), lock(&links.0).len()), (1, 2));
     }
 }

@@ -31,6 +31,7 @@ use std::{
     pin::Pin,
     sync::Arc,
     task::{Context, Poll, Waker},
+    time::Duration,
 };
 
 use futures::{AsyncRead, AsyncWrite};
@@ -40,12 +41,14 @@ use libp2p::core::{
     upgrade::{InboundConnectionUpgrade, OutboundConnectionUpgrade},
 };
 use p2p_node_util::buffers::Buffer;
+use tokio::time::{Sleep, sleep};
 
 use self::{
     frame::{ACK, FIN, HEADER_BYTES, RST, SYN, YamuxFrameKind, YamuxHeader},
     shared::SharedConnection,
     stream::{StreamEntry, YamuxStream},
 };
+use super::liveness::{Liveness, TrackedStream};
 
 /// Maximum inbound streams waiting to be accepted. Further streams are reset.
 const MAX_BACKLOG: usize = 256;
@@ -57,8 +60,11 @@ const MAX_INBOUND_STREAMS: usize = 512;
 const MAX_RECEIVED_BODY_BYTES: u32 = 1 << 20;
 /// Frames read before yielding to other tasks.
 const FRAMES_PER_POLL: usize = 32;
+/// Time allowed for writing the last frames. The full send buffer of a dead connection never drains, and the swarm
+/// reports a connection as closed only once this step has ended.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The Yamux connection upgrade.
+/// The Yamux connection upgrade. Liveness is tracked below the multiplexer, so that window updates and pings count too.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Yamux;
 
@@ -72,22 +78,22 @@ impl UpgradeInfo for Yamux {
 }
 
 impl<C: AsyncRead + AsyncWrite + Unpin> InboundConnectionUpgrade<C> for Yamux {
-    type Output = Muxer<C>;
+    type Output = Muxer<TrackedStream<C>>;
     type Error = io::Error;
-    type Future = Ready<io::Result<Muxer<C>>>;
+    type Future = Ready<io::Result<Self::Output>>;
 
     fn upgrade_inbound(self, socket: C, _: Self::Info) -> Self::Future {
-        ready(Ok(Muxer::new(socket, false)))
+        ready(Ok(Muxer::new(Liveness::default().track(socket), false)))
     }
 }
 
 impl<C: AsyncRead + AsyncWrite + Unpin> OutboundConnectionUpgrade<C> for Yamux {
-    type Output = Muxer<C>;
+    type Output = Muxer<TrackedStream<C>>;
     type Error = io::Error;
-    type Future = Ready<io::Result<Muxer<C>>>;
+    type Future = Ready<io::Result<Self::Output>>;
 
     fn upgrade_outbound(self, socket: C, _: Self::Info) -> Self::Future {
-        ready(Ok(Muxer::new(socket, true)))
+        ready(Ok(Muxer::new(Liveness::default().track(socket), true)))
     }
 }
 
@@ -101,8 +107,8 @@ pub(super) struct Muxer<C> {
     /// Tasks waiting for an inbound stream, and for capacity to open a stream.
     inbound_waker: Option<Waker>,
     outbound_waker: Option<Waker>,
-    /// Whether the `GoAway` frame was queued.
-    closing: bool,
+    /// Set once the `GoAway` frame is queued.
+    close_deadline: Option<Pin<Box<Sleep>>>,
 }
 
 /// The frame that is being read.
@@ -111,6 +117,13 @@ struct PartialFrame {
     head: [u8; HEADER_BYTES],
     filled: usize,
     body: Option<(YamuxHeader, Buffer)>,
+}
+
+impl<C: AsyncRead + AsyncWrite + Unpin> Muxer<TrackedStream<C>> {
+    /// Returns the connection's timestamps.
+    pub fn liveness(&self) -> Liveness {
+        self.shared.inspect_socket(|socket| socket.liveness.clone()).unwrap_or_default()
+    }
 }
 
 impl<C: AsyncRead + AsyncWrite + Unpin> Muxer<C> {
@@ -122,7 +135,7 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Muxer<C> {
             backlog: VecDeque::new(),
             inbound_waker: None,
             outbound_waker: None,
-            closing: false,
+            close_deadline: None,
         }
     }
 
@@ -298,10 +311,13 @@ impl<C: AsyncRead + AsyncWrite + Unpin> StreamMuxer for Muxer<C> {
 
     fn poll_close(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.shared.register_driver(context.waker());
-        if !self.closing {
-            self.closing = true;
+        if self.close_deadline.is_none() {
             self.shared.queue_control(YamuxHeader { kind: YamuxFrameKind::GoAway, flags: 0, stream: 0, length: 0 });
             self.shared.end();
+        }
+        let deadline = self.close_deadline.get_or_insert_with(|| Box::pin(sleep(CLOSE_TIMEOUT)));
+        if deadline.as_mut().poll(context).is_ready() {
+            return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }
         self.shared.close()
     }

@@ -1,5 +1,7 @@
 //! Tracks connections and identify results, and publishes the peer table that services watch.
 
+mod better_route;
+mod connections;
 mod idle_connections;
 mod punch_retry;
 #[cfg(test)]
@@ -15,12 +17,14 @@ use libp2p::{Multiaddr, PeerId, core::ConnectedPoint, identify, swarm::Connectio
 use p2p_protocol::wire::version::{PROTOCOL, protocol_number};
 use tokio::sync::watch;
 
-pub(super) use self::punch_retry::PunchRetry;
+pub(super) use self::{better_route::AddressNews, punch_retry::PunchRetry};
+use self::{
+    better_route::RouteCandidate,
+    connections::{PeerConnection, Suspicion},
+};
 use super::{
-    IncompatiblePeer, NetTuning, PeerInfo, PeerSource, PeerTable, address,
-    behaviour::AGENT_PREFIX,
-    liveness::{Liveness, LivenessTracker},
-    ping::Pong,
+    IncompatiblePeer, NetTuning, PeerInfo, PeerSource, PeerTable, address, behaviour::AGENT_PREFIX,
+    liveness::ConnectionLink,
 };
 
 /// How long a disconnected peer stays in the table.
@@ -34,52 +38,29 @@ const MAX_FOREIGN: usize = 64;
 const MAX_PROTOCOLS: usize = 64;
 /// Delay before disconnecting a peer of another network or protocol number, so that it also learns the reason.
 const FOREIGN_CLOSE_DELAY: Duration = Duration::from_millis(300);
-/// Age that a direct connection must reach before the relayed connection to the same peer is closed. By then both sides
-/// know of the direct connection.
-const DIRECT_SETTLE_TIME: Duration = Duration::from_secs(1);
-/// Ping timeout after a local network change: a reachable peer replies immediately.
-const SUSPECT_PING_TIMEOUT: Duration = Duration::from_secs(2);
-/// Data received this soon after a network change may have been in flight before it.
-const IN_FLIGHT_MARGIN: Duration = Duration::from_secs(1);
-/// A longer gap between ticks means that this node was suspended, not that its peers were silent.
-const SUSPEND_GAP: Duration = Duration::from_secs(5);
-
-/// The state of one connection.
-#[derive(Debug)]
-struct PeerConnection {
-    id: ConnectionId,
-    remote: Multiaddr,
-    dialled: bool,
-    relayed: bool,
-    since: Instant,
-    /// When this particular connection was last known to be alive.
-    last_alive: Instant,
-    /// When the outstanding ping was sent.
-    pinged_at: Option<Instant>,
-    /// Whether a local network change may have broken the connection.
-    suspect: bool,
-}
 
 /// A peer with at least one open connection.
 #[derive(Debug)]
 struct OpenPeer {
+    /// Oldest first.
     connections: Vec<PeerConnection>,
+    /// The connection that was last reported as preferred.
+    in_use: Option<ConnectionId>,
     since: Instant,
     identified: bool,
     close_at: Option<Instant>,
     /// Retries of hole punching so far.
     punch_retries: usize,
-    liveness: Liveness,
+    candidates: Vec<RouteCandidate>,
 }
 
-/// The result of a connection check.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct ConnectionActions {
-    /// Connections to close: those that are dead, were not identified in time, lead to another network, or are relayed
-    /// although a direct connection exists.
-    pub close: Vec<ConnectionId>,
-    /// Connections to ping.
-    pub ping: Vec<(PeerId, ConnectionId)>,
+/// A change of the connection that carries a peer's new streams.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct PreferredConnection {
+    pub peer: PeerId,
+    pub id: ConnectionId,
+    /// The peer's other connections.
+    pub others: Vec<ConnectionId>,
 }
 
 /// The outcome of identify.
@@ -95,6 +76,7 @@ pub(super) enum IdentifyOutcome {
 
 /// The open connections and the peer table.
 pub(super) struct PeerTracker {
+    local: PeerId,
     open: HashMap<PeerId, OpenPeer>,
     /// When each disconnected or incompatible peer of the table was last seen.
     disconnected: HashMap<PeerId, Instant>,
@@ -104,19 +86,16 @@ pub(super) struct PeerTracker {
     watch: watch::Sender<Arc<PeerTable>>,
     network: String,
     tuning: NetTuning,
-    liveness: LivenessTracker,
+    /// Changes that the driver has yet to apply. It takes them after every event.
+    preferred: Vec<PreferredConnection>,
     last_tick: Instant,
 }
 
 impl PeerTracker {
-    /// Creates an empty table for `network`. `liveness` is the tracker that the transports update.
-    pub fn new(
-        network: &str,
-        tuning: NetTuning,
-        liveness: LivenessTracker,
-        watch: watch::Sender<Arc<PeerTable>>,
-    ) -> Self {
+    /// Creates an empty table for the node `local` in `network`.
+    pub fn new(local: PeerId, network: &str, tuning: NetTuning, watch: watch::Sender<Arc<PeerTable>>) -> Self {
         Self {
+            local,
             open: HashMap::new(),
             disconnected: HashMap::new(),
             foreign: HashSet::new(),
@@ -125,46 +104,45 @@ impl PeerTracker {
             watch,
             network: network.to_owned(),
             tuning,
-            liveness,
+            preferred: Vec::new(),
             last_tick: Instant::now(),
         }
     }
 
-    /// Records a new connection, before identify.
-    pub fn on_established(&mut self, peer: PeerId, id: ConnectionId, endpoint: &ConnectedPoint, now: Instant) {
-        let connection = PeerConnection {
-            id,
-            remote: address::without_peer(endpoint.get_remote_address()),
-            dialled: endpoint.is_dialer(),
-            relayed: endpoint.is_relayed(),
-            since: now,
-            last_alive: now,
-            pinged_at: None,
-            suspect: false,
-        };
+    /// Records a new connection, before identify. Returns `true` if the peer has older connections, which are now
+    /// suspect.
+    pub fn on_established(
+        &mut self,
+        peer: PeerId,
+        id: ConnectionId,
+        endpoint: &ConnectedPoint,
+        link: ConnectionLink,
+        now: Instant,
+    ) -> bool {
         let open = self.open.entry(peer).or_insert_with(|| OpenPeer {
             connections: Vec::new(),
+            in_use: None,
             since: now,
             identified: false,
             close_at: None,
             punch_retries: 0,
-            liveness: self.liveness.get_or_create(&peer),
+            candidates: Vec::new(),
         });
-        open.connections.push(connection);
-        self.update_relayed(&peer);
+        let has_older = !open.connections.is_empty();
+        open.connections.iter_mut().for_each(|older| older.mark_suspect(Suspicion::OtherConnection, now));
+        open.connections.push(PeerConnection::new(id, endpoint, link, now));
+        self.update_preferred(&peer);
+        has_older
     }
 
     /// Removes a closed connection. Returns `true` if it was the peer's last.
     pub fn on_closed(&mut self, peer: PeerId, id: ConnectionId, now: Instant) -> bool {
         let Some(open) = self.open.get_mut(&peer) else { return false };
-        let closed = open.connections.extract_if(.., |connection| connection.id == id).any(|closed| closed.relayed);
+        open.connections.retain(|connection| connection.id != id);
         if !open.connections.is_empty() {
-            // If the closed connection was relayed, a new epoch tells services to reopen their streams.
-            if closed && let Some(entry) = self.table.peers.get_mut(&peer) {
-                Arc::make_mut(entry).epoch += 1;
-                self.changed = true;
-            }
-            self.update_relayed(&peer);
+            // Streams and gossip may have been lost with the connection, so a new epoch begins in any case.
+            open.in_use = None;
+            self.update_preferred(&peer);
             return false;
         }
         self.open.remove(&peer);
@@ -179,13 +157,28 @@ impl PeerTracker {
         true
     }
 
-    /// Updates the peer's `relayed` flag.
-    fn update_relayed(&mut self, peer: &PeerId) {
-        let relayed = !self.is_direct(peer);
-        if let Some(entry) = self.table.peers.get_mut(peer).filter(|entry| entry.relayed != relayed) {
-            Arc::make_mut(entry).relayed = relayed;
+    /// Begins a new epoch if the peer's preferred connection has changed, so that services move their streams to it.
+    fn update_preferred(&mut self, peer: &PeerId) {
+        let Some(open) = self.open.get_mut(peer) else { return };
+        let Some(best) = open.preferred().filter(|best| Some(best.id) != open.in_use) else { return };
+        if open.identified
+            && let Some(entry) = self.table.peers.get_mut(peer)
+        {
+            let entry = Arc::make_mut(entry);
+            entry.epoch += 1;
+            entry.relayed = best.is_relayed();
+            entry.liveness = best.liveness.clone();
             self.changed = true;
         }
+        let id = best.id;
+        let others = open.connections.iter().map(|other| other.id).filter(|other| *other != id).collect();
+        self.preferred.push(PreferredConnection { peer: *peer, id, others });
+        open.in_use = Some(id);
+    }
+
+    /// Takes the changes of preferred connections, oldest first.
+    pub fn take_preferred(&mut self) -> Vec<PreferredConnection> {
+        std::mem::take(&mut self.preferred)
     }
 
     /// Handles a peer's identify message. `source` is how it was discovered, if known.
@@ -204,7 +197,7 @@ impl PeerTracker {
                 return Some(IdentifyOutcome::Foreign { speaks: sanitise(&info.protocol_version) });
             };
             let version = sanitise(info.agent_version.trim_start_matches(AGENT_PREFIX));
-            let ip = open.connections.iter().filter(|c| !c.relayed).find_map(|c| address::ip(&c.remote));
+            let ip = open.connections.iter().filter(|c| !c.is_relayed()).find_map(|c| address::ip(&c.remote));
             let incompatible = IncompatiblePeer { protocol, version, ip };
             self.changed |= self.table.incompatible.insert(peer, incompatible.clone()).as_ref() != Some(&incompatible);
             self.disconnected.insert(peer, now);
@@ -217,7 +210,7 @@ impl PeerTracker {
         let local = open.connections.iter().any(|c| address::is_loopback(&c.remote));
         let mut addresses = address::usable(info.listen_addrs.iter().cloned(), local);
         let (mut direct, relayed) =
-            (open.connections.iter().filter(|c| !c.relayed), open.connections.iter().any(|c| c.relayed));
+            (open.connections.iter().filter(|c| !c.is_relayed()), open.connections.iter().any(|c| c.is_relayed()));
         let dialled = open.connections.iter().any(|c| c.dialled);
         if let Some(connection) = direct.clone().find(|c| c.dialled).or(direct.next()) {
             // A hole-punched address is not added, because it cannot be dialled later.
@@ -228,9 +221,10 @@ impl PeerTracker {
             info.protocols.iter().take(MAX_PROTOCOLS).map(|protocol| protocol.to_string()).collect();
         protocols.sort_unstable();
         let old = self.table.peers.get(&peer).map(|old| &**old);
+        let preferred = open.preferred()?;
         let entry = PeerInfo {
             connected: true,
-            relayed: open.connections.iter().all(|c| c.relayed),
+            relayed: preferred.is_relayed(),
             addresses: addresses.clone(),
             protocols,
             agent: Some(sanitise(&info.agent_version)),
@@ -241,7 +235,7 @@ impl PeerTracker {
                 (Some(old), _) => old,
             },
             epoch: old.map_or(0, |old| old.epoch) + u64::from(first),
-            liveness: open.liveness.clone(),
+            liveness: preferred.liveness.clone(),
         };
         if old != Some(&entry) {
             self.table.peers.insert(peer, Arc::new(entry));
@@ -264,18 +258,6 @@ impl PeerTracker {
             && !open.identified
         {
             open.close_at = Some(now + FOREIGN_CLOSE_DELAY);
-        }
-    }
-
-    /// Handles a ping reply.
-    pub fn on_pong(&mut self, pong: Pong, now: Instant) {
-        let Some(open) = self.open.get_mut(&pong.peer) else { return };
-        open.liveness.set_latency(Some(pong.round_trip));
-        if let Some(connection) = open.connections.iter_mut().find(|connection| connection.id == pong.connection) {
-            connection.last_alive = now;
-            // A ping sent before the network change proves nothing, so the next check pings again.
-            let before = connection.pinged_at.is_none_or(|pinged_at| now < pinged_at + pong.round_trip);
-            (connection.pinged_at, connection.suspect) = (None, connection.suspect && before);
         }
     }
 
@@ -311,64 +293,9 @@ impl PeerTracker {
         self.changed |= self.table.incompatible.remove(peer).is_some();
     }
 
-    /// Returns the connections to close and to ping. Called about once a second.
-    ///
-    /// A peer is pinged only after a long silence, or when a reply is overdue. Any received data then proves it alive.
-    /// If it has several connections, each must answer its own ping.
-    pub fn check_connections(&mut self, identify_timeout: Duration, now: Instant) -> ConnectionActions {
-        let NetTuning { ping_after_idle, ping_after_unanswered, ping_timeout, .. } = self.tuning;
-        if now.duration_since(self.last_tick) > SUSPEND_GAP {
-            // Replies that arrived during the suspend may still be unread.
-            let connections = self.open.values_mut().flat_map(|open| &mut open.connections);
-            connections.filter_map(|connection| connection.pinged_at.as_mut()).for_each(|pinged_at| *pinged_at = now);
-        }
-        self.last_tick = now;
-        let mut actions = ConnectionActions::default();
-        for (peer, open) in &mut self.open {
-            let unwanted = open.close_at.is_some_and(|close_at| close_at <= now)
-                || (!open.identified && now.duration_since(open.since) > identify_timeout);
-            let since = |at: Instant| now.saturating_duration_since(at);
-            let unanswered = open.liveness.unanswered_since().is_some_and(|sent| since(sent) > ping_after_unanswered);
-            let single = open.connections.len() == 1;
-            let direct = open.connections.iter().any(|c| !c.relayed && since(c.since) > DIRECT_SETTLE_TIME);
-            for connection in &mut open.connections {
-                if single {
-                    connection.last_alive = connection.last_alive.max(open.liveness.last_seen());
-                }
-                let margin = if connection.suspect { IN_FLIGHT_MARGIN } else { Duration::ZERO };
-                if connection.pinged_at.is_some_and(|pinged_at| connection.last_alive > pinged_at + margin) {
-                    (connection.pinged_at, connection.suspect) = (None, false);
-                }
-                let timing = if connection.suspect { SUSPECT_PING_TIMEOUT } else { ping_timeout };
-                let dead = connection.pinged_at.is_some_and(|pinged_at| since(pinged_at) > timing);
-                let redundant = connection.relayed && direct && open.identified;
-                if unwanted || dead || redundant {
-                    tracing::debug!(%peer, dead, redundant, "closing a connection");
-                    actions.close.push(connection.id);
-                } else if connection.pinged_at.is_none()
-                    && (unanswered || connection.suspect || since(connection.last_alive) > ping_after_idle)
-                {
-                    tracing::debug!(%peer, unanswered, "pinging a silent peer");
-                    connection.pinged_at = Some(now);
-                    actions.ping.push((*peer, connection.id));
-                }
-            }
-        }
-        actions
-    }
-
     /// Returns whether a peer has yet to identify itself or to answer, so that a timeout is running.
     pub fn awaits_reply(&self) -> bool {
-        self.open.values().any(|open| {
-            let is_pinged = open.connections.iter().any(|connection| connection.pinged_at.is_some());
-            !open.identified || is_pinged || open.liveness.unanswered_since().is_some()
-        })
-    }
-
-    /// Schedules a ping with a short timeout on every connection, after an address change or a resume.
-    pub fn mark_all_suspect(&mut self) {
-        let connections = self.open.values_mut().flat_map(|open| &mut open.connections);
-        connections.for_each(|connection| (connection.pinged_at, connection.suspect) = (None, true));
+        self.open.values().any(|open| !open.identified || open.connections.iter().any(PeerConnection::awaits_reply))
     }
 
     /// Removes peers that have been disconnected for over an hour.
@@ -392,13 +319,13 @@ impl PeerTracker {
 
     /// Returns whether the peer has a connection that is not relayed.
     pub fn is_direct(&self, peer: &PeerId) -> bool {
-        self.open.get(peer).is_some_and(|open| open.connections.iter().any(|connection| !connection.relayed))
+        self.open.get(peer).is_some_and(|open| open.connections.iter().any(|connection| !connection.is_relayed()))
     }
 
     /// Returns whether this node has dialled a direct QUIC connection to the peer. On that connection, the peer's
     /// identify message reports this node's NAT mapping.
     pub fn has_dialled_quic(&self, peer: &PeerId) -> bool {
-        let is_quic = |c: &PeerConnection| c.dialled && !c.relayed && address::is_udp(&c.remote);
+        let is_quic = |c: &PeerConnection| c.dialled && !c.is_relayed() && address::is_udp(&c.remote);
         self.open.get(peer).is_some_and(|open| open.connections.iter().any(is_quic))
     }
 
@@ -425,11 +352,6 @@ impl PeerTracker {
     /// Returns a peer's dialable addresses from the table.
     pub fn addresses(&self, peer: &PeerId) -> Vec<Multiaddr> {
         self.table.peers.get(peer).map(|entry| entry.addresses.clone()).unwrap_or_default()
-    }
-
-    /// Returns a peer's liveness record, creating it if necessary.
-    pub fn liveness(&self, peer: &PeerId) -> Liveness {
-        self.liveness.get_or_create(peer)
     }
 
     /// Returns the number of peers in the table, including disconnected peers.

@@ -4,7 +4,11 @@
 //! allocates on demand. Value records (`PUT_VALUE`) are refused, because chunks and publications are never stored in
 //! the DHT.
 
-use std::{borrow::Cow, collections::HashMap};
+use std::{
+    borrow::Cow,
+    collections::HashMap,
+    time::{Duration, Instant},
+};
 
 use libp2p::{
     PeerId,
@@ -18,6 +22,10 @@ use p2p_protocol::addresses::ROUTING_BUDGET;
 
 use super::address;
 
+/// Lifetime of a record that is not announced again.
+pub(super) const RECORD_TTL: Duration = Duration::from_secs(48 * 60 * 60);
+/// Minimum time between two sweeps for expired records. libp2p removes one only when it is looked up.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(60 * 60);
 /// Maximum records: about 300 bytes each, or 10 MiB in total.
 const MAX_RECORDS: usize = 32_768;
 /// Maximum records per peer, so that one peer cannot fill the store.
@@ -34,18 +42,30 @@ pub(super) struct ProviderStore {
     records: HashMap<RecordKey, Vec<ProviderRecord>>,
     counts: HashMap<PeerId, usize>,
     total: usize,
+    swept_at: Instant,
 }
 
 impl ProviderStore {
     /// Creates an empty store for the node `local`.
     pub fn new(local: PeerId) -> Self {
-        Self { local, records: HashMap::new(), counts: HashMap::new(), total: 0 }
+        Self { local, records: HashMap::new(), counts: HashMap::new(), total: 0, swept_at: Instant::now() }
+    }
+
+    fn remove_expired(&mut self, now: Instant) {
+        if now < self.swept_at + SWEEP_INTERVAL {
+            return;
+        }
+        self.swept_at = now;
+        let expired = self.records.values().flatten().filter(|record| record.is_expired(now));
+        for (key, provider) in Vec::from_iter(expired.map(|record| (record.key.clone(), record.provider))) {
+            self.remove_provider(&key, &provider);
+        }
     }
 }
 
 impl RecordStore for ProviderStore {
     type RecordsIter<'a> = std::iter::Empty<Cow<'a, Record>>;
-    type ProvidedIter<'a> = std::vec::IntoIter<Cow<'a, ProviderRecord>>;
+    type ProvidedIter<'a> = std::iter::Empty<Cow<'a, ProviderRecord>>;
 
     fn get(&self, _: &RecordKey) -> Option<Cow<'_, Record>> {
         None
@@ -65,11 +85,13 @@ impl RecordStore for ProviderStore {
         if record.key.as_ref().len() > MAX_KEY_BYTES {
             return Err(Error::ValueTooLarge);
         }
+        self.remove_expired(Instant::now());
         record.addresses = address::within_budget(address::usable(record.addresses, true), ROUTING_BUDGET);
         if record.provider == self.local {
             // This node's own record gets a placeholder address, because libp2p would fill an empty list with all of
             // its addresses. A peer that requests the record is already connected, and needs none.
             record.addresses = vec![Protocol::P2p(self.local).into()];
+            record.expires = Some(Instant::now() + RECORD_TTL);
         }
         if let Some(known) = self.records.get_mut(&record.key) {
             if let Some(old) = known.iter_mut().find(|old| old.provider == record.provider) {
@@ -96,9 +118,8 @@ impl RecordStore for ProviderStore {
     }
 
     fn provided(&self) -> Self::ProvidedIter<'_> {
-        // Kademlia calls this only when it republishes, twice a day.
-        let own = self.records.values().flatten().filter(|record| record.provider == self.local);
-        Vec::from_iter(own.map(Cow::Borrowed)).into_iter()
+        // Kademlia calls this only to republish, which is disabled.
+        std::iter::empty()
     }
 
     fn remove_provider(&mut self, key: &RecordKey, peer: &PeerId) {
@@ -135,23 +156,21 @@ mod tests {
         assert_eq!(taken, MAX_RECORDS_PER_PEER);
         assert!(store.add_provider(record(1, PeerId::random())).is_ok());
         assert!(store.add_provider(record(30_000, local)).is_ok());
-        assert_eq!(store.provided().count(), 1);
     }
 
     #[test]
-    fn removing_records_frees_capacity() {
+    fn own_records_expire_and_free_their_capacity() {
         let local = PeerId::random();
         let mut store = ProviderStore::new(local);
         for key in 0..10 {
             store.add_provider(record(key, local)).expect("room");
             store.add_provider(record(key, local)).expect("the same again");
         }
-        assert_eq!(store.provided().count(), 10);
-        for key in 0..10_u32 {
-            store.remove_provider(&RecordKey::new(&key.to_be_bytes()), &local);
-        }
+        store.remove_expired(Instant::now() + RECORD_TTL / 2);
+        assert_eq!(store.providers(&record(9, local).key).len(), 1);
+        store.remove_expired(Instant::now() + RECORD_TTL);
         // The private counters are inspected, because the public interface does not reveal this memory bound.
-        assert_eq!((store.total, store.provided().count(), store.counts.len()), (0, 0, 0));
+        assert_eq!((store.total, store.records.len(), store.counts.len()), (0, 0, 0));
     }
 
     #[test]

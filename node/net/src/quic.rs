@@ -7,11 +7,13 @@
 //! runtime, because it needs the socket's lock.
 //!
 //! - [`listener`]: inbound connections and listen addresses.
+//! - [`congestion`]: the congestion controller.
 //! - [`connection`]: libp2p's interface to connections and streams.
 //! - [`socket`]: what the system's UDP sockets must provide.
 //! - [`tasks`]: scheduling of quinn's tasks.
 //! - this file: the transport and hole punching.
 
+mod congestion;
 mod connection;
 mod listener;
 pub(super) mod socket;
@@ -43,16 +45,16 @@ use libp2p::{
 };
 use quinn::{
     ClientConfig, Connecting, Endpoint, EndpointConfig, IdleTimeout, Incoming, ServerConfig, TransportConfig, VarInt,
-    congestion::BbrConfig,
     crypto::{
         CryptoError, HmacKey,
         rustls::{QuicClientConfig, QuicServerConfig},
     },
 };
+use quinn_proto::HashedConnectionIdGenerator;
 use socket2::Type;
 use tokio::{runtime::Handle, time::sleep};
 
-use self::{connection::QuicConnection, tasks::QuinnRuntime};
+use self::{congestion::BoundedBbrFactory, connection::QuicConnection, tasks::QuinnRuntime};
 use super::{address, listen, tls::Tls};
 
 /// Interval of keep-alive packets, which keep NAT mappings open. UDP mappings should last two minutes (RFC 4787, 4.3),
@@ -130,7 +132,7 @@ impl QuicTransport {
             .max_idle_timeout(Some(IdleTimeout::from(VarInt::from_u32(IDLE_TIMEOUT_MS))))
             .stream_receive_window(window.into())
             .receive_window(CONNECTION_WINDOW_BYTES.into())
-            .congestion_controller_factory(Arc::new(BbrConfig::default()))
+            .congestion_controller_factory(Arc::new(BoundedBbrFactory))
             .allow_spin(false);
         let transport = Arc::new(transport);
         let crypto = QuicClientConfig::try_from(tls.client()).map_err(io::Error::other)?;
@@ -145,9 +147,12 @@ impl QuicTransport {
             .max_incoming(MAX_INCOMING)
             .incoming_buffer_size(INCOMING_BUFFER_BYTES)
             .incoming_buffer_size_total(INCOMING_TOTAL_BYTES);
-        // The key survives restarts, so that stateless resets can end the connections of a previous run.
-        let reset_key = keypair.derive_secret(b"p2p-node quic stateless reset").map_or_else(rand::random, Into::into);
-        let mut endpoint = EndpointConfig::new(Arc::new(StatelessResetKey(reset_key)));
+        // Both keys survive restarts, so that stateless resets can end the connections of a previous run. quinn
+        // silently drops a packet whose connection id was not generated with its current key.
+        let secret = |purpose: &[u8]| keypair.derive_secret(purpose).unwrap_or_else(rand::random);
+        let mut endpoint = EndpointConfig::new(Arc::new(StatelessResetKey(secret(b"p2p-node quic stateless reset"))));
+        let id_key = secret(b"p2p-node quic connection ids").first_chunk().map_or(0, |key| u64::from_le_bytes(*key));
+        endpoint.cid_generator(move || Box::new(HashedConnectionIdGenerator::from_key(id_key)));
         endpoint.supported_versions(vec![1]);
         Ok(Self {
             tls,

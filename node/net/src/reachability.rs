@@ -19,11 +19,11 @@ use libp2p::{
     swarm::ConnectionId,
 };
 use p2p_node_util::runner::Runner;
-use p2p_protocol::reachability::{Reachability, ReachabilityInput, ReachabilityOutput, is_global};
+use p2p_protocol::reachability::{Evidence, Reachability, ReachabilityInput, ReachabilityOutput, is_global};
 
 use super::{
-    address, bandwidth::is_on_local_network, behaviour::Behaviour, dialler::new_connection, peers::PeerTracker,
-    port_mapping::PortMappings,
+    address, behaviour::Behaviour, dialler::new_connection, peers::PeerTracker, port_mapping::PortMappings,
+    route::LocalNetwork,
 };
 
 /// Maximum reservations granted: equal to the connection limit.
@@ -110,18 +110,19 @@ impl ReachabilityDriver {
             let without_nat = swarm.listeners().filter(|address| to.is_some() && address::ip(address) == to);
             let without_nat: Vec<_> =
                 without_nat.filter(|address| address::ip(address).is_some_and(|ip| is_global(&ip))).collect();
-            let reached = |address: &Multiaddr, local_ip, without_nat| ReachabilityInput::Reached {
+            let reached = |address: &Multiaddr, local_ip, evidence| ReachabilityInput::Reached {
                 address: address.clone(),
                 local_ip,
-                without_nat,
-                remote_ip,
+                evidence,
             };
+            let report = if self.is_private { Evidence::Member } else { Evidence::Stranger(remote_ip) };
             let local_ip = if local_ip.is_unspecified() { address::own_ip().unwrap_or(local_ip) } else { local_ip };
             let inputs: Vec<_> = match (&without_nat[..], to) {
-                ([], _) => public_ip.iter().map(|_| reached(&observed, local_ip, false)).collect(),
-                (without_nat, to) => {
-                    without_nat.iter().map(|address| reached(address, to.unwrap_or(local_ip), true)).collect()
-                }
+                ([], _) => public_ip.iter().map(|_| reached(&observed, local_ip, report)).collect(),
+                (without_nat, to) => without_nat
+                    .iter()
+                    .map(|address| reached(address, to.unwrap_or(local_ip), Evidence::OwnAddress))
+                    .collect(),
             };
             inputs.into_iter().for_each(|input| self.runner.handle(input));
         } else if public_ip.is_some() && address::is_udp(&observed) && peers.was_dialled(&peer, connection) {
@@ -135,8 +136,8 @@ impl ReachabilityDriver {
     fn detect_vpn(&mut self, swarm: &Swarm<Behaviour>, observed: &Multiaddr) {
         let Some(local_ip) = address::ip(observed).filter(|ip| !is_global(ip)) else { return };
         let listener = swarm.listeners().find(|own| address::ip(own) == Some(local_ip) && !address::is_relayed(own));
-        if let Some(address) = listener.filter(|own| !is_on_local_network(own)) {
-            self.runner.handle(ReachabilityInput::ReachedOverVpn { address: address.clone(), local_ip });
+        if let Some(address) = listener.filter(|_| !LocalNetwork::read().contains(local_ip)).cloned() {
+            self.runner.handle(ReachabilityInput::Reached { address, local_ip, evidence: Evidence::Member });
         }
     }
 
@@ -153,8 +154,7 @@ impl ReachabilityDriver {
             self.runner.handle(ReachabilityInput::Reached {
                 address: address::without_peer(address),
                 local_ip,
-                without_nat: true,
-                remote_ip: local_ip,
+                evidence: Evidence::OwnAddress,
             });
         }
     }

@@ -6,13 +6,14 @@
 
 use std::{
     io,
-    net::{IpAddr, ToSocketAddrs as _},
+    net::IpAddr,
     pin::Pin,
     sync::{Arc, Mutex},
     task::{Context, Poll},
     time::Duration,
 };
 
+use dns_lookup::{AddrFamily, AddrInfoHints, SockType, getaddrinfo};
 use futures::{
     FutureExt as _,
     future::{BoxFuture, select_ok},
@@ -53,18 +54,20 @@ impl<T> ResolvingTransport<T> {
     }
 }
 
-/// The host name at the start of an address, and the IP versions that it may resolve to.
+/// The host name at the start of an address, and the IP version that it asks for.
 struct HostName {
     name: String,
-    accepts: fn(&IpAddr) -> bool,
+    /// `None` asks for both. The resolver must be told, because it waits for every query that it sends, and musl's
+    /// fails if either query fails.
+    family: Option<AddrFamily>,
 }
 
 impl HostName {
     fn of(address: &Multiaddr) -> Option<Self> {
         match address.iter().next()? {
-            Protocol::Dns(name) => Some(Self { name: name.into_owned(), accepts: |_| true }),
-            Protocol::Dns4(name) => Some(Self { name: name.into_owned(), accepts: IpAddr::is_ipv4 }),
-            Protocol::Dns6(name) => Some(Self { name: name.into_owned(), accepts: IpAddr::is_ipv6 }),
+            Protocol::Dns(name) => Some(Self { name: name.into_owned(), family: None }),
+            Protocol::Dns4(name) => Some(Self { name: name.into_owned(), family: Some(AddrFamily::Inet) }),
+            Protocol::Dns6(name) => Some(Self { name: name.into_owned(), family: Some(AddrFamily::Inet6) }),
             _ => None,
         }
     }
@@ -74,15 +77,17 @@ impl HostName {
         let permit = lookups.acquire_owned().await.map_err(io::Error::other)?;
         let (sender, result) = oneshot::channel();
         let name = self.name.clone();
+        let address = self.family.map_or(0, i32::from);
+        let hints = AddrInfoHints { address, socktype: SockType::Stream.into(), ..AddrInfoHints::default() };
         // A plain thread is used instead of `spawn_blocking`, because the runtime waits for its blocking threads at
         // shutdown, and would hang for as long as a name server does not answer.
         std::thread::Builder::new().name("resolver".into()).spawn(move || {
-            let _dial_is_cancelled = sender.send((name, 0).to_socket_addrs());
+            let _dial_is_cancelled = sender.send(getaddrinfo(Some(&name), None, Some(hints)).map_err(io::Error::from));
             drop(permit);
         })?;
         let found = result.await.map_err(io::Error::other)?;
         let found = found.inspect_err(|error| tracing::debug!(%error, name = self.name, "a lookup failed"));
-        let addresses = found.into_iter().flatten().map(|socket| socket.ip()).filter(self.accepts);
+        let addresses = found.into_iter().flatten().flatten().map(|entry| entry.sockaddr.ip());
         let addresses = Vec::from_iter(addresses.take(MAX_ADDRESSES));
         if addresses.is_empty() {
             return Err(io::Error::other(format!("the host name {} cannot be resolved", self.name)));

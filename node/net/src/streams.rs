@@ -6,18 +6,25 @@
 //!
 //! libp2p-stream also leaks about 200 bytes for every connection ever made.
 
-use std::time::{Duration, Instant};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use futures::{AsyncReadExt as _, AsyncWriteExt as _, StreamExt as _};
-use libp2p::PeerId;
+use libp2p::{PeerId, swarm::NetworkBehaviour as _};
 use libp2p_stream::{Control, OpenStreamError};
 use tokio::{
-    sync::{mpsc, oneshot},
+    sync::{mpsc, oneshot, watch},
     task::JoinSet,
     time::{sleep, timeout},
 };
 
-use super::{InboundStream, Liveness, NetError, NetReply, Stream, behaviour::stream_protocol};
+use super::{
+    InboundStream, NetError, NetReply, PeerTable, Stream,
+    behaviour::{closed_event, established_event, stream_protocol},
+    peers::PreferredConnection,
+};
 
 /// The first byte that an acceptor sends.
 pub const STREAM_ACCEPTED: u8 = 1;
@@ -35,14 +42,15 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Streams that are being opened, and the protocols that are accepted.
 pub(super) struct StreamManager {
     control: Control,
+    table: watch::Receiver<Arc<PeerTable>>,
     opening: JoinSet<()>,
     accepting: JoinSet<()>,
 }
 
 impl StreamManager {
     /// Creates a manager with no streams.
-    pub fn new(control: Control) -> Self {
-        Self { control, opening: JoinSet::new(), accepting: JoinSet::new() }
+    pub fn new(control: Control, table: watch::Receiver<Arc<PeerTable>>) -> Self {
+        Self { control, table, opening: JoinSet::new(), accepting: JoinSet::new() }
     }
 
     /// Opens a stream once `connected` reports success.
@@ -51,7 +59,6 @@ impl StreamManager {
         peer: PeerId,
         protocol: String,
         connected: oneshot::Receiver<Result<PeerId, NetError>>,
-        liveness: Liveness,
         mut reply: NetReply<Stream>,
     ) {
         while self.opening.try_join_next().is_some() {}
@@ -59,11 +66,11 @@ impl StreamManager {
             let _ = reply.send(Err(NetError::unreachable(peer, "too many streams are being opened")));
             return;
         }
-        let control = self.control.clone();
+        let (control, table) = (self.control.clone(), self.table.clone());
         self.opening.spawn(async move {
             let opened = async {
                 connected.await.map_err(|_| NetError::Stopped)??;
-                open(control, peer, protocol, &liveness).await
+                open(control, peer, protocol, &table).await
             };
             tokio::select! {
                 answer = opened => drop(reply.send(answer)),
@@ -103,6 +110,15 @@ impl StreamManager {
     }
 }
 
+/// Makes new streams to a peer use its preferred connection. libp2p-stream picks at random among the connections that
+/// it has been told of, so it is told that the others have closed. They still accept streams.
+pub(super) fn steer(streams: &mut libp2p_stream::Behaviour, preferred: &PreferredConnection) {
+    streams.on_swarm_event(established_event(preferred.peer, preferred.id));
+    for other in &preferred.others {
+        streams.on_swarm_event(closed_event(preferred.peer, *other));
+    }
+}
+
 async fn acknowledge(peer: PeerId, mut stream: libp2p::Stream, permit: mpsc::OwnedPermit<InboundStream>) {
     let write = async {
         stream.write_all(&[STREAM_ACCEPTED]).await?;
@@ -113,7 +129,12 @@ async fn acknowledge(peer: PeerId, mut stream: libp2p::Stream, permit: mpsc::Own
     }
 }
 
-async fn open(mut control: Control, peer: PeerId, protocol: String, liveness: &Liveness) -> Result<Stream, NetError> {
+async fn open(
+    mut control: Control,
+    peer: PeerId,
+    protocol: String,
+    table: &watch::Receiver<Arc<PeerTable>>,
+) -> Result<Stream, NetError> {
     let name = stream_protocol(protocol.clone())?;
     let mut reason = String::new();
     for attempt in 0..MAX_ATTEMPTS {
@@ -137,8 +158,10 @@ async fn open(mut control: Control, peer: PeerId, protocol: String, liveness: &L
             Ok(Ok(())) if first[0] == STREAM_ACCEPTED => {
                 // Opening a stream takes one round trip, because the first byte arrives with the negotiation reply.
                 // Measuring it here saves a ping stream in each direction.
-                if liveness.latency().is_none_or(|known| known > started.elapsed()) {
-                    liveness.set_latency(Some(started.elapsed()));
+                if let Some(row) = table.borrow().peers.get(&peer)
+                    && row.liveness.latency().is_none_or(|known| known > started.elapsed())
+                {
+                    row.liveness.set_latency(Some(started.elapsed()));
                 }
                 return Ok(Box::new(stream));
             }

@@ -13,7 +13,7 @@ use futures::{AsyncRead, AsyncWrite, FutureExt as _, future::BoxFuture, io::BufR
 use libp2p::{
     Multiaddr, PeerId, Swarm,
     core::{
-        Transport,
+        ConnectedPoint, Transport,
         muxing::{StreamMuxer, StreamMuxerBox},
         transport::{
             Boxed, DialOpts, ListenerId, MemoryTransport, OrTransport, PortUse, TransportError, TransportEvent,
@@ -30,12 +30,15 @@ use super::{
     NetConfig, NetError, NetTuning, TransportKind, address,
     admission::{Keyring, admit},
     behaviour::{Behaviour, NEVER},
+    coalesce::CoalescingUpgrade,
     dial_limit::DialLimiter,
     handshake_limit::{HandshakeLimitTransport, HandshakeLimiter},
-    liveness::{LivenessTracker, TrackingUpgrade},
+    liveness::{ConnectionLink, LinkTable, Liveness},
     muxer::Yamux,
     quic::{self, QuicTransport},
     resolve::ResolvingTransport,
+    route::Route,
+    system,
     tls::{self, Tls},
 };
 
@@ -54,13 +57,20 @@ const READ_BUFFER_BYTES: usize = 128 * 1024;
 /// packets that wake no process.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(40);
 const KEEPALIVE_PROBES: (u32, Duration) = (3, Duration::from_secs(5));
-/// Once this many peers are connected, new connections use `LONG_KEEPALIVE_IDLE`, because keep-alive probes are most of
-/// the idle traffic among a hundred machines. A dead peer with an outstanding reply is still detected within 18 s.
+/// Once this many connections are open, new connections use `LONG_KEEPALIVE_IDLE`, because keep-alive probes are most
+/// of the idle traffic among a hundred machines. A dead peer with an outstanding reply is still detected within 18 s.
 const CLOSELY_PROBED_PEERS: usize = 16;
 const LONG_KEEPALIVE_IDLE: Duration = Duration::from_secs(120);
 
 /// A transport whose connections have passed admission.
 pub type AdmittedTransport = Boxed<(PeerId, StreamMuxerBox)>;
+
+/// A connection to a member, on its way to the swarm.
+pub(super) struct AdmittedConnection {
+    peer: PeerId,
+    muxer: StreamMuxerBox,
+    link: ConnectionLink,
+}
 
 /// Builds a swarm without listeners. `relayed` is the relay client's transport.
 pub(super) fn build_swarm(
@@ -68,25 +78,25 @@ pub(super) fn build_swarm(
     behaviour: Behaviour,
     relayed: relay::client::Transport,
     tuning: &NetTuning,
-    tracker: &LivenessTracker,
+    links: &LinkTable,
     limiter: &DialLimiter,
 ) -> Result<Swarm<Behaviour>, NetError> {
-    let direct = build_transport(&config.keypair, &config.keyring, config.transport, tuning, tracker, limiter)?;
+    let direct = build_transport(&config.keypair, &config.keyring, config.transport, tuning, links, limiter)?;
     let admission = AdmissionLayer {
         local: config.keypair.public().to_peer_id(),
         keyring: config.keyring.clone(),
         limiter: Arc::default(),
     };
     let relayed = DelayedTransport { inner: relayed, delay: |_, _| RELAY_DELAY };
-    let relayed = TransportTimeout::new(admission.secure(relayed, &config.keypair, tracker)?, tuning.handshake_timeout);
+    let relayed = for_swarm(admission.secure(relayed, &config.keypair)?, tuning, links);
     let transport = OrTransport::new(relayed, direct).map(|either, _| either.into_inner()).boxed();
     // Idle mesh connections stay open; the driver detects dead connections.
     let settings = swarm::Config::with_tokio_executor().with_idle_connection_timeout(NEVER);
     Ok(Swarm::new(transport, behaviour, config.keypair.public().to_peer_id(), settings))
 }
 
-/// Builds the direct transports for `keypair` in the network of `keyring`. `tracker` records traffic, and `limiter`
-/// limits dials.
+/// Builds the direct transports for `keypair` in the network of `keyring`. They record their connections in `links`,
+/// and `limiter` limits dials.
 ///
 /// # Errors
 /// [`NetError::Unreachable`] if the certificate cannot be created.
@@ -95,7 +105,7 @@ pub fn build_transport(
     keyring: &Keyring,
     kind: TransportKind,
     tuning: &NetTuning,
-    tracker: &LivenessTracker,
+    links: &LinkTable,
     limiter: &DialLimiter,
 ) -> Result<AdmittedTransport, NetError> {
     let admission =
@@ -107,33 +117,47 @@ pub fn build_transport(
                 tracing::warn!("QUIC is not available on this system: {error}; using TCP");
             }
             let tcp = tcp::tokio::Transport::new(tcp::Config::default().nodelay(true));
-            let peers = tracker.clone();
+            let links = links.clone();
             let tcp = DelayedTransport { inner: tcp, delay: tcp_delay }
-                .map(move |socket, _| with_keepalive(socket, peers.peer_count()));
-            let tcp = admission.secure(tcp, keypair, tracker)?;
-            let tracker = tracker.clone();
+                .map(move |socket, _| with_keepalive(socket, links.connection_count()));
+            let tcp = admission.secure(tcp, keypair)?;
             let quic = QuicTransport::new(keypair, tuning.bandwidth.download_rate()).map_err(setup_error)?;
-            let quic = DelayedTransport { inner: quic, delay: quic_delay }
-                .map(move |(peer, connection), _| (peer, tracker.on_handshake(&peer).track_streams(connection)));
+            let quic = DelayedTransport { inner: quic, delay: quic_delay }.map(|(peer, connection), _| {
+                let liveness = Liveness::default();
+                (peer, liveness.clone().track_streams(connection), liveness)
+            });
             let quic = admission.wrap(quic);
             let bandwidth = tuning.bandwidth.clone();
-            let paced = OrTransport::new(tcp, quic).map(move |either, point| {
-                let (peer, connection) = either.into_inner();
-                (peer, bandwidth.wrap(connection, point.get_remote_address()))
+            let paced = OrTransport::new(tcp, quic).map(move |either, _| {
+                let AdmittedConnection { peer, muxer, link } = either.into_inner();
+                AdmittedConnection { peer, muxer: bandwidth.wrap(muxer, link.route), link }
             });
             ResolvingTransport::new(paced.boxed(), limiter.clone()).boxed()
         }
-        TransportKind::Memory => admission.secure(MemoryTransport::new(), keypair, tracker)?,
+        TransportKind::Memory => admission.secure(MemoryTransport::new(), keypair)?,
     };
-    Ok(TransportTimeout::new(transport, tuning.handshake_timeout).boxed())
+    Ok(for_swarm(transport, tuning, links))
+}
+
+/// Adds the handshake timeout, and records each connection in `links` under the address that the swarm will report.
+fn for_swarm(transport: Boxed<AdmittedConnection>, tuning: &NetTuning, links: &LinkTable) -> AdmittedTransport {
+    let links = links.clone();
+    let recorded = TransportTimeout::new(transport, tuning.handshake_timeout).map(move |connection, endpoint| {
+        links.insert(connection.peer, &endpoint, connection.link);
+        (connection.peer, connection.muxer)
+    });
+    recorded.boxed()
 }
 
 /// Enables TCP keep-alive.
-fn with_keepalive(socket: tcp::tokio::TcpStream, peers: usize) -> tcp::tokio::TcpStream {
-    let idle = if peers < CLOSELY_PROBED_PEERS { KEEPALIVE_IDLE } else { LONG_KEEPALIVE_IDLE };
+fn with_keepalive(socket: tcp::tokio::TcpStream, connections: usize) -> tcp::tokio::TcpStream {
+    let idle = if connections < CLOSELY_PROBED_PEERS { KEEPALIVE_IDLE } else { LONG_KEEPALIVE_IDLE };
     let (probes, interval) = KEEPALIVE_PROBES;
     let keepalive = TcpKeepalive::new().with_time(idle).with_interval(interval).with_retries(probes);
-    if let Err(error) = SockRef::from(&socket.0).set_tcp_keepalive(&keepalive) {
+    let enabled = SockRef::from(&socket.0).set_tcp_keepalive(&keepalive);
+    // No probes are sent while data is unacknowledged, and Linux would retransmit that data for a quarter of an hour.
+    let enabled = enabled.and_then(|()| system::limit_retransmission(&socket.0, idle + interval * probes));
+    if let Err(error) = enabled {
         // Without keep-alive, the driver still detects a dead peer by pinging it after ten minutes of silence.
         tracing::debug!(%error, "cannot enable TCP keep-alive");
     }
@@ -149,29 +173,27 @@ struct AdmissionLayer {
 
 impl AdmissionLayer {
     /// Wraps `transport` so that it yields only connections to members.
-    fn wrap<T, M>(&self, transport: T) -> AdmittedTransport
+    fn wrap<T, M>(&self, transport: T) -> Boxed<AdmittedConnection>
     where
-        T: Transport<Output = (PeerId, M), Error: Send + Sync, Dial: Send, ListenerUpgrade: Send>
+        T: Transport<Output = (PeerId, M, Liveness), Error: Send + Sync, Dial: Send, ListenerUpgrade: Send>
             + Send
             + Unpin
             + 'static,
         M: StreamMuxer<Substream: Unpin + Send, Error: Send + Sync> + Unpin + Send + 'static,
     {
         let (local, keyring) = (self.local, self.keyring.clone());
-        let inner = transport
-            .and_then(move |connected, point| admit(connected, point, local, keyring))
-            .map(|(peer, muxer), _| (peer, StreamMuxerBox::new(muxer)))
-            .boxed();
+        let admitted = async move |(peer, muxer, liveness), endpoint: ConnectedPoint| {
+            admit((peer, muxer), endpoint.clone(), local, keyring).await.map(|(peer, muxer)| {
+                let link = ConnectionLink { liveness, route: Route::of(&endpoint) };
+                AdmittedConnection { peer, muxer: StreamMuxerBox::new(muxer), link }
+            })
+        };
+        let inner = transport.and_then(admitted).boxed();
         HandshakeLimitTransport { inner, limiter: Arc::clone(&self.limiter) }.boxed()
     }
 
     /// Adds authentication, liveness tracking, multiplexing and admission to a byte-stream transport.
-    fn secure<T>(
-        &self,
-        transport: T,
-        keypair: &Keypair,
-        tracker: &LivenessTracker,
-    ) -> Result<AdmittedTransport, NetError>
+    fn secure<T>(&self, transport: T, keypair: &Keypair) -> Result<Boxed<AdmittedConnection>, NetError>
     where
         T: Transport<
                 Output: AsyncRead + AsyncWrite + Unpin + Send + 'static,
@@ -188,8 +210,11 @@ impl AdmissionLayer {
             Tls::new(keypair).map_err(setup_error)?,
             noise::Config::new(keypair).map_err(setup_error)?,
         );
-        let upgrade = TrackingUpgrade { upgrade, tracker: tracker.clone() };
-        Ok(self.wrap(transport.upgrade(Version::V1Lazy).authenticate(upgrade).multiplex(Yamux)))
+        let multiplexed = transport.upgrade(Version::V1Lazy).authenticate(CoalescingUpgrade(upgrade)).multiplex(Yamux);
+        Ok(self.wrap(multiplexed.map(|(peer, muxer), _| {
+            let liveness = muxer.liveness();
+            (peer, muxer, liveness)
+        })))
     }
 }
 

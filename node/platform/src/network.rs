@@ -1,6 +1,6 @@
 //! Operating system and CPU details that the network layer depends on.
 
-use std::{io, net::Ipv4Addr};
+use std::{io, net::Ipv4Addr, time::Duration};
 
 /// Whether binding a TCP port with connections in TIME_WAIT needs `SO_REUSEADDR`. On Windows it does not, and the
 /// option would let the bind succeed beside another daemon's listener ("Using SO_REUSEADDR and SO_EXCLUSIVEADDRUSE" in
@@ -16,6 +16,14 @@ pub const BIND_DENIED: &str =
 pub fn is_expired_datagram(error: &io::Error) -> bool {
     const WSAENETRESET: i32 = 10052;
     cfg!(windows) && error.raw_os_error() == Some(WSAENETRESET)
+}
+
+/// Makes a TCP connection fail once sent data has stayed unacknowledged for `limit`. It has an effect only on Linux.
+#[cfg_attr(not(target_os = "linux"), allow(unused_variables))]
+pub fn limit_retransmission(socket: &tokio::net::TcpStream, limit: Duration) -> io::Result<()> {
+    #[cfg(target_os = "linux")]
+    rustix::net::sockopt::set_tcp_user_timeout(socket, u32::try_from(limit.as_millis()).unwrap_or(u32::MAX))?;
+    Ok(())
 }
 
 /// Lowers the calling thread's priority on Linux. On other Unix systems `nice` affects the whole process. Each step
@@ -44,6 +52,54 @@ pub fn has_vaes_without_avx512() -> bool {
     return std::arch::is_x86_feature_detected!("vaes") && !std::arch::is_x86_feature_detected!("avx512f");
     #[cfg(not(target_arch = "x86_64"))]
     return false;
+}
+
+/// Returns whether a network interface is a tunnel, even one that looks like Ethernet. The kernel is asked over
+/// netlink, because `/sys` may describe another network namespace.
+#[cfg(target_os = "linux")]
+pub fn is_tunnel(_name: &str, index: u32) -> io::Result<bool> {
+    use rtnetlink::{
+        packet_core::{NLM_F_REQUEST, NetlinkBuffer, NetlinkMessage, ParseableParametrized as _},
+        packet_route::{
+            AddressFamily, RouteNetlinkMessage,
+            link::{InfoKind, LinkAttribute, LinkInfo, LinkMessage, LinkMessageBuffer},
+        },
+        sys::{Socket, protocols::NETLINK_ROUTE},
+    };
+    const IFLA_LINKINFO: u16 = 18;
+    // `Tun` includes tap devices. The other IP tunnels are point-to-point, or have no subnet.
+    const TUNNELS: [InfoKind; 6] =
+        [InfoKind::Tun, InfoKind::Vxlan, InfoKind::Geneve, InfoKind::Wireguard, InfoKind::GreTap, InfoKind::GreTap6];
+
+    let mut link = LinkMessage::default();
+    link.header.index = index;
+    let mut request = NetlinkMessage::from(RouteNetlinkMessage::GetLink(link));
+    request.header.flags = NLM_F_REQUEST;
+    request.finalize();
+    let mut bytes = vec![0; request.buffer_len()];
+    request.serialize(&mut bytes);
+    let socket = Socket::new(NETLINK_ROUTE)?;
+    socket.send(&bytes, 0)?;
+    let (reply, _) = socket.recv_from_full()?;
+    let reply = NetlinkBuffer::new_checked(&reply).map_err(io::Error::other)?;
+    let link = LinkMessageBuffer::new_checked(reply.payload()).map_err(io::Error::other)?;
+    // Only this attribute is parsed, because the library warns about others that a newer kernel has extended.
+    let Some(info) = link.attributes().map_while(Result::ok).find(|attribute| attribute.kind() == IFLA_LINKINFO) else {
+        return Ok(false);
+    };
+    let info = LinkAttribute::parse_with_param(&info, AddressFamily::Unspec).map_err(io::Error::other)?;
+    let is_tunnel_kind = |info: &LinkInfo| matches!(info, LinkInfo::Kind(kind) if TUNNELS.contains(kind));
+    Ok(matches!(info, LinkAttribute::LinkInfo(all) if all.iter().any(is_tunnel_kind)))
+}
+
+/// Returns whether a network interface is a tunnel, even one that looks like Ethernet. These systems report no kind of
+/// link, so the names that VPN drivers give their interfaces decide.
+#[cfg(not(target_os = "linux"))]
+pub fn is_tunnel(name: &str, _index: u32) -> io::Result<bool> {
+    const PREFIXES: [&str; 10] =
+        ["tun", "utun", "tap", "feth", "wg", "zt", "openvpn", "wireguard", "zerotier", "tailscale"];
+    let name = name.to_lowercase();
+    Ok(PREFIXES.iter().any(|prefix| name.starts_with(prefix)))
 }
 
 /// Returns the default gateway.

@@ -25,7 +25,7 @@ use libp2p::{
     kad, ping,
     swarm::{self, NetworkBehaviour, SwarmEvent, dial_opts::DialOpts},
 };
-use p2p_node::net::{self, DialLimiter, LivenessTracker, NetTuning, TransportKind};
+use p2p_node::net::{self, DialLimiter, LinkTable, NetTuning, TransportKind};
 use p2p_protocol::admission::Membership;
 use tokio::{runtime::Runtime, sync::mpsc};
 
@@ -446,7 +446,7 @@ fn build_swarm(keypair: Keypair, membership: &Membership) -> Swarm<Behaviour> {
         &membership.clone().into(),
         TransportKind::Real,
         &NetTuning::default(),
-        &LivenessTracker::default(),
+        &LinkTable::default(),
         &DialLimiter::default(),
     );
     let settings = swarm::Config::with_tokio_executor().with_idle_connection_timeout(Duration::from_secs(3600));

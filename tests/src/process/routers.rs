@@ -287,21 +287,15 @@ impl Internet {
         RoutedMachine { namespace, ..machine.clone() }
     }
 
-    /// Gives a machine's outermost router a new public address, as ISPs do overnight, and returns it.
+    /// Gives a server, or a machine's outermost router, a new public address, as ISPs do overnight, and returns it.
     #[track_caller]
     pub fn renumber(&mut self, machine: &mut RoutedMachine) -> String {
         let old = machine.public_address();
         machine.address = self.next_host();
-        run_ip(&["-n", &machine.routers[0], "address", "delete", &format!("{old}/24"), "dev", "wan"]);
-        run_ip(&[
-            "-n",
-            &machine.routers[0],
-            "address",
-            "add",
-            &format!("{}/24", machine.public_address()),
-            "dev",
-            "wan",
-        ]);
+        let (namespace, device) =
+            machine.routers.first().map_or((&machine.namespace, "eth0"), |router| (router, "wan"));
+        run_ip(&["-n", namespace, "address", "delete", &format!("{old}/24"), "dev", device]);
+        run_ip(&["-n", namespace, "address", "add", &format!("{}/24", machine.public_address()), "dev", device]);
         machine.public_address()
     }
 
@@ -389,6 +383,24 @@ impl RoutedMachine {
         run_ip(&["-n", &self.namespace, "address", "del", &format!("192.168.{level}.2/24"), "dev", "eth0"]);
         run_ip(&["-n", &self.namespace, "address", "add", &format!("192.168.{level}.3/24"), "dev", "eth0"]);
         run_ip(&["-n", &self.namespace, "route", "replace", "default", "via", &format!("192.168.{level}.1")]);
+    }
+
+    /// Makes the machine drop all packets in both directions, or pass them again.
+    #[track_caller]
+    pub fn set_silent(&self, is_silent: bool) {
+        let silent = "table ip silent {
+            chain in { type filter hook input priority 0; iifname eth0 drop; }
+            chain out { type filter hook postrouting priority 0; oifname eth0 drop; }
+        }";
+        load_rules(&self.namespace, if is_silent { silent } else { "delete table ip silent" })
+            .unwrap_or_else(|reason| panic!("nft: {reason}"));
+    }
+
+    /// Drops every FIN that the machine sends, so that its kernel cannot close the connections of a killed daemon.
+    #[track_caller]
+    pub fn drop_fins(&self) {
+        let rules = "table ip mute { chain out { type filter hook postrouting priority 0; tcp flags fin drop; }\n}";
+        load_rules(&self.namespace, rules).unwrap_or_else(|reason| panic!("nft: {reason}"));
     }
 }
 

@@ -23,6 +23,7 @@ pub fn trials() -> Vec<Trial> {
         trial("addresses::host_with_200_interfaces_and_its_containers_find_their_peers", containers),
         trial("addresses::phone_gets_a_code_without_a_default_route", no_default_route),
         trial("addresses::listen_address_that_appears_later_is_used", late_listen_address),
+        trial("addresses::default_port_is_tried_again_at_each_start", busy_default_port),
     ]
 }
 
@@ -61,6 +62,19 @@ fn late_listen_address() {
         let page = node.status_text();
         check(listen.contains(VPN) && !page.contains(&finding), page)
     });
+}
+
+fn busy_default_port() {
+    let lan = Lan::new(1, IpVersion::V4);
+    let start = || lan.on(0, NODE.daemon().listen::<String>([])).start();
+    let mut first = start();
+    let mut second = start();
+    let fallback = second.tcp_port();
+    second.restart();
+    assert_eq!([first.tcp_port(), second.tcp_port()], [4242, fallback]);
+    first.terminate();
+    second.restart();
+    assert_eq!(second.tcp_port(), 4242);
 }
 
 fn address_changes() {

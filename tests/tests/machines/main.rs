@@ -12,6 +12,7 @@ mod changed_tests;
 mod ci_report;
 mod clients;
 mod clocks;
+mod connections;
 mod disks;
 mod docs;
 mod faults;
@@ -88,6 +89,7 @@ fn main() -> ExitCode {
         faults::trials(),
         clocks::trials(),
         addresses::trials(),
+        connections::trials(),
         nat::trials(),
         rates::trials(),
         browser::trials(),

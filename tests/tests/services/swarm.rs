@@ -225,7 +225,7 @@ async fn busy_explicit_port_fails_and_default_port_falls_back() {
         assert!(error.to_string().contains("in use"), "{error}");
     }
     let port = tcp_port(&first);
-    let default = SwarmOptions { listen: Listen::Default { port }, ..tcp() }.start().await;
+    let default = SwarmOptions { listen: Listen::Default { ports: vec![port] }, ..tcp() }.start().await;
     let ports: Vec<_> = default.listen().iter().filter_map(net::address::port).collect();
     assert!(ports.len() >= 2 && ports.iter().all(|p| *p == ports[0] && *p != port), "{:?}", default.listen());
     let nonsense = SwarmOptions { listen: Listen::Exact(vec![multiaddr("/ip4/127.0.0.1/sctp/1")]), ..tcp() };

@@ -4,6 +4,7 @@
 use std::{
     convert::Infallible,
     error::Error,
+    net::SocketAddr,
     ops::Range,
     sync::{Arc, Mutex},
     time::Duration,
@@ -106,6 +107,10 @@ impl RestClient {
         } else {
             RestTransport::Plain(client.build(tcp))
         };
+        // The name is resolved only if a limit is set. If that fails, the limit applies.
+        let is_local = |hosts: Vec<SocketAddr>| !hosts.iter().any(|host| bandwidth.applies_to(host.ip()));
+        let is_exempt = !bandwidth.has_limit() || url.socket_addrs(|| None).is_ok_and(is_local);
+        let bandwidth = if is_exempt { BandwidthLimiter::default() } else { bandwidth };
         let login = format!("{}:{}", url.username(), url.password().unwrap_or_default());
         let login = Vec::from_iter(percent_decode_str(&login));
         Ok(Self {

@@ -148,13 +148,23 @@ struct ReplicaBackoff {
     until: Instant,
     duration: Duration,
     error: TransferError,
+    /// The peer's epoch when the backoff began, if it was connected.
+    epoch: Option<u64>,
 }
 
 impl ReplicateInner {
     /// Returns the error that caused the peer's backoff, if that is active.
     fn backoff_error(&self, peer: &PeerId) -> Option<TransferError> {
         let backoff = lock(&self.backoffs);
-        backoff.get(peer).filter(|backoff| backoff.until > Instant::now()).map(|backoff| backoff.error.clone())
+        backoff.get(peer).filter(|backoff| self.is_active(peer, backoff)).map(|backoff| backoff.error.clone())
+    }
+
+    /// A backoff that a dead connection caused ends when the peer connects again. That does not apply in an open
+    /// network, where a silent peer could reconnect in order to delay every add.
+    fn is_active(&self, peer: &PeerId, backoff: &ReplicaBackoff) -> bool {
+        let is_excusable = backoff.error.is_broken_session() && self.references.are_all_members();
+        let has_reconnected = self.transfer.epoch(*peer).is_some_and(|epoch| Some(epoch) != backoff.epoch);
+        backoff.until > Instant::now() && !(is_excusable && has_reconnected)
     }
 
     fn start_backoff(&self, peer: PeerId, error: &TransferError) {
@@ -162,7 +172,7 @@ impl ReplicateInner {
         // Expired records are pruned here, so the map is bounded by the number of ranked peers.
         backoff.retain(|_, backoff| backoff.until + backoff.duration > now);
         let before = backoff.get(&peer);
-        if before.is_some_and(|before| before.until > now) {
+        if before.is_some_and(|before| self.is_active(&peer, before)) {
             // Another chunk has already started a backoff for the same outage.
             return;
         }
@@ -175,7 +185,8 @@ impl ReplicateInner {
                 before.map_or(min, |before| (2 * before.duration).clamp(min, MAX_BACKOFF))
             }
         };
-        backoff.insert(peer, ReplicaBackoff { until: now + duration, duration, error: error.clone() });
+        let epoch = self.transfer.epoch(peer);
+        backoff.insert(peer, ReplicaBackoff { until: now + duration, duration, error: error.clone(), epoch });
     }
 
     /// Waits until there has been no traffic with `peer` for the current `idle_timeout`, capped at `limit`. A value of

@@ -7,7 +7,8 @@
 //! they have.
 //!
 //! A node sends requests on streams that it opens ([`session`]) and answers on streams that it accepts ([`serve`]).
-//! Sessions are opened on demand, kept open, and reopened after the peer reconnects.
+//! Sessions are opened on demand, kept open, and reopened when the connection changes. A request that was
+//! in flight on the old connection is repeated on the new one.
 
 mod bulk;
 mod pending;
@@ -49,7 +50,7 @@ use p2p_protocol::{
 };
 use tokio::{
     sync::{Notify, mpsc},
-    time::{Instant, sleep_until},
+    time::{Instant, sleep_until, timeout},
 };
 use tokio_util::sync::CancellationToken;
 
@@ -78,6 +79,10 @@ const MAX_SLOTS: usize = 1024;
 const DIRECT_PUT_BYTES: usize = 16 * 1024;
 /// Delay before retrying a session that failed to open, unless the peer reconnects.
 const REOPEN_AFTER: Duration = Duration::from_millis(500);
+/// How often one request follows its peer to another connection. A move takes up to three changes of epoch.
+const MAX_MOVES: usize = 3;
+/// Longest time between the failure of a closing connection's streams and the report that it has closed.
+const CLOSE_REPORT_DELAY: Duration = Duration::from_millis(1200);
 /// Round-trip time at or above which a peer is considered to be outside the local network. A LAN stays below it, even
 /// if new connections briefly delay their first packets. Two machines at a remote site prefer to fetch from each other
 /// only if the link to the other machines has at least this round-trip time.
@@ -123,6 +128,13 @@ pub enum TransferError {
         /// The peer.
         peer: PeerId,
     },
+}
+
+impl TransferError {
+    /// Returns whether a dead connection could explain the failure.
+    pub(crate) fn is_broken_session(&self) -> bool {
+        matches!(self, Self::Net(_) | Self::Timeout { .. })
+    }
 }
 
 /// Returns the error that callers see for a broken session.
@@ -285,6 +297,50 @@ impl TransferInner {
         }
     }
 
+    /// Makes a request on the session to `peer`. If the session breaks and the peer has moved to another connection
+    /// meanwhile, the request is repeated there, so it must be idempotent.
+    async fn request<T, F>(
+        self: &Arc<Self>,
+        peer: PeerId,
+        request: impl Fn(Arc<TransferSession>) -> F,
+    ) -> Result<T, TransferError>
+    where
+        F: Future<Output = Result<T, TransferError>>,
+    {
+        let mut moves = 0;
+        loop {
+            let epoch = self.epoch(peer);
+            let outcome = match self.session(peer).await {
+                Ok(session) => {
+                    if let Some(latency) = self.latency(peer) {
+                        session.scale_windows(latency);
+                    }
+                    let outcome = request(session).await;
+                    if matches!(outcome, Err(TransferError::Net(_))) {
+                        self.wait_for_new_epoch(peer, epoch).await;
+                    }
+                    outcome
+                }
+                Err(error) => Err(error),
+            };
+            let has_broken = outcome.as_ref().is_err_and(TransferError::is_broken_session);
+            if !has_broken || moves == MAX_MOVES || self.epoch(peer).is_none_or(|now| Some(now) == epoch) {
+                return outcome;
+            }
+            moves += 1;
+        }
+    }
+
+    /// Waits briefly until `peer` is no longer connected with `epoch`. A connection's streams fail before the peer
+    /// table reports it closed.
+    async fn wait_for_new_epoch(&self, peer: PeerId, epoch: Option<u64>) {
+        let mut table = self.network.peers();
+        let has_ended =
+            table.wait_for(|table| table.peers.get(&peer).is_none_or(|row| !row.connected || Some(row.epoch) != epoch));
+        // After a timeout, only the session has ended.
+        let _ = timeout(CLOSE_REPORT_DELAY, has_ended).await;
+    }
+
     /// Registers an inbound session, cancelling the peer's oldest if it has too many. Returns `None` at a global limit.
     fn admit(&self, peer: PeerId, id: u64) -> Option<CancellationToken> {
         let mut inbound = lock(&self.inbound);
@@ -385,7 +441,7 @@ impl TransferService {
 
     /// Requests a new handshake from the peer, which reports its current state.
     pub async fn refresh(&self, peer: PeerId) -> Result<PeerHandshake, TransferError> {
-        self.shared.session(peer).await?.refresh().await
+        self.shared.request(peer, async |session| session.refresh().await).await
     }
 
     /// Fetches and verifies a chunk. Returns `None` if the peer lacks it. Calls are pipelined on one session.
@@ -398,7 +454,7 @@ impl TransferService {
     /// over 64 KiB counts as missing. Otherwise as [`fetch`](Self::fetch).
     pub async fn fetch_all(&self, peer: PeerId, cids: Vec<Cid>) -> Result<Vec<Option<Chunk>>, TransferError> {
         self.shared.requested_chunks.fetch_add(cids.len() as u64, Ordering::Relaxed);
-        self.scaled_session(peer).await?.want(cids).await
+        self.shared.request(peer, async |session| session.want(cids.clone()).await).await
     }
 
     /// Stores a chunk on the peer and waits until it is synced there. A large chunk is not uploaded if the peer has it
@@ -413,20 +469,19 @@ impl TransferService {
         may_exist: bool,
         source: impl Future<Output = Option<PeerId>>,
     ) -> Result<(), TransferError> {
-        let session = self.scaled_session(peer).await?;
         if may_exist || is_offered_first(&chunk) {
             let offer = offer_of(&chunk);
-            if session.offer(offer).await? == OfferReply::Kept {
+            if self.offer(peer, offer.cid, offer.length).await? == OfferReply::Kept {
                 return Ok(());
             }
             if is_offered_first(&chunk)
                 && let Some(source) = source.await
-                && session.take(source, offer).await?
+                && self.shared.request(peer, async |session| session.take(source, offer).await).await?
             {
                 return Ok(());
             }
         }
-        session.put(chunk).await
+        self.shared.request(peer, async |session| session.put(chunk.clone()).await).await
     }
 
     /// Like [`store_unless_held`](Self::store_unless_held) for several small chunks that fit in one frame. Each chunk
@@ -436,32 +491,19 @@ impl TransferService {
         peer: PeerId,
         chunks: &[(&Chunk, bool)],
     ) -> Result<Vec<Result<(), TransferError>>, TransferError> {
-        let session = self.scaled_session(peer).await?;
-        let offered: Vec<_> = (0..chunks.len()).filter(|at| chunks[*at].1).collect();
-        let offers = join_all(offered.iter().map(|at| session.offer(offer_of(chunks[*at].0)))).await;
-        let mut replies = vec![Ok(OfferReply::Send); chunks.len()];
-        for (at, reply) in offered.into_iter().zip(offers) {
-            replies[at] = reply;
-        }
-        let wanted: Vec<_> = (0..chunks.len()).filter(|at| replies[*at] == Ok(OfferReply::Send)).collect();
-        let sent: Vec<_> = wanted.iter().map(|at| chunks[*at].0).collect();
-        let mut outcomes: Vec<_> = replies.into_iter().map(|reply| reply.map(drop)).collect();
-        for (at, outcome) in wanted.into_iter().zip(session.put_all(&sent).await?) {
-            outcomes[at] = outcome;
-        }
-        Ok(outcomes)
+        self.shared.request(peer, async |session| store_batch(&session, chunks).await).await
     }
 
     /// Asks the peer whether it needs a chunk. The peer either renews its existing copy or reports whether it has
     /// space. Cancel-safe.
     pub async fn offer(&self, peer: PeerId, cid: Cid, length: u32) -> Result<OfferReply, TransferError> {
-        self.scaled_session(peer).await?.offer(ChunkRef { cid, length }).await
+        self.shared.request(peer, async |session| session.offer(ChunkRef { cid, length }).await).await
     }
 
     /// Uploads a chunk without an offer and waits until the peer has synced it. The peer may use the space that it
     /// reserves for the versions that removals write. Cancel-safe.
     pub(crate) async fn put_in_reserve(&self, peer: PeerId, chunk: Chunk) -> Result<(), TransferError> {
-        self.shared.session(peer).await?.put_in_reserve(chunk).await
+        self.shared.request(peer, async |session| session.put_in_reserve(chunk.clone()).await).await
     }
 
     /// Releases one acknowledgement of each chunk after a failed write, so that the peer may delete the chunks early.
@@ -483,6 +525,11 @@ impl TransferService {
         self.shared.read_cache.get_or_init(|| cache);
     }
 
+    /// Returns the [epoch](p2p_node_net::PeerInfo::epoch) of `peer`, if it is connected.
+    pub(crate) fn epoch(&self, peer: PeerId) -> Option<u64> {
+        self.shared.epoch(peer)
+    }
+
     /// Returns the measured properties of the link to `peer`.
     pub fn link_stats(&self, peer: PeerId) -> LinkStats {
         let throughput = self.shared.slot(peer).usable_session(None).and_then(|session| session.throughput());
@@ -501,10 +548,9 @@ impl TransferService {
         peer: PeerId,
         hashes: Vec<Multihash>,
     ) -> Result<Vec<Option<HeldChunk>>, TransferError> {
-        let session = self.shared.session(peer).await?;
         let mut holdings = Vec::with_capacity(hashes.len());
         for batch in hashes.chunks(MAX_HAVES) {
-            holdings.extend(session.have(batch.to_vec()).await?);
+            holdings.extend(self.shared.request(peer, async |session| session.have(batch.to_vec()).await).await?);
         }
         Ok(holdings)
     }
@@ -512,10 +558,9 @@ impl TransferService {
     /// Restarts the grace period of chunks on the peer, as if they had just been put. Returns for each chunk whether it
     /// is on the peer's disk. Cancel-safe.
     pub async fn renew(&self, peer: PeerId, hashes: Vec<Multihash>) -> Result<Vec<bool>, TransferError> {
-        let session = self.shared.session(peer).await?;
         let mut renewed = Vec::with_capacity(hashes.len());
         for batch in hashes.chunks(MAX_RENEWALS) {
-            renewed.extend(session.renew(batch.to_vec()).await?);
+            renewed.extend(self.shared.request(peer, async |session| session.renew(batch.to_vec()).await).await?);
         }
         Ok(renewed)
     }
@@ -568,14 +613,29 @@ impl TransferService {
     pub fn own_handshake(&self) -> PeerHandshake {
         self.shared.own_handshake()
     }
+}
 
-    /// Returns the session to `peer`, with its windows scaled to the round-trip time.
-    async fn scaled_session(&self, peer: PeerId) -> Result<Arc<TransferSession>, TransferError> {
-        let session = self.shared.session(peer).await?;
-        if let Some(latency) = self.shared.latency(peer) {
-            session.scale_windows(latency);
-        }
-        Ok(session)
+/// Offers the chunks that may exist on the peer, and uploads those that it needs. Returns the outcome for each chunk.
+async fn store_batch(
+    session: &TransferSession,
+    chunks: &[(&Chunk, bool)],
+) -> Result<Vec<Result<(), TransferError>>, TransferError> {
+    let offered: Vec<_> = (0..chunks.len()).filter(|at| chunks[*at].1).collect();
+    let offers = join_all(offered.iter().map(|at| session.offer(offer_of(chunks[*at].0)))).await;
+    let mut replies = vec![Ok(OfferReply::Send); chunks.len()];
+    for (at, reply) in offered.into_iter().zip(offers) {
+        replies[at] = reply;
+    }
+    let wanted: Vec<_> = (0..chunks.len()).filter(|at| replies[*at] == Ok(OfferReply::Send)).collect();
+    let sent: Vec<_> = wanted.iter().map(|at| chunks[*at].0).collect();
+    let mut outcomes: Vec<_> = replies.into_iter().map(|reply| reply.map(drop)).collect();
+    for (at, outcome) in wanted.into_iter().zip(session.put_all(&sent).await?) {
+        outcomes[at] = outcome;
+    }
+    // A broken session fails the whole batch, so that the batch can be repeated.
+    match outcomes.iter().find(|outcome| outcome.as_ref().is_err_and(TransferError::is_broken_session)) {
+        Some(Err(broken)) => Err(broken.clone()),
+        _ => Ok(outcomes),
     }
 }
 

@@ -54,8 +54,8 @@ declare_settings! {
 
     own_fields {
         /// Address to listen on for other machines, such as /ip4/0.0.0.0/tcp/4242; port 0 picks a free port; may be
-        /// repeated [default: TCP and QUIC on port 4242 of all addresses; if it is in use, a free port, which is
-        /// remembered]
+        /// repeated [default: TCP and QUIC on port 4242 of all addresses; while it is in use, a free port,
+        /// which is remembered]
         "listen", NETWORK, LISTEN_ADDRESSES => listen: Vec<Multiaddr> = Vec::new();
         /// Address of a machine to connect to at start, such as /ip4/192.0.2.1/tcp/4242; a trailing /p2p/PEER is
         /// optional; may be repeated

@@ -1,6 +1,6 @@
 //! HTTP server with graceful shutdown, used by the local API and the TCP listeners.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{io, net::IpAddr, sync::Arc, time::Duration};
 
 use axum::{Router, body::Body, middleware};
 use futures::future::BoxFuture;
@@ -64,6 +64,19 @@ pub enum Caller {
     Other,
 }
 
+/// The origin of a connection. Each request carries its parts as extensions.
+#[derive(Clone, Copy, Debug)]
+pub struct HttpClient {
+    /// What the client may do.
+    pub caller: Caller,
+    /// The client's address, if it has connected over TCP.
+    pub ip: Option<ClientIp>,
+}
+
+/// The IP address from which a request has come.
+#[derive(Clone, Copy, Debug)]
+pub struct ClientIp(pub IpAddr);
+
 /// Marks a request that has come over TLS.
 #[derive(Clone, Copy, Debug)]
 pub struct OverTls;
@@ -89,7 +102,7 @@ pub trait HttpListener: Send {
     const CARRIES_PIPES: bool = false;
 
     /// Accepts the next connection. Cancel-safe.
-    fn accept(&self) -> impl Future<Output = io::Result<(Self::Stream, Caller)>> + Send;
+    fn accept(&self) -> impl Future<Output = io::Result<(Self::Stream, HttpClient)>> + Send;
 
     /// Performs the listener's handshake, if it has one. This runs in the connection's own task, so a silent client
     /// cannot block other connections.
@@ -102,9 +115,10 @@ impl HttpListener for ApiSocket {
     type Stream = AcceptedStream;
     const CARRIES_PIPES: bool = true;
 
-    async fn accept(&self) -> io::Result<(Self::Stream, Caller)> {
+    async fn accept(&self) -> io::Result<(Self::Stream, HttpClient)> {
         let (stream, user) = self.accept().await?;
-        Ok((stream, if user == LocalUser::Owner { Caller::Owner } else { Caller::Other }))
+        let caller = if user == LocalUser::Owner { Caller::Owner } else { Caller::Other };
+        Ok((stream, HttpClient { caller, ip: None }))
     }
 }
 
@@ -131,17 +145,17 @@ pub async fn accept_loop<L: HttpListener>(listener: L, router: Router, stop: Ser
             accepted = async { (permits.clone().acquire_owned().await.ok(), listener.accept().await) } => accepted,
         };
         match accepted {
-            (permit, Ok((stream, caller))) => {
+            (permit, Ok((stream, client))) => {
                 let (router, stopping) = (router.clone(), stop.stopping.clone());
                 let opening = timeout(HEAD_TIMEOUT, listener.open(stream));
                 connections.spawn(async move {
                     let _held_until_the_end = permit;
                     match stopping.run_until_cancelled(opening).await {
                         Some(Ok(Ok(OpenedConnection::Plain(stream)))) => {
-                            serve_connection(stream, caller, None, L::CARRIES_PIPES, router, stopping).await;
+                            serve_connection(stream, client, None, L::CARRIES_PIPES, router, stopping).await;
                         }
                         Some(Ok(Ok(OpenedConnection::Tls(stream)))) => {
-                            serve_connection(stream, caller, Some(OverTls), L::CARRIES_PIPES, router, stopping).await;
+                            serve_connection(stream, client, Some(OverTls), L::CARRIES_PIPES, router, stopping).await;
                         }
                         Some(Ok(Err(error))) => tracing::debug!(%error, "a handshake failed"),
                         Some(Err(_)) | None => {}
@@ -168,7 +182,7 @@ async fn drain(connections: &mut JoinSet<()>, within: Duration) {
 
 async fn serve_connection(
     stream: impl HttpStream,
-    caller: Caller,
+    client: HttpClient,
     tls: Option<OverTls>,
     carries_pipes: bool,
     router: Router,
@@ -176,7 +190,10 @@ async fn serve_connection(
 ) {
     let router = TowerToHyperService::new(router);
     let service = service_fn(move |mut request: Request<Incoming>| {
-        request.extensions_mut().insert(caller);
+        request.extensions_mut().insert(client.caller);
+        if let Some(ip) = client.ip {
+            request.extensions_mut().insert(ip);
+        }
         if let Some(tls) = tls {
             request.extensions_mut().insert(tls);
         }
@@ -227,7 +244,8 @@ mod tests {
         };
         let router = Router::new().route("/read", read(0)).route("/busy", read(100));
         let (mut client, stream) = tokio::io::duplex(4096);
-        let serving = serve_connection(stream, Caller::Owner, None, carries_pipes, router, CancellationToken::new());
+        let owner = HttpClient { caller: Caller::Owner, ip: None };
+        let serving = serve_connection(stream, owner, None, carries_pipes, router, CancellationToken::new());
         let sending = async move {
             let headers = format!("{OPTIONS_HEADER}: 0\r\nConnection: close\r\nContent-Length: {}", count * bytes);
             client.write_all(format!("POST {path} HTTP/1.1\r\n{headers}\r\n\r\n").as_bytes()).await.expect("write");

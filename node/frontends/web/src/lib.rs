@@ -30,6 +30,7 @@ mod page;
 mod photos;
 mod preview_cache;
 mod qr_code;
+mod rate_limit;
 #[doc(hidden)]
 pub mod remedies;
 pub mod rights;
@@ -62,6 +63,7 @@ pub use self::{
 use self::{
     gateway::{Audience, Gateway},
     guard::DashboardGuard,
+    rate_limit::limit_files,
 };
 
 /// Time for requests in flight to finish when a listener stops.
@@ -73,7 +75,7 @@ const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(30);
 #[boxed]
 pub async fn serve_gateway(listener: BoundHttpListener, api: ApiState<LocalNode>, first_byte_timeout: Duration) {
     let router = Gateway { api: api.clone(), audience: Audience::Public, first_byte_timeout }.routes();
-    accept_loop(listener, router, api.stop, REQUEST_GRACE).await;
+    accept_loop(listener, limit_files(router, &api.node), api.stop, REQUEST_GRACE).await;
 }
 
 /// Serves share links and nothing else, with shutdown as in [`serve`].
@@ -82,7 +84,8 @@ pub async fn serve_shares(listener: BoundHttpListener, api: ApiState<LocalNode>,
     api.node.serve_shares_at(listener.address());
     // Do not use a self-generated certificate for share links, because the recipients' browsers would not trust it.
     let certificate = api.node.https().filter(|https| !https.is_own());
-    let router = https::require(share::routes(api.clone()), certificate, Vec::from_iter(origin));
+    let router =
+        https::require(limit_files(share::routes(api.clone()), &api.node), certificate, Vec::from_iter(origin));
     accept_loop(listener.with_certificate(certificate), router, api.stop, REQUEST_GRACE).await;
 }
 
@@ -124,6 +127,12 @@ pub fn router(
     let guard = Arc::new(guard.serving(&node, machine.has_other_users));
     let probed = node.clone();
     let (api, jobs) = (ApiState { node, stop: stop.clone() }, upload::UploadJobs::default());
+    let files = Router::new()
+        .merge(p2p_node_dav::routes(api.clone(), apps.clone()))
+        .merge(p2p_node_restic::routes(api.clone(), machine.append_only))
+        .merge(zip::routes(api.clone()))
+        .merge(Gateway { api: api.clone(), audience: Audience::Owner, first_byte_timeout: FIRST_BYTE_TIMEOUT }.routes())
+        .merge(upload::routes(api.clone(), jobs.clone()));
     let routes = Router::new()
         .route("/health/live", get(|| async { "ok\n" }))
         .route("/health/ready", get(async move || readiness(&probed.status().disk())))
@@ -132,10 +141,8 @@ pub fn router(
         .merge(page::routes(page::DASHBOARD))
         .merge(first_run::routes(api.node.clone()))
         .merge(remedies::routes(api.clone()))
-        .merge(p2p_node_dav::routes(api.clone(), apps.clone()))
         .merge(nextcloud::routes(api.clone(), guard.clone(), apps))
         .merge(https::routes(certificate.clone()))
-        .merge(p2p_node_restic::routes(api.clone(), machine.append_only))
         .merge(diagnostics::routes(machine))
         .merge(settings::routes(api.node.clone(), address.port()))
         .merge(copy::routes(api.node.clone()))
@@ -145,11 +152,9 @@ pub fn router(
         .merge(browse::routes(api.node.clone()))
         .merge(photos::routes(api.node.clone()))
         .merge(thumbnails::routes(api.node.clone()))
-        .merge(zip::routes(api.clone()))
-        .merge(Gateway { api: api.clone(), audience: Audience::Owner, first_byte_timeout: FIRST_BYTE_TIMEOUT }.routes())
         .merge(entry::routes(api.clone()))
-        .merge(events::routes(api.clone(), jobs.clone()))
-        .merge(upload::routes(api.clone(), jobs))
+        .merge(events::routes(api.clone(), jobs))
+        .merge(limit_files(files, &api.node))
         .merge(p2p_node_api::http::commands::routes(api.clone()))
         .fallback(|| async { (StatusCode::NOT_FOUND, "not found\n") })
         .layer(middleware::from_fn_with_state(api.clone(), limited::confine))
@@ -157,7 +162,8 @@ pub fn router(
     // Unmatched requests are routed again with their prefix stripped. This happens before the guard runs, so the
     // guard checks the path that is actually served.
     let prefixed = Router::new().fallback_service(routes.clone()).layer(middleware::map_request(guard::strip_prefix));
-    https::require(routes.merge(share::routes(api)).fallback_service(prefixed), certificate.as_ref(), proxied)
+    let shares = limit_files(share::routes(api.clone()), &api.node);
+    https::require(routes.merge(shares).fallback_service(prefixed), certificate.as_ref(), proxied)
 }
 
 /// Answers the readiness probe. A node that cannot store new data is not ready, although it still serves reads.

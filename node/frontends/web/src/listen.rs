@@ -9,7 +9,7 @@ use std::{
 };
 
 use futures::future::BoxFuture;
-use p2p_node_api::server::{Caller, HttpListener, OpenedConnection};
+use p2p_node_api::server::{Caller, ClientIp, HttpClient, HttpListener, OpenedConnection};
 use p2p_node_daemon::{
     error::{Error, Result},
     https::HttpsCertificate,
@@ -140,7 +140,7 @@ pub async fn bind(address: SocketAddr) -> io::Result<BoundHttpListener> {
 impl HttpListener for BoundHttpListener {
     type Stream = Pin<Box<TimeoutStream<TcpStream>>>;
 
-    async fn accept(&self) -> io::Result<(Self::Stream, Caller)> {
+    async fn accept(&self) -> io::Result<(Self::Stream, HttpClient)> {
         let (stream, from) = self.listener.accept().await?;
         // Events are small and should arrive immediately.
         stream.set_nodelay(true)?;
@@ -148,7 +148,7 @@ impl HttpListener for BoundHttpListener {
         stream.set_write_timeout(Some(WRITE_TIMEOUT));
         // The guard middleware handles authorisation.
         let caller = if from.ip().to_canonical().is_loopback() { Caller::Owner } else { Caller::Other };
-        Ok((Box::pin(stream), caller))
+        Ok((Box::pin(stream), HttpClient { caller, ip: Some(ClientIp(from.ip())) }))
     }
 
     fn open(&self, stream: Self::Stream) -> BoxFuture<'static, io::Result<OpenedConnection<Self::Stream>>> {

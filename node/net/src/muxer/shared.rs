@@ -151,6 +151,11 @@ impl<C> SharedConnection<C> {
         self.wakers.wake_streams();
     }
 
+    /// Applies `read` to the socket, unless it has been dropped.
+    pub(super) fn inspect_socket<T>(&self, read: impl FnOnce(&C) -> T) -> Option<T> {
+        lock(&self.wire).socket.as_ref().map(read)
+    }
+
     /// Drops the socket, even if streams still exist.
     pub(super) fn drop_socket(&self) {
         let socket = lock(&self.wire).socket.take();

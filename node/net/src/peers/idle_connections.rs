@@ -2,6 +2,7 @@
 //! a node at its connection limit could no longer place chunks.
 
 use std::{
+    cmp::Reverse,
     collections::BTreeSet,
     time::{Duration, Instant},
 };
@@ -30,10 +31,10 @@ impl PeerTracker {
             .filter(|(peer, open)| {
                 open.identified && !near.contains(peer) && open.connections.iter().all(|c| c.dialled)
             })
-            .map(|(_, open)| (open.liveness.last_seen(), open))
-            .filter(|(last, _)| now.saturating_duration_since(*last) > IDLE_AFTER)
+            .map(|(_, open)| (open.silence(now), open))
+            .filter(|(silence, _)| *silence > IDLE_AFTER)
             .collect();
-        idle.sort_by_key(|(last, _)| *last);
+        idle.sort_by_key(|(silence, _)| Reverse(*silence));
         let excess = self.open.len().saturating_sub(MAX_CONNECTED);
         idle.into_iter().take(excess).flat_map(|(_, open)| open.connections.iter().map(|c| c.id)).collect()
     }
@@ -42,16 +43,17 @@ impl PeerTracker {
 #[cfg(test)]
 mod tests {
     use super::{
-        super::tests::{endpoint, identify_info, table},
+        super::tests::{identify_info, open_connection, table},
         *,
     };
+    use crate::route::Route;
 
     #[test]
     fn idle_peers_over_the_limit_are_disconnected() {
         let ((mut peers, _watch), now) = (table(), Instant::now());
         let all: Vec<PeerId> = (0..MAX_CONNECTED + 10).map(|_| PeerId::random()).collect();
         for (number, peer) in all.iter().enumerate() {
-            peers.on_established(*peer, ConnectionId::new_unchecked(number), &endpoint(), now);
+            open_connection(&mut peers, *peer, number, Route::Direct, now);
             peers.on_identify(*peer, &identify_info("a"), None, now);
         }
         assert!(peers.has_surplus());

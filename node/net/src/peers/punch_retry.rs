@@ -30,12 +30,12 @@ pub(crate) enum PunchRetry {
 
 impl PeerTracker {
     /// Returns the steps that are due for peers with only relayed connections.
-    pub fn punch_retries(&mut self, local: &PeerId, now: Instant) -> Vec<PunchRetry> {
+    pub fn punch_retries(&mut self, now: Instant) -> Vec<PunchRetry> {
         let (mut steps, since) = (Vec::new(), |at: Instant| now.saturating_duration_since(at));
         for (peer, open) in &mut self.open {
             let Some((newest, older)) = open.connections.split_last() else { continue };
-            let has_failed = open.connections.iter().all(|c| c.relayed) && since(newest.since) >= ATTEMPTS_TIME;
-            if !has_failed || !open.identified || local > peer || since(open.liveness.last_seen()) < QUIET_TIME {
+            let has_failed = open.connections.iter().all(|c| c.is_relayed()) && since(newest.since) >= ATTEMPTS_TIME;
+            if !has_failed || !open.identified || self.local > *peer || open.silence(now) < QUIET_TIME {
                 continue;
             }
             if open.punch_retries > 0 && !older.is_empty() {
@@ -51,38 +51,35 @@ impl PeerTracker {
 
 #[cfg(test)]
 mod tests {
-    use libp2p::core::{ConnectedPoint, Endpoint, transport::PortUse};
-
     use super::{
-        super::tests::{endpoint, identify_info, table},
+        super::tests::{connected_peer, open_connection},
         *,
     };
+    use crate::route::Route;
 
-    fn relayed() -> ConnectedPoint {
-        let address = format!("/ip4/10.0.0.9/tcp/4242/p2p/{}/p2p-circuit", PeerId::random());
-        let address = address.parse().expect("a multiaddr");
-        ConnectedPoint::Dialer { address, role_override: Endpoint::Dialer, port_use: PortUse::New }
-    }
-
-    /// Simulates an hour, and returns each retry step with the second at which it was taken. The peer sends data for
-    /// `busy_seconds`, and all retries fail.
-    fn steps(first: &ConnectedPoint, local: PeerId, peer: PeerId, busy_seconds: u64) -> Vec<(u64, PunchRetry)> {
-        let ((mut peers, _watch), start, mut taken) = (table(), Instant::now(), Vec::new());
-        peers.on_established(peer, ConnectionId::new_unchecked(0), first, start);
-        peers.on_identify(peer, &identify_info("a"), None, start);
+    /// Simulates an hour, and returns each retry step with its second: the connection to close, or `None` for a dial.
+    /// The peer sends data for `busy_seconds`, and all retries fail.
+    fn steps(first: Route, is_lesser: bool, busy_seconds: u64) -> Vec<(u64, Option<ConnectionId>)> {
+        let ((mut peers, peer, liveness, start), mut taken) = (connected_peer(&[first]), Vec::new());
+        if !is_lesser {
+            peers.local = super::super::tests::peer_id(9);
+        }
         for second in 1..3600 {
             let now = start + Duration::from_secs(second);
             if second <= busy_seconds {
-                peers.liveness(&peer).record_received(now);
+                liveness[0].record_received(now);
             }
-            for step in peers.punch_retries(&local, now) {
+            for step in peers.punch_retries(now) {
                 match step {
                     PunchRetry::Dial(_) => {
-                        peers.on_established(peer, ConnectionId::new_unchecked(second as usize), &relayed(), now);
+                        open_connection(&mut peers, peer, second as usize, Route::Relayed, now);
+                        taken.push((second, None));
                     }
-                    PunchRetry::Close(id) => assert!(!peers.on_closed(peer, id, now), "a connection remains"),
+                    PunchRetry::Close(id) => {
+                        assert!(!peers.on_closed(peer, id, now), "a connection remains");
+                        taken.push((second, Some(id)));
+                    }
                 }
-                taken.push((second, step));
             }
         }
         taken
@@ -90,16 +87,10 @@ mod tests {
 
     #[test]
     fn lesser_peer_retries_twice_when_quiet() {
-        let mut ids = [PeerId::random(), PeerId::random()];
-        ids.sort_unstable();
-        let [lesser, greater] = ids;
-        let (dial, close) = (|| PunchRetry::Dial(greater), |id| PunchRetry::Close(ConnectionId::new_unchecked(id)));
-        assert_eq!(
-            steps(&relayed(), lesser, greater, 0),
-            [(35, dial()), (70, close(0)), (600, dial()), (635, close(35))]
-        );
-        assert_eq!(steps(&relayed(), lesser, greater, 100)[0], (102, dial()));
-        assert_eq!(steps(&relayed(), greater, lesser, 0), []);
-        assert_eq!(steps(&endpoint(), lesser, greater, 0), []);
+        let close = |id| Some(ConnectionId::new_unchecked(id));
+        assert_eq!(steps(Route::Relayed, true, 0), [(35, None), (70, close(0)), (600, None), (635, close(35))]);
+        assert_eq!(steps(Route::Relayed, true, 100)[0], (102, None));
+        assert_eq!(steps(Route::Relayed, false, 0), []);
+        assert_eq!(steps(Route::Direct, true, 0), []);
     }
 }

@@ -5,15 +5,31 @@ use libp2p::{
     identity::Keypair,
 };
 
-use super::*;
-use crate::protocol_name;
+use super::{connections::ConnectionActions, *};
+use crate::{Liveness, ping::Pong, protocol_name, route::Route};
 
-pub(super) fn endpoint() -> ConnectedPoint {
-    ConnectedPoint::Dialer {
+/// Returns peer ids that are ordered like their numbers.
+pub(super) fn peer_id(number: u8) -> PeerId {
+    PeerId::from_bytes(&[0, 1, number]).expect("an identity multihash")
+}
+
+/// Adds a dialled connection, and returns its liveness.
+pub(super) fn open_connection(
+    peers: &mut PeerTracker,
+    peer: PeerId,
+    id: usize,
+    route: Route,
+    now: Instant,
+) -> Liveness {
+    let endpoint = ConnectedPoint::Dialer {
         address: "/ip4/10.0.0.2/tcp/4242".parse().expect("a multiaddr"),
         role_override: Endpoint::Dialer,
         port_use: PortUse::New,
-    }
+    };
+    let liveness = Liveness::since(now);
+    let link = ConnectionLink { liveness: liveness.clone(), route };
+    peers.on_established(peer, ConnectionId::new_unchecked(id), &endpoint, link, now);
+    liveness
 }
 
 pub(super) fn identify_info(network: &str) -> identify::Info {
@@ -30,10 +46,10 @@ pub(super) fn identify_info(network: &str) -> identify::Info {
 
 pub(super) fn table() -> (PeerTracker, watch::Receiver<Arc<PeerTable>>) {
     let (sender, receiver) = watch::channel(Arc::default());
-    (PeerTracker::new("a", NetTuning::default(), LivenessTracker::default(), sender), receiver)
+    (PeerTracker::new(peer_id(1), "a", NetTuning::default(), sender), receiver)
 }
 
-const TICK: Duration = Duration::from_secs(1);
+pub(super) const TICK: Duration = Duration::from_secs(1);
 
 #[test]
 fn a_peer_that_comes_back_has_a_new_epoch_and_keeps_its_source() {
@@ -41,16 +57,17 @@ fn a_peer_that_comes_back_has_a_new_epoch_and_keeps_its_source() {
     let (peer, now) = (PeerId::random(), Instant::now());
     for round in 1..=3 {
         let (a, b) = (ConnectionId::new_unchecked(round * 2), ConnectionId::new_unchecked(round * 2 + 1));
-        peers.on_established(peer, a, &endpoint(), now);
+        open_connection(&mut peers, peer, round * 2, Route::Direct, now);
         assert!(!peers.is_connected(&peer));
         let first = peers.on_identify(peer, &identify_info("a"), Some(PeerSource::Manual), now);
         assert!(matches!(first, Some(IdentifyOutcome::Member { first: true, .. })));
-        peers.on_established(peer, b, &endpoint(), now);
+        open_connection(&mut peers, peer, round * 2 + 1, Route::Direct, now);
         let again = peers.on_identify(peer, &identify_info("a"), None, now);
         assert!(matches!(again, Some(IdentifyOutcome::Member { first: false, .. })));
         peers.publish(false, true);
         let seen = watch.borrow().peers[&peer].clone();
-        assert_eq!((seen.epoch, seen.source, seen.connected), (round as u64, PeerSource::Manual, true));
+        // Each round has three epochs: those of the two connections, and the one after the first has closed.
+        assert_eq!((seen.epoch, seen.source, seen.connected), (round as u64 * 3 - 1, PeerSource::Manual, true));
         assert_eq!(seen.agent.as_deref(), Some("p2p-node/test"));
         // Another machine's loopback addresses are omitted, and the dialled address is included.
         assert_eq!(seen.addresses, vec!["/ip4/10.0.0.2/tcp/4242".parse().expect("a multiaddr")]);
@@ -74,7 +91,7 @@ fn member_with_another_protocol_number_is_listed_until_it_is_upgraded_or_long_go
         let (mut peers, watch) = table();
         let (peer, mut now) = (PeerId::random(), Instant::now());
         let connection = ConnectionId::new_unchecked(1);
-        peers.on_established(peer, connection, &endpoint(), now);
+        open_connection(&mut peers, peer, 1, Route::Direct, now);
         let listed = IncompatiblePeer { protocol: 1, version: "0.5.0".to_owned(), ip: Some([10, 0, 0, 2].into()) };
         let outcome = peers.on_identify(peer, &earlier, None, now);
         assert!(matches!(outcome, Some(IdentifyOutcome::Incompatible(found)) if found == listed));
@@ -85,7 +102,7 @@ fn member_with_another_protocol_number_is_listed_until_it_is_upgraded_or_long_go
         assert!(watch.borrow().peers.is_empty() && watch.borrow().foreign_peers == 0);
 
         if is_upgraded {
-            peers.on_established(peer, connection, &endpoint(), now);
+            open_connection(&mut peers, peer, 1, Route::Direct, now);
             peers.on_identify(peer, &identify_info("a"), None, now);
         } else {
             peers.forget_old(now + DISCONNECTED_TTL + TICK);
@@ -110,129 +127,180 @@ fn next_actions(peers: &mut PeerTracker, now: &mut Instant) -> (ConnectionAction
     }
 }
 
-fn pings(peer: PeerId, ids: &[ConnectionId]) -> ConnectionActions {
-    ConnectionActions { close: Vec::new(), ping: ids.iter().map(|id| (peer, *id)).collect() }
+fn pings(peer: PeerId, id: usize) -> ConnectionActions {
+    ConnectionActions { ping: vec![(peer, ConnectionId::new_unchecked(id))], ..ConnectionActions::default() }
 }
 
-fn closes(ids: &[ConnectionId]) -> ConnectionActions {
-    ConnectionActions { close: ids.to_vec(), ping: Vec::new() }
+fn closes(id: usize) -> ConnectionActions {
+    ConnectionActions { close: vec![ConnectionId::new_unchecked(id)], ..ConnectionActions::default() }
 }
 
-/// Returns a tracker with one identified peer on connections `ids`, that peer, its liveness and the time.
-fn connected_peer(ids: &[ConnectionId]) -> (PeerTracker, PeerId, Liveness, Instant) {
+fn redials(peer: PeerId) -> ConnectionActions {
+    ConnectionActions { redial: vec![peer], ..ConnectionActions::default() }
+}
+
+/// Answers a ping as a connection does: the bytes arrive, and then the reply is reported.
+fn answer(peers: &mut PeerTracker, peer: PeerId, id: usize, round_trip: Duration, now: Instant) {
+    let connection = ConnectionId::new_unchecked(id);
+    let answering = peers.open[&peer].connections.iter().find(|open| open.id == connection).expect("it is open");
+    answering.liveness.record_received(now);
+    peers.on_pong(Pong { peer, connection, round_trip }, now);
+}
+
+/// Returns a tracker with one identified peer, that peer, the liveness of its connections, and the time. The
+/// connections have the given routes and are numbered from 0. The peer's id is greater than the tracker's.
+pub(super) fn connected_peer(routes: &[Route]) -> (PeerTracker, PeerId, Vec<Liveness>, Instant) {
     let (mut peers, _) = table();
-    let (peer, now) = (PeerId::random(), Instant::now());
-    for id in ids {
-        peers.on_established(peer, *id, &endpoint(), now);
-    }
+    let (peer, now) = (peer_id(2), Instant::now());
+    let liveness = routes.iter().enumerate().map(|(id, route)| open_connection(&mut peers, peer, id, *route, now));
+    let liveness = liveness.collect();
     peers.on_identify(peer, &identify_info("a"), None, now);
-    let liveness = peers.liveness.get_or_create(&peer);
-    liveness.record_received(now);
     (peers, peer, liveness, now)
 }
 
 #[test]
 fn unidentified_peer_is_disconnected() {
     let (mut peers, _watch) = table();
-    let (peer, mut now) = (PeerId::random(), Instant::now());
-    let id = ConnectionId::new_unchecked(1);
-    peers.on_established(peer, id, &endpoint(), now);
-    assert_eq!(next_actions(&mut peers, &mut now), (closes(&[id]), 11));
+    let mut now = Instant::now();
+    open_connection(&mut peers, PeerId::random(), 0, Route::Direct, now);
+    assert_eq!(next_actions(&mut peers, &mut now), (closes(0), 11));
 }
 
 #[test]
 fn idle_peer_is_pinged_after_ten_minutes_and_closed_without_a_reply() {
-    let id = ConnectionId::new_unchecked(1);
-    let (mut peers, peer, liveness, mut now) = connected_peer(&[id]);
-    assert_eq!(next_actions(&mut peers, &mut now), (pings(peer, &[id]), 601));
+    let (mut peers, peer, liveness, mut now) = connected_peer(&[Route::Direct]);
+    assert_eq!(next_actions(&mut peers, &mut now), (pings(peer, 0), 601));
     // Any received data counts as a reply.
-    liveness.record_received(now + TICK / 2);
-    assert_eq!(next_actions(&mut peers, &mut now), (pings(peer, &[id]), 601));
+    liveness[0].record_received(now + TICK / 2);
+    assert_eq!(next_actions(&mut peers, &mut now), (pings(peer, 0), 601));
     let round_trip = Duration::from_millis(3);
-    peers.on_pong(Pong { peer, connection: id, round_trip }, now + TICK / 2);
-    assert_eq!(liveness.latency(), Some(round_trip));
-    assert_eq!(next_actions(&mut peers, &mut now), (pings(peer, &[id]), 601));
-    assert_eq!(next_actions(&mut peers, &mut now), (closes(&[id]), 11));
+    answer(&mut peers, peer, 0, round_trip, now + TICK / 2);
+    assert_eq!(liveness[0].latency(), Some(round_trip));
+    assert_eq!(next_actions(&mut peers, &mut now), (pings(peer, 0), 601));
+    assert_eq!(next_actions(&mut peers, &mut now), (redials(peer), 2));
+    assert_eq!(next_actions(&mut peers, &mut now), (closes(0), 13));
 }
 
 #[test]
 fn unanswered_send_triggers_an_early_ping() {
-    let id = ConnectionId::new_unchecked(1);
-    let (mut peers, peer, liveness, mut now) = connected_peer(&[id]);
-    liveness.record_sent(now + TICK * 3);
-    liveness.record_received(now + TICK * 4);
-    liveness.record_sent(now + TICK * 7 + TICK / 2);
-    liveness.record_sent(now + TICK * 9);
-    assert_eq!(next_actions(&mut peers, &mut now), (pings(peer, &[id]), 16));
-    assert_eq!(next_actions(&mut peers, &mut now), (closes(&[id]), 11));
+    let (mut peers, peer, liveness, mut now) = connected_peer(&[Route::Direct]);
+    liveness[0].record_sent(now + TICK * 3);
+    liveness[0].record_received(now + TICK * 4);
+    liveness[0].record_sent(now + TICK * 7 + TICK / 2);
+    liveness[0].record_sent(now + TICK * 9);
+    assert_eq!(next_actions(&mut peers, &mut now), (pings(peer, 0), 12));
+    assert_eq!(next_actions(&mut peers, &mut now), (redials(peer), 2));
+    assert_eq!(next_actions(&mut peers, &mut now), (closes(0), 13));
 }
 
 #[test]
-fn each_connection_must_answer_its_own_ping() {
-    let [dead, good] = [1, 2].map(ConnectionId::new_unchecked);
-    let (mut peers, peer, liveness, mut now) = connected_peer(&[dead, good]);
-    assert_eq!(next_actions(&mut peers, &mut now), (pings(peer, &[dead, good]), 601));
-    liveness.record_received(now + TICK);
-    peers.on_pong(Pong { peer, connection: good, round_trip: TICK }, now + TICK);
-    assert_eq!(next_actions(&mut peers, &mut now), (closes(&[dead]), 11));
+fn silent_older_connection_is_avoided_and_closed() {
+    for (old, new) in [(Route::Local, Route::Local), (Route::Local, Route::Relayed), (Route::Relayed, Route::Direct)] {
+        let (mut peers, peer, _, mut now) = connected_peer(&[old]);
+        // The greater id closes only dead connections.
+        peers.local = peer_id(9);
+        let liveness = open_connection(&mut peers, peer, 1, new, now);
+        assert_eq!(peers.table.peers[&peer].liveness == liveness, new >= old, "a worse route is not used at once");
+        assert_eq!(peers.check_connections(IDENTIFY_TIMEOUT, now), pings(peer, 0));
+        assert_eq!(next_actions(&mut peers, &mut now), (pings(peer, 1), 2), "{old:?}, {new:?}");
+        assert_eq!((peers.table.peers[&peer].epoch, &peers.table.peers[&peer].liveness), (2, &liveness));
+        liveness.record_received(now + TICK / 100);
+        assert_eq!(next_actions(&mut peers, &mut now), (closes(0), 1), "{old:?}, {new:?}");
+    }
+}
+
+#[test]
+fn peer_is_dialled_again_when_both_connections_are_dead() {
+    let (mut peers, peer, liveness, mut now) = connected_peer(&[Route::Direct; 2]);
+    peers.check_connections(IDENTIFY_TIMEOUT, now);
+    answer(&mut peers, peer, 0, Duration::ZERO, now);
+    liveness[1].record_sent(now + TICK * 3);
+    assert_eq!(next_actions(&mut peers, &mut now), (pings(peer, 1), 8));
+    assert_eq!(next_actions(&mut peers, &mut now), (pings(peer, 0), 3));
+    assert_eq!(next_actions(&mut peers, &mut now), (redials(peer), 1));
+}
+
+#[test]
+fn best_route_is_preferred_and_the_lesser_id_closes_the_rest() {
+    use Route::{Direct, Local, Relayed};
+    let table: [(&[Route], usize, &[usize]); 5] = [
+        (&[Relayed, Direct], 1, &[0]),
+        (&[Direct, Local], 1, &[0]),
+        (&[Local, Direct, Relayed], 0, &[1, 2]),
+        (&[Direct, Direct], 1, &[]),
+        (&[Direct, Direct, Direct], 2, &[1]),
+    ];
+    for (routes, preferred, closed) in table {
+        for (local, closed) in [(peer_id(1), closed), (peer_id(9), &[])] {
+            let (mut peers, peer, _, now) = connected_peer(routes);
+            peers.local = local;
+            for (_, id) in peers.check_connections(IDENTIFY_TIMEOUT, now).ping {
+                peers.on_pong(Pong { peer, connection: id, round_trip: Duration::ZERO }, now);
+            }
+            let last = peers.take_preferred().pop().expect("a connection is preferred");
+            assert_eq!(last.id, ConnectionId::new_unchecked(preferred), "{routes:?}");
+            assert_eq!(peers.check_connections(IDENTIFY_TIMEOUT, now + TICK).close, [], "it has not settled");
+            let closed = Vec::from_iter(closed.iter().copied().map(ConnectionId::new_unchecked));
+            assert_eq!(peers.check_connections(IDENTIFY_TIMEOUT, now + TICK * 2).close, closed, "{routes:?}");
+        }
+    }
 }
 
 #[test]
 fn suspend_does_not_time_out_peers() {
-    let id = ConnectionId::new_unchecked(1);
-    let (mut peers, peer, _, mut now) = connected_peer(&[id]);
+    let (mut peers, peer, _, mut now) = connected_peer(&[Route::Direct]);
     peers.check_connections(IDENTIFY_TIMEOUT, now);
     now += Duration::from_secs(3600);
-    assert_eq!(peers.check_connections(IDENTIFY_TIMEOUT, now), pings(peer, &[id]), "the peer is pinged first");
+    assert_eq!(peers.check_connections(IDENTIFY_TIMEOUT, now), pings(peer, 0), "the peer is pinged first");
     now += Duration::from_secs(3600);
     assert_eq!(
         peers.check_connections(IDENTIFY_TIMEOUT, now),
         ConnectionActions::default(),
         "the answer may not have been read yet"
     );
-    assert_eq!(next_actions(&mut peers, &mut now), (closes(&[id]), 11));
+    assert_eq!(next_actions(&mut peers, &mut now), (redials(peer), 2));
 }
 
 #[test]
 fn traffic_from_before_a_network_change_does_not_prove_liveness() {
-    let id = ConnectionId::new_unchecked(1);
     let moved = || {
-        let (mut peers, peer, liveness, now) = connected_peer(&[id]);
-        peers.mark_all_suspect();
-        assert_eq!(peers.check_connections(IDENTIFY_TIMEOUT, now), pings(peer, &[id]));
-        (peers, peer, liveness, now)
+        let (mut peers, peer, mut liveness, now) = connected_peer(&[Route::Direct]);
+        peers.mark_all_suspect(now);
+        assert_eq!(peers.check_connections(IDENTIFY_TIMEOUT, now), pings(peer, 0));
+        (peers, peer, liveness.remove(0), now)
     };
-    let pong = |peer, round_trip| Pong { peer, connection: id, round_trip };
-    let (mut peers, _, liveness, mut now) = moved();
+    let (mut peers, peer, liveness, mut now) = moved();
     liveness.record_received(now + TICK / 100);
-    assert_eq!(next_actions(&mut peers, &mut now), (closes(&[id]), 3), "the data was already in flight");
+    assert_eq!(next_actions(&mut peers, &mut now), (redials(peer), 1), "the data was already in flight");
+    assert_eq!(next_actions(&mut peers, &mut now), (closes(0), 2));
     let (mut peers, peer, liveness, mut now) = moved();
     liveness.record_received(now + TICK * 3 / 2);
-    assert_eq!(next_actions(&mut peers, &mut now), (pings(peer, &[id]), 602), "later data counts");
+    assert_eq!(next_actions(&mut peers, &mut now), (pings(peer, 0), 602), "later data counts");
     let (mut peers, peer, _, mut now) = moved();
-    peers.on_pong(pong(peer, TICK / 10), now + TICK / 2);
-    assert_eq!(next_actions(&mut peers, &mut now), (pings(peer, &[id]), 601), "the ping was answered");
+    answer(&mut peers, peer, 0, TICK / 10, now + TICK / 2);
+    assert_eq!(next_actions(&mut peers, &mut now), (pings(peer, 0), 601), "the ping was answered");
     let (mut peers, peer, _, mut now) = moved();
-    peers.on_pong(pong(peer, TICK), now + TICK / 2);
-    assert_eq!(next_actions(&mut peers, &mut now), (pings(peer, &[id]), 1), "the ping predates the change");
+    answer(&mut peers, peer, 0, TICK, now + TICK / 2);
+    assert_eq!(next_actions(&mut peers, &mut now), (pings(peer, 0), 1), "the ping predates the change");
 }
 
 #[test]
 fn foreign_peer_is_disconnected_and_never_listed() {
     let (mut peers, _watch) = table();
     let (peer, now) = (PeerId::random(), Instant::now());
-    peers.on_established(peer, ConnectionId::new_unchecked(1), &endpoint(), now);
+    open_connection(&mut peers, peer, 1, Route::Direct, now);
     assert!(matches!(peers.on_identify(peer, &identify_info("b"), None, now), Some(IdentifyOutcome::Foreign { .. })));
     assert_eq!((peers.len(), peers.is_connected(&peer)), (0, false));
     assert_eq!(peers.check_connections(IDENTIFY_TIMEOUT, now), ConnectionActions::default());
     assert_eq!(peers.check_connections(IDENTIFY_TIMEOUT, now + FOREIGN_CLOSE_DELAY).close.len(), 1);
 }
+
 #[test]
 fn failed_identify_does_not_close_other_connections() {
     let (mut peers, _watch) = table();
     let (peer, now) = (PeerId::random(), Instant::now());
-    peers.on_established(peer, ConnectionId::new_unchecked(1), &endpoint(), now);
-    peers.on_established(peer, ConnectionId::new_unchecked(2), &endpoint(), now);
+    open_connection(&mut peers, peer, 1, Route::Direct, now);
+    open_connection(&mut peers, peer, 2, Route::Direct, now);
     peers.on_unidentifiable(peer, now);
     assert!(matches!(peers.on_identify(peer, &identify_info("a"), None, now), Some(IdentifyOutcome::Member { .. })));
     assert_eq!(peers.check_connections(IDENTIFY_TIMEOUT, now + FOREIGN_CLOSE_DELAY).close, []);

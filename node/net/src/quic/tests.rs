@@ -1,6 +1,6 @@
 //! Tests of interoperability with libp2p's QUIC transport, and of handshake scheduling.
 
-use std::{future::poll_fn, thread::current};
+use std::{cell::Cell, future::poll_fn, thread::current};
 
 use futures::{AsyncReadExt as _, AsyncWriteExt as _, future::join};
 use libp2p::core::{
@@ -82,6 +82,44 @@ async fn interoperates_with_libp2p_quic() -> io::Result<()> {
         check_round_trip(dialled.1, accepted.1).await?;
     }
     Ok(())
+}
+
+#[tokio::test]
+async fn restarted_node_resets_the_connections_of_its_previous_run() -> io::Result<()> {
+    let keypair = Keypair::generate_ed25519();
+    let [mut before, mut after] = [(); 2].map(|()| our_transport(&keypair));
+    let runs = [listen(&mut before).await, listen(&mut after).await];
+    let runs = runs.map(|address| socket_address(&address).expect("an address of QUIC"));
+    // A proxy stands for the node's address, because a dropped connection would say goodbye.
+    let proxy = Socket::bind("127.0.0.1:0").await?;
+    let address = format!("/ip4/127.0.0.1/udp/{}/quic-v1", proxy.local_addr()?.port()).parse().expect("a multiaddr");
+    let run = Cell::new(0);
+    let forwarding = async {
+        let (mut datagram, mut client) = ([0; 2048], runs[0]);
+        loop {
+            let (length, from) = proxy.recv_from(&mut datagram).await?;
+            if !runs.contains(&from) {
+                client = from;
+            }
+            proxy.send_to(&datagram[..length], if from == client { runs[run.get()] } else { client }).await?;
+        }
+    };
+    let mut dialler = our_transport(&Keypair::generate_ed25519());
+    let asking = async {
+        let dialled = dial(&mut dialler, &address, Role::Dialer);
+        let (dialled, _accepted) = join(dialled, async { next_incoming(&mut before).await.await }).await;
+        let mut connection = dialled?.1;
+        let mut stream = poll_fn(|context| connection.poll_outbound_unpin(context)).await?;
+        run.set(1);
+        stream.write_all(&[0; 100]).await?;
+        let error = poll_fn(|context| connection.poll_inbound_unpin(context)).await.expect_err("the connection ends");
+        assert!(format!("{error:?}").contains("Reset"), "{error:?}");
+        Ok(())
+    };
+    tokio::select! {
+        failed = forwarding => failed,
+        outcome = asking => outcome,
+    }
 }
 
 #[tokio::test]

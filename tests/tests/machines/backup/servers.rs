@@ -3,13 +3,14 @@
 use std::{
     net::{TcpListener, TcpStream},
     process::{Child, Command, Stdio},
+    time::Duration,
 };
 
 use libtest_mimic::Trial;
 use p2p_tests::{
     drive::{DriveClient, local_command},
     http::request,
-    process::{ScratchDir, TIMEOUT, UserHome, reaper, tree, wait::check, wait_until},
+    process::{ScratchDir, TIMEOUT, UserHome, link::WanLink, reaper, tree, wait::check, wait_until},
 };
 
 use super::{MIB, back_up, founder, judge, quick_repository, restic, snapshots, trial, with_sample};
@@ -49,6 +50,14 @@ impl Server {
         command.args(["--addr", &format!("127.0.0.1:{port}")]);
         (Self::start(command, port), format!("rest:http://me:login%2Fword@127.0.0.1:{port}/"))
     }
+}
+
+/// Returns a link of 4 MiB/s to the REST server at `address`, and the server's address through that link.
+fn slow_link(address: &str) -> (WanLink, String) {
+    let (start, port) = address.trim_end_matches('/').rsplit_once(':').expect("a port");
+    let link = WanLink::new(Duration::ZERO, 4 * MIB);
+    let address = format!("{start}:{}/", link.proxy_tcp(port.parse().expect("a port")));
+    (link, address)
 }
 
 impl Drop for Server {
@@ -97,14 +106,15 @@ fn wait_for_packs(home: &UserHome, count: usize) {
 }
 
 fn slow_run() -> Result<(), String> {
-    let mut home = with_sample(NODE.daemon().arguments(["--upload-rate", "4MiB"]));
+    let mut home = with_sample(NODE.daemon());
     for seed in 0..16 {
         tree::write_random(&home.path(&format!("files/part-{seed}")), 10 + seed, 4 * MIB);
     }
     home.run("add --name files files").ok();
     quick_repository(&home, "served");
     let (_server, address) = Server::rest(&home);
-    home.run(&format!("backup add usb {address} --password-file password --every 12s")).ok();
+    let (_link, slow) = slow_link(&address);
+    home.run(&format!("backup add usb {slow} --password-file password --every 12s")).ok();
     wait_for_packs(&home, 1);
     home.shell("mkdir docs; echo 1 >docs/a");
     home.run("sync --two-way docs").ok();
@@ -126,13 +136,14 @@ fn slow_run() -> Result<(), String> {
 }
 
 fn removed_version() -> Result<(), String> {
-    let options = founder().fast_repair("12s").arguments(["--upload-rate", "4MiB"]);
+    let options = founder().fast_repair("12s");
     let home = UserHome::new(options.start(), "echo secret >password");
     tree::write_random(&home.path("film"), 1, 128 * MIB);
     home.run("add --name film film").ok();
     quick_repository(&home, "served");
     let (_server, address) = Server::rest(&home);
-    home.run(&format!("backup add usb {address} --password-file password")).ok();
+    let (_link, slow) = slow_link(&address);
+    home.run(&format!("backup add usb {slow} --password-file password")).ok();
     wait_for_packs(&home, 1);
     home.run("rm --now film").ok();
     home.run("backup run usb").ok();

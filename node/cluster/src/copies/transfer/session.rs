@@ -106,6 +106,8 @@ impl TransferSession {
     }
 
     async fn try_open(shared: &Arc<TransferInner>, peer: PeerId) -> Result<Arc<Self>, TransferError> {
+        // The epoch is read first, so that a session on the old connection never has the new epoch.
+        let epoch = Mutex::new(shared.epoch(peer));
         let stream = shared.network.open_stream(peer, &shared.protocol).await?;
         let (read, write) = stream.split();
         let activity = StreamActivity::new(shared.traffic_with(&peer));
@@ -120,7 +122,6 @@ impl TransferSession {
         let state = Arc::new(TransferSessionState::new(peer, activity, handshake));
         let (queue, calls) = mpsc::channel(QUEUE);
         drop(shared.workers.task(run(shared.clone(), state.clone(), reader, writer, calls)));
-        let epoch = Mutex::new(shared.epoch(peer));
         Ok(Arc::new(Self { state, queue, epoch, window_scale: Mutex::new(1), throughput: ThroughputMeter::default() }))
     }
 

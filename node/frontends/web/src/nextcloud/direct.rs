@@ -57,11 +57,13 @@ struct DirectLinks {
 }
 
 pub(super) fn routes(api: ApiState<LocalNode>, guard: Arc<DashboardGuard>, files: Arc<NextcloudState>) -> Router {
-    Router::new()
+    let node = api.node.clone();
+    let routes = Router::new()
         .route("/ocs/{version}/apps/dav/api/v1/direct", post(create))
         .route("/index.php/direct/{secret}", get(stream))
         .layer(DefaultBodyLimit::max(MAX_FORM_BYTES))
-        .with_state(DirectLinks { api, guard, files, links: Arc::default() })
+        .with_state(DirectLinks { api, guard, files, links: Arc::default() });
+    crate::rate_limit::limit_files(routes, &node)
 }
 
 impl DirectLinks {
