@@ -217,5 +217,5 @@ fn settings() {
         browser.wait_for_text("#reach", state);
     }
     assert!(!is_open());
-    assert_eq!(saved(), format!("https = false\nhttp = \"127.0.0.1:{port}\"\n"));
+    assert_eq!(saved(), format!("http = \"127.0.0.1:{port}\"\nhttps = false\n"));
 }
