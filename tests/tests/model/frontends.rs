@@ -589,7 +589,9 @@ pub async fn wrong_password(world: &mut World, step: &Step) -> Verdict {
         (Login::Friend, format!("GET /content/{name}/{}", step.path)),
         (Login::Friend, format!("DELETE /dav/{name}")),
     ];
-    for (login, line) in requests {
+    // restic may make a repository of a folder in which no version has a file.
+    let is_empty = client.tree(name).await.is_ok_and(|tree| tree.is_empty());
+    for (login, line) in requests.into_iter().filter(|(_, line)| !(is_empty && line.starts_with("POST /restic/"))) {
         invariants::a_password_opens_one_frontend(&line, &client.http(login, &line, "").await)?;
     }
     Ok(())
