@@ -161,7 +161,7 @@ impl ExportService {
         Self { inspect, scratch, footprints, blocking, budget: ReadBudget::default() }
     }
 
-    /// Returns this node's directory for [`GetOptions::records`].
+    /// Returns this node's directory for [`GetOptions::footprints`].
     pub fn footprints(&self) -> Option<PathBuf> {
         self.footprints.clone()
     }

@@ -1,7 +1,7 @@
 //! Declares every setting, once.
 //!
-//! A row has the help, the key, the section of the help, the [syntax](super::syntax) of the value, and the field with
-//! its default. The option, the environment variable, the key in the file and the display all come from that row.
+//! A row has the help, the key, the section of the help, the syntax of the value, and the field with its default.
+//! The option, the environment variable, the key in the file and the display all come from that row.
 
 use std::{collections::BTreeSet, path::PathBuf, time::Duration};
 

@@ -244,7 +244,7 @@ pub(crate) struct NotedDirectory {
     pub(crate) conflicts: u64,
     /// The names of the files whose modes could not be restricted. An empty name stands for the directory itself.
     pub(crate) refused_modes: Vec<String>,
-    /// See [`OpenFolder::lost_groups`](super::folder::OpenFolder::lost_groups).
+    /// The names of the files whose group could not be kept.
     pub(crate) lost_groups: Vec<String>,
 }
 

@@ -37,7 +37,7 @@ pub(crate) struct ScannedFile {
     pub(crate) mode: Option<u32>,
     /// The modification time, in Unix seconds.
     pub(crate) modified: i64,
-    /// Whether the only change is that the file's [modification time](super::dates) was set back.
+    /// Whether the only change is that the file's modification time was set back.
     pub(crate) is_backdated: bool,
     /// A hash of the file's size, times and inode. `None` if the file was written too recently for that to be reliable.
     pub(crate) stamp: Option<u64>,
