@@ -79,7 +79,7 @@ const MAX_SLOTS: usize = 1024;
 const DIRECT_PUT_BYTES: usize = 16 * 1024;
 /// Delay before retrying a session that failed to open, unless the peer reconnects.
 const REOPEN_AFTER: Duration = Duration::from_millis(500);
-/// How often one request follows its peer to another connection. A move takes up to three changes of epoch.
+/// How often one request follows its peer to another connection. One move can change the epoch more than once.
 const MAX_MOVES: usize = 3;
 /// Longest time between the failure of a closing connection's streams and the report that it has closed.
 const CLOSE_REPORT_DELAY: Duration = Duration::from_millis(1200);
