@@ -30,14 +30,28 @@ impl Route {
 #[derive(Debug)]
 struct OwnSubnet {
     net: IpNet,
-    interface: String,
-    index: u32,
-    is_point_to_point: bool,
+    link: LinkKind,
+}
+
+#[derive(Debug)]
+enum LinkKind {
+    PointToPoint,
+    /// An interface that looks like Ethernet. Its name and index are kept, so that the system is asked for its kind
+    /// only when an address lies in its subnet.
+    Broadcast(String, u32),
+    #[cfg(test)]
+    Physical,
 }
 
 impl OwnSubnet {
     fn is_tunnel(&self) -> bool {
-        self.is_point_to_point || system::is_tunnel(&self.interface, self.index).unwrap_or(false)
+        match &self.link {
+            LinkKind::PointToPoint => true,
+            // An interface of unknown kind may be a VPN, whose traffic must not escape the rate limits.
+            LinkKind::Broadcast(name, index) => system::is_tunnel(name, *index).unwrap_or(true),
+            #[cfg(test)]
+            LinkKind::Physical => false,
+        }
     }
 }
 
@@ -54,12 +68,11 @@ impl LocalNetwork {
                 IfAddr::V4(own) => IpNet::new(own.ip.into(), own.prefixlen),
                 IfAddr::V6(own) => IpNet::new(own.ip.into(), own.prefixlen),
             };
-            Some(OwnSubnet {
-                net: net.ok()?,
-                interface: interface.name,
-                index: interface.index.unwrap_or_default(),
-                is_point_to_point: interface.is_p2p,
-            })
+            let link = match interface.is_p2p {
+                true => LinkKind::PointToPoint,
+                false => LinkKind::Broadcast(interface.name, interface.index.unwrap_or_default()),
+            };
+            Some(OwnSubnet { net: net.ok()?, link })
         });
         Self(subnets.collect())
     }
@@ -67,12 +80,7 @@ impl LocalNetwork {
     /// Creates a snapshot of `subnets`, such as `192.168.1.5/24`, none of which is a tunnel's.
     #[cfg(test)]
     pub fn of(subnets: &[&str]) -> Self {
-        let subnet = |net: &&str| OwnSubnet {
-            net: net.parse().expect("a subnet"),
-            interface: String::new(),
-            index: 0,
-            is_point_to_point: false,
-        };
+        let subnet = |net: &&str| OwnSubnet { net: net.parse().expect("a subnet"), link: LinkKind::Physical };
         Self(subnets.iter().map(subnet).collect())
     }
 
@@ -112,6 +120,14 @@ mod tests {
     use libp2p::PeerId;
 
     use super::*;
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn interface_of_unknown_kind_is_not_local() {
+        let link = LinkKind::Broadcast("vanished".into(), i32::MAX as u32);
+        let network = LocalNetwork(vec![OwnSubnet { net: "10.0.0.1/24".parse().expect("a subnet"), link }]);
+        assert!(!network.contains([10, 0, 0, 2].into()));
+    }
 
     #[test]
     fn only_loopback_and_the_own_private_subnets_are_local() {

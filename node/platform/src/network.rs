@@ -59,7 +59,7 @@ pub fn has_vaes_without_avx512() -> bool {
 #[cfg(target_os = "linux")]
 pub fn is_tunnel(_name: &str, index: u32) -> io::Result<bool> {
     use rtnetlink::{
-        packet_core::{NLM_F_REQUEST, NetlinkBuffer, NetlinkMessage, ParseableParametrized as _},
+        packet_core::{NLM_F_REQUEST, NLMSG_ERROR, NetlinkBuffer, NetlinkMessage, ParseableParametrized as _},
         packet_route::{
             AddressFamily, RouteNetlinkMessage,
             link::{InfoKind, LinkAttribute, LinkInfo, LinkMessage, LinkMessageBuffer},
@@ -82,6 +82,9 @@ pub fn is_tunnel(_name: &str, index: u32) -> io::Result<bool> {
     socket.send(&bytes, 0)?;
     let (reply, _) = socket.recv_from_full()?;
     let reply = NetlinkBuffer::new_checked(&reply).map_err(io::Error::other)?;
+    if reply.message_type() == NLMSG_ERROR {
+        return Err(io::Error::other("the kernel does not know the interface"));
+    }
     let link = LinkMessageBuffer::new_checked(reply.payload()).map_err(io::Error::other)?;
     // Only this attribute is parsed, because the library warns about others that a newer kernel has extended.
     let Some(info) = link.attributes().map_while(Result::ok).find(|attribute| attribute.kind() == IFLA_LINKINFO) else {
