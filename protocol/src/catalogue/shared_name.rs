@@ -108,8 +108,15 @@ impl SharedName {
         self.timelines.iter().find(|timeline| timeline.includes(version))
     }
 
+    /// Returns the timeline that the reference `PUBLISHER/NAME` means. Listings and messages show a timeline under the
+    /// publisher of its current version, so such a timeline takes precedence over one that `publisher` started.
+    pub fn timeline_listed_under(&self, publisher: &PeerId) -> Option<&Timeline> {
+        let own = self.timeline_by(publisher);
+        own.into_iter().chain(self.active()).find(|timeline| timeline.current().publisher == *publisher).or(own)
+    }
+
     /// Returns the active timeline in which `publisher` has content, preferring a timeline that `publisher` started,
-    /// and then one that is listed under `publisher` because it wrote the current version.
+    /// and then one whose current version it wrote.
     pub fn timeline_by(&self, publisher: &PeerId) -> Option<&Timeline> {
         let founded = [TimelineOrigin::first(publisher)].into();
         let joined = self.active().filter(|timeline| timeline.newest_by(publisher).is_some());

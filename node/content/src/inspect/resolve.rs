@@ -280,7 +280,7 @@ pub(super) fn find_by_name(peer: Option<PeerId>, text: &str, names: &impl Catalo
     let shared = names.named(text);
     let exact: Vec<Publication> = match &peer {
         None => shared.offered().into_iter().map(Timeline::current).cloned().collect(),
-        Some(peer) => shared.timeline_by(peer).and_then(|line| line.newest_by(peer)).into_iter().cloned().collect(),
+        Some(peer) => Vec::from_iter(shared.timeline_listed_under(peer).and_then(|line| line.newest_by(peer)).cloned()),
     };
     let (Some((name, version)), true) = (split_version(text), exact.is_empty()) else {
         if exact.is_empty() && shared.timelines().iter().any(|line| line.is_in_trash() && has_publisher(line, peer)) {

@@ -125,7 +125,11 @@ impl Inspect {
                 }
             }
             ContentPathBase::Name { peer, text } => {
-                prefer(&mut lines, |line| names[0].timeline_by(&peer.unwrap_or(local)) == Some(line));
+                let meant = match peer {
+                    Some(peer) => names[0].timeline_listed_under(peer),
+                    None => names[0].timeline_by(&local),
+                };
+                prefer(&mut lines, |line| meant == Some(line));
                 if lines.iter().any(|line| line.is_active() && line.current().root != lines[0].current().root) {
                     return Err(ambiguous(text, &currents(&lines), false, self));
                 }
@@ -235,7 +239,7 @@ impl Inspect {
         match &base {
             ContentPathBase::Root(_) => prefer(&mut lines, |line| has_publisher(line, Some(self.network.local()))),
             ContentPathBase::Name { peer: Some(peer), .. } => {
-                prefer(&mut lines, |line| names[0].timeline_by(peer) == Some(line))
+                prefer(&mut lines, |line| names[0].timeline_listed_under(peer) == Some(line))
             }
             ContentPathBase::Name { peer: None, text } => {
                 let offered = names[0].offered();

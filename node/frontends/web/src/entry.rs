@@ -85,14 +85,15 @@ fn find(fs: &Fs, scope: &LoginScope, name: &str, query: &EntryQuery) -> Option<E
         line.versions().iter().find(matches).cloned().or_else(snapshot)
     };
     let candidates = shared.active().filter_map(|line| Some((line, find(line)?)));
-    let (line, _) = candidates.min_by_key(|(line, version)| shared.timeline_by(&version.publisher) != Some(line))?;
+    let (line, _) =
+        candidates.min_by_key(|(line, version)| shared.timeline_listed_under(&version.publisher) != Some(line))?;
     let head = |head: &Publication| EntryHead {
         publisher: head.publisher.to_string(),
         version: head.version,
         cid: head.root.to_string(),
     };
     let mut publishers = line.heads().chain(line.versions()).map(|version| version.publisher);
-    let owner = publishers.find(|publisher| shared.timeline_by(publisher) == Some(line));
+    let owner = publishers.find(|publisher| shared.timeline_listed_under(publisher) == Some(line));
     Some(EntryTimeline {
         reference: owner.map_or_else(|| line.current().root.to_string(), |owner| format!("{owner}/{name}")),
         target: fs.edit_reference(name, line.current()),

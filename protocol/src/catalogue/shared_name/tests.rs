@@ -268,3 +268,16 @@ fn machine_that_wrote_to_two_namesakes_names_the_one_that_is_listed_under_it() {
     assert_eq!(name.active().count(), 2);
     assert_eq!(name.timeline_by(&peer(SERVER)).map(Timeline::current), Some(&listed));
 }
+
+#[test]
+fn reference_means_the_listed_namesake_even_if_the_machine_started_the_other() {
+    let mut node = NameReplica::default();
+    let [nas, laptop] = [(NAS, 1), (LAPTOP, 2)].map(|(machine, size)| node.merge(&content(machine, size)));
+    let started = node.add(SERVER, 3, from(&nas));
+    let listed = node.add(NAS, 4, from(&laptop));
+    let name = node.name();
+    assert_eq!(name.timeline_by(&peer(NAS)).map(Timeline::current), Some(&started));
+    for (machine, version) in [(NAS, &listed), (SERVER, &started), (LAPTOP, &listed)] {
+        assert_eq!(name.timeline_listed_under(&peer(machine)).map(Timeline::current), Some(version));
+    }
+}

@@ -159,7 +159,7 @@ pub(crate) async fn begin_download(
     Ok(Some((Download { slots, syncs }, fetching)))
 }
 
-/// Reports a step that has failed. Unless the user's own change caused that, it is not tried before the next retry.
+/// Reports a failed step. The step waits for the next retry, unless the user's own change made it fail.
 pub(crate) fn fail(round: &mut RoundContext<'_>, step: &WantedFile, why: &io::Error) {
     note_failed(&mut round.locked(), step, why);
     if !matches!(why.kind(), io::ErrorKind::NotFound | io::ErrorKind::AlreadyExists) {
