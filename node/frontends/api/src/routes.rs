@@ -44,6 +44,7 @@ use crate::{
 };
 
 /// Maximum size of a JSON request body. The longest is a list of 1 MiB of exclude patterns, with their quotes.
+/// It also fits about 30,000 paths that were selected in the dashboard.
 pub const MAX_REQUEST_BYTES: usize = 4 << 20;
 /// Response pieces buffered for a slow client before the command is blocked.
 const QUEUE_CAPACITY: usize = 8;
@@ -64,13 +65,6 @@ pub struct ApiState<N> {
     pub node: N,
     /// The server's shutdown signals.
     pub stop: ServerShutdown,
-}
-
-impl<N: CommandHandler> ApiState<N> {
-    /// Returns the task group in which commands run.
-    pub fn tasks(&self) -> &TaskGroup {
-        self.node.tasks()
-    }
 }
 
 /// Registers each command under its path.
@@ -126,7 +120,7 @@ async fn serve<V: ApiCommand, N: CommandHandler>(State(api): State<ApiState<N>>,
     let mut pumping = pump(items, progress, pieces, api.stop.clone(), linger).boxed();
     // A short, local response completes on the first poll, which saves spawning a task.
     if poll!(&mut pumping).is_pending() {
-        drop(api.tasks().task(pumping));
+        drop(api.node.tasks().task(pumping));
     }
     streaming_response(V::Answer::CONTENT_TYPE, receiver)
 }
@@ -138,7 +132,7 @@ pub fn start_command<V: ApiCommand, N: CommandHandler>(
     call: CommandContext,
 ) -> ResponseStream<V::Answer> {
     let answering = api.node.handle_command(command, call).map_ok(|items| Box::new(items) as ErasedStream);
-    let work = run_eagerly(api.tasks(), answering.boxed())
+    let work = run_eagerly(api.node.tasks(), answering.boxed())
         .map_ok(|items| *items.downcast::<ResponseStream<V::Answer>>().expect("the command returns its own answers"));
     let items: ResponseStream<V::Answer> = catch_panics(work.try_flatten_stream()).boxed();
     if !V::UNTIL_STOPPED {

@@ -40,7 +40,7 @@ pub(super) fn tar(
 ) -> ResponseStream<ContentPiece> {
     let (pieces, receiver) = mpsc::channel(QUEUE_CAPACITY);
     let streamer = TarStreamer { fs: api.node.fs().clone(), pieces };
-    drop(api.tasks().task(async move {
+    drop(api.node.tasks().task(async move {
         if let Err(error) = streamer.run(found, reference, name).await {
             let _gone = streamer.pieces.send(Err(error)).await;
         }

@@ -77,7 +77,7 @@ async fn live(
     let scope = visitor.scope();
     let mut updates = start_command(&api, WatchRequest::default(), CommandContext::default()).fuse();
     let (events, mut receiver) = mpsc::channel::<io::Result<Bytes>>(QUEUE_CAPACITY);
-    drop(api.tasks().clone().task(async move {
+    drop(api.node.tasks().clone().task(async move {
         let mut ticks = interval(SNAPSHOT_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut ring = KeyspaceShareCache::default();

@@ -180,7 +180,7 @@ async fn press(
     let steps =
         steps(remedy, &api.node, visitor.credential).map_err(|_| Error::refused("This login cannot do that here"))?;
     // Run the steps in a separate task, so that closing the browser tab does not leave the remedy half done.
-    let running = api.tasks().clone().task(async move {
+    let running = api.node.tasks().clone().task(async move {
         let mut warnings = Vec::new();
         for step in steps {
             warnings.extend(step.run(api.clone(), recovery.clone()).await?);

@@ -188,7 +188,7 @@ pub(crate) async fn respond(api: &ApiState<LocalNode>, title: &str, entries: Vec
     let output = ZipOutput { written: Arc::default(), pieces: pieces.clone() };
     let streamer =
         ZipStreamer { fs: api.node.fs().clone(), archive: ZipArchiveWriter::new(output.clone()), output, entries: 0 };
-    drop(api.tasks().task(async move {
+    drop(api.node.tasks().task(async move {
         if let Err(error) = streamer.run(entries).await {
             let _gone = pieces.send(Err(error)).await;
         }

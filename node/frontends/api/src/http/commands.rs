@@ -35,8 +35,6 @@ use crate::{
 
 /// Response pieces buffered for a slow client before the command is blocked.
 const QUEUE_CAPACITY: usize = 4;
-/// Maximum size of a request that lists the files selected in the dashboard. It fits about 30,000 paths.
-const MAX_SELECTION_BYTES: usize = 4 << 20;
 
 struct HttpRoutes(Router<ApiState<LocalNode>>);
 
@@ -107,9 +105,7 @@ pub async fn read_command<V: ApiCommand>(request: Request) -> Result<V, Error> {
 async fn read_arguments<V: ApiCommand, T: DeserializeOwned>(mut request: Request) -> Result<T, Error> {
     Ok(match *request.method() {
         Method::POST => {
-            let limit =
-                if matches!(V::PATH, "rm" | "mv" | "restore-paths") { MAX_SELECTION_BYTES } else { MAX_REQUEST_BYTES };
-            DefaultBodyLimit::max(limit).apply(&mut request);
+            DefaultBodyLimit::max(MAX_REQUEST_BYTES).apply(&mut request);
             // The JSON content type is required, which a cross-site form cannot send.
             Json::from_request(request, &()).await.map_err(|why| Error::usage(why.body_text()))?.0
         }
@@ -145,7 +141,7 @@ pub async fn stream_response<T: ResponseItem>(
     let (pieces, receiver) = mpsc::channel(QUEUE_CAPACITY);
     let (cancelled, items) = (api.stop.cancelled.clone(), stream::iter(first).chain(items));
     // A separate task keeps a stalled client from blocking shared resources.
-    let producer = api.tasks().task(async move {
+    let producer = api.node.tasks().task(async move {
         tokio::select! {
             () = pump(items.boxed(), &pieces) => true,
             () = pieces.closed() => false,
