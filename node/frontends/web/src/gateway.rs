@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use axum::{
     Router,
-    extract::{Query, Request, State},
+    extract::{Request, State},
     http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header, uri::Uri},
     middleware::{self, Next},
     response::{IntoResponse as _, Response},
@@ -43,6 +43,7 @@ use tokio::time::timeout;
 
 use self::negotiation::{GatewayFormat, GatewayQuery, is_unsupported};
 use super::archive;
+use crate::answer::{self, JsonAnswer, SentQuery};
 
 /// Cache policy of directory listings. They are not immutable, because their layout may change.
 const LISTING_CACHE_CONTROL: &str = "public, max-age=604800, stale-while-revalidate=2678400";
@@ -116,43 +117,39 @@ async fn add_cors_headers(request: Request, next: Next) -> Response {
 async fn handle_request(
     State(gateway): State<Gateway>,
     uri: Uri,
-    parameters: Result<Query<GatewayQuery>, axum::extract::rejection::QueryRejection>,
+    sent: SentQuery<GatewayQuery>,
     headers: HeaderMap,
-) -> Response {
-    let response = async {
-        let Query(parameters) = parameters.map_err(|why| Error::usage(why.body_text()))?;
-        let (by_cid, path) = match uri.path().strip_prefix("/ipfs/") {
-            Some(path) => (true, path),
-            None => (false, uri.path().strip_prefix("/content/").unwrap_or_default()),
-        };
-        // A service worker controls the directory that contains its script. For a script at `/ipfs/CID`, that would be
-        // all content.
-        if !path.contains('/') && headers.contains_key("service-worker") {
-            return Err(Error::usage("A service worker cannot be registered for all content")
-                .hint("put its script into a directory"));
-        }
-        let accept = headers.get(header::ACCEPT).and_then(|accept| accept.to_str().ok());
-        if is_unsupported(&parameters, accept) {
-            let why = Error::usage("This gateway does not convert to that format").hint("ask for raw, car or tar");
-            return Ok((StatusCode::NOT_ACCEPTABLE, error_response(&why)).into_response());
-        }
-        let format = GatewayFormat::negotiate(&parameters, accept)?;
-        if by_cid && path.trim_end_matches('/') == probe::CID {
-            return probe::respond(format);
-        }
-        let reference =
-            percent_decode_str(path).decode_utf8().map_err(|_| Error::usage("The path is not valid UTF-8"))?;
-        let reference = reference.into_owned();
-        let named = reference.split(['/', '#']).next().unwrap_or_default();
-        let root = match named.parse::<Cid>() {
-            Err(why) if by_cid => {
-                return Err(Error::usage(format!("\"{}\" is not a CID: {why}", named.escape_debug())));
-            }
-            root => root.ok(),
-        };
-        gateway.respond(GatewayRequest { root, reference, uri, headers, parameters }, format).await
+) -> JsonAnswer {
+    let parameters = answer::query(sent)?;
+    let (by_cid, path) = match uri.path().strip_prefix("/ipfs/") {
+        Some(path) => (true, path),
+        None => (false, uri.path().strip_prefix("/content/").unwrap_or_default()),
     };
-    response.await.unwrap_or_else(|error| error_response(&error))
+    // A service worker controls the directory that contains its script. For a script at `/ipfs/CID`, that would be
+    // all content.
+    if !path.contains('/') && headers.contains_key("service-worker") {
+        let why = Error::usage("A service worker cannot be registered for all content");
+        return Err(why.hint("put its script into a directory").into());
+    }
+    let accept = headers.get(header::ACCEPT).and_then(|accept| accept.to_str().ok());
+    if is_unsupported(&parameters, accept) {
+        let why = Error::usage("This gateway does not convert to that format").hint("ask for raw, car or tar");
+        return Ok((StatusCode::NOT_ACCEPTABLE, error_response(&why)).into_response());
+    }
+    let format = GatewayFormat::negotiate(&parameters, accept)?;
+    if by_cid && path.trim_end_matches('/') == probe::CID {
+        return Ok(probe::respond(format)?);
+    }
+    let reference = percent_decode_str(path).decode_utf8().map_err(|_| Error::usage("The path is not valid UTF-8"))?;
+    let reference = reference.into_owned();
+    let named = reference.split(['/', '#']).next().unwrap_or_default();
+    let root = match named.parse::<Cid>() {
+        Err(why) if by_cid => {
+            return Err(Error::usage(format!("\"{}\" is not a CID: {why}", named.escape_debug())).into());
+        }
+        root => root.ok(),
+    };
+    Ok(gateway.respond(GatewayRequest { root, reference, uri, headers, parameters }, format).await?)
 }
 
 impl GatewayRequest {

@@ -56,11 +56,8 @@ pub(super) async fn follow_link(
         LoginQuery::Device { code } => {
             let (guard, label) = (guard.clone(), device_label(&headers));
             let secret = tokio::task::spawn_blocking(move || guard.redeem(&code, label)).await;
-            (
-                secret.ok().flatten(),
-                LoginKind::Browser,
-                "this code has already been used or has expired: scan a new one",
-            )
+            let why = "this code has already been used or has expired: scan a new one";
+            (secret.ok().flatten(), LoginKind::Browser, why)
         }
     };
     match secret {

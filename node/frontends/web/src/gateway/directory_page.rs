@@ -7,7 +7,7 @@ use axum::{
     http::header,
     response::{Html, IntoResponse as _, Response},
 };
-use futures::stream;
+use futures::{StreamExt as _, stream};
 use p2p_node_api::{http::content::encode_segment, wire::VERSION};
 use p2p_node_daemon::settings::units::human_size;
 use p2p_protocol::{Cid, dag::DirectoryEntry};
@@ -46,13 +46,10 @@ pub(super) fn page(path: &str, reference: &str, entries: Vec<DirectoryEntry>) ->
     if depth > 1 {
         let _ = write!(head, "<tr><td><a href=\"{path}/..\">..</a><td><td>");
     }
-    let mut entries = entries.into_iter();
-    let rows = std::iter::from_fn(move || {
-        let part: Vec<DirectoryEntry> = entries.by_ref().take(BATCH_ENTRIES).collect();
-        (!part.is_empty()).then(|| part.iter().map(|entry| row(&path, entry)).collect::<String>())
-    });
-    let pieces = std::iter::once(head).chain(rows).chain(std::iter::once("</table></html>\n".to_owned()));
-    let body = Body::from_stream(stream::iter(pieces.map(Ok::<_, std::convert::Infallible>)));
+    let batches = stream::iter(entries).chunks(BATCH_ENTRIES);
+    let rows = batches.map(move |batch| batch.iter().map(|entry| row(&path, entry)).collect::<String>());
+    let pieces = stream::iter([head]).chain(rows).chain(stream::iter(["</table></html>\n".to_owned()]));
+    let body = Body::from_stream(pieces.map(Ok::<_, std::convert::Infallible>));
     ([(header::X_CONTENT_TYPE_OPTIONS, "nosniff")], Html(body)).into_response()
 }
 
