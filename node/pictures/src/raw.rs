@@ -61,7 +61,7 @@ impl RawLayout {
             Self::Tiff => tiff_based::find_previews(file, &mut previews)?,
             Self::Cr3 => canon::find_cr3_previews(file, &mut previews)?,
             Self::Crw => canon::find_crw_previews(file, &mut previews)?,
-            Self::Raf => previews.add_jpeg(raf_jpeg(file)?)?,
+            Self::Raf => previews.add_jpeg(Some(raf_jpeg(file)?))?,
         }
         let turn = self.orientation(file)?;
         Ok(previews.choose(size).map(|pieces| ThumbnailSource { pieces, converted_from: None, turn }))

@@ -47,10 +47,10 @@ pub(super) fn cr3_directory<'a>(file: &'a FileExcerpts, kind: &[u8]) -> Parsed<T
 
 pub(super) fn find_cr3_previews(file: &FileExcerpts, previews: &mut RawPreviews) -> Parsed<()> {
     if let Some(MediaBox { content, .. }) = cr3_note(file, b"THMB")? {
-        previews.add_jpeg(content.start + CR3_THUMBNAIL_HEADER_BYTES..content.end)?;
+        previews.add_jpeg(Some(content.start + CR3_THUMBNAIL_HEADER_BYTES..content.end))?;
     }
     if let Some(MediaBox { content, .. }) = find_box(file, &(0..file.size), CR3_PREVIEW)? {
-        previews.add_jpeg(content.start + CR3_PREVIEW_HEADER_BYTES..content.end)?;
+        previews.add_jpeg(Some(content.start + CR3_PREVIEW_HEADER_BYTES..content.end))?;
     }
     Ok(())
 }
@@ -80,9 +80,7 @@ fn crw_record(block: TiffBlock, path: &[u64]) -> Parsed<Option<Range<u64>>> {
 
 pub(super) fn find_crw_previews(file: &FileExcerpts, previews: &mut RawPreviews) -> Parsed<()> {
     for kind in CRW_JPEGS {
-        if let Some(jpeg) = crw_record(TiffBlock::at(file, 0)?, &[kind])? {
-            previews.add_jpeg(jpeg)?;
-        }
+        previews.add_jpeg(crw_record(TiffBlock::at(file, 0)?, &[kind])?)?;
     }
     Ok(())
 }

@@ -55,9 +55,10 @@ impl<'a> RawPreviews<'a> {
         }
     }
 
-    /// Adds the byte range `jpeg` as a preview if it is an ordinary JPEG. This excludes sensor data, which is often a
-    /// lossless JPEG.
-    pub(super) fn add_jpeg(&mut self, jpeg: Range<u64>) -> Parsed<()> {
+    /// Adds the byte range `jpeg` as a preview if the file has one and it is an ordinary JPEG. This excludes sensor
+    /// data, which is often a lossless JPEG.
+    pub(super) fn add_jpeg(&mut self, jpeg: Option<Range<u64>>) -> Parsed<()> {
+        let Some(jpeg) = jpeg else { return Ok(()) };
         if jpeg.end > self.file.size {
             self.lack = PictureError::Damaged;
             return Ok(());
@@ -103,7 +104,7 @@ impl<'a> RawPreviews<'a> {
         };
         let is_whole_jpeg = offsets.len() == 1 && !directory.has(tiff::tags::Tag::JPEGTables.to_u16());
         match directory.number(COMPRESSION)?.unwrap_or(UNCOMPRESSED) {
-            OLD_JPEG | JPEG if is_whole_jpeg => self.add_jpeg(start..end)?,
+            OLD_JPEG | JPEG if is_whole_jpeg => self.add_jpeg(Some(start..end))?,
             UNCOMPRESSED | JPEG if end > self.file.size => self.lack = PictureError::Damaged,
             UNCOMPRESSED | JPEG if directory.has(PHOTOMETRIC) => self.found.push(RawPreview {
                 width: directory.number(WIDTH)?.unwrap_or(0) as u32,

@@ -64,13 +64,11 @@ pub(super) fn find_previews(file: &FileExcerpts, previews: &mut RawPreviews) -> 
     }
     for directory in directories {
         match directory.range(JPEG_OFFSET, JPEG_LENGTH)? {
-            Some(jpeg) => previews.add_jpeg(jpeg)?,
+            Some(jpeg) => previews.add_jpeg(Some(jpeg))?,
             None => previews.add_picture(directory)?,
         }
     }
-    if let Some(jpeg) = first.values(PANASONIC_JPEG) {
-        previews.add_jpeg(jpeg.place)?;
-    }
+    previews.add_jpeg(first.values(PANASONIC_JPEG).map(|jpeg| jpeg.place))?;
     if let Some(note) = first.child(EXIF_DIRECTORY)?.values(MAKER_NOTE) {
         find_in_maker_note(first.block, note.place.start, previews)?;
     }
@@ -83,9 +81,7 @@ fn find_in_maker_note(outer: TiffBlock, start: u64, previews: &mut RawPreviews) 
     let label = outer.file.get(start, 10)?;
     if label.starts_with(b"Nikon\0\x02") {
         let directory = TiffDirectory::first(outer.file, start + 10)?.child(NIKON_PREVIEW_DIRECTORY)?;
-        if let Some(jpeg) = directory.range(JPEG_OFFSET, JPEG_LENGTH)? {
-            previews.add_jpeg(jpeg)?;
-        }
+        previews.add_jpeg(directory.range(JPEG_OFFSET, JPEG_LENGTH)?)?;
         return Ok(());
     }
     // Newer Olympus maker notes declare their own byte order after the label, and their offsets are relative to the
@@ -102,11 +98,7 @@ fn find_in_maker_note(outer: TiffBlock, start: u64, previews: &mut RawPreviews) 
     } else {
         return Ok(());
     };
-    if let Some(jpeg) = note.values(OLYMPUS_THUMBNAIL) {
-        previews.add_jpeg(jpeg.place)?;
-    }
-    if let Some(jpeg) = note.child(OLYMPUS_SETTINGS)?.range(OLYMPUS_PREVIEW_OFFSET, OLYMPUS_PREVIEW_LENGTH)? {
-        previews.add_jpeg(jpeg)?;
-    }
+    previews.add_jpeg(note.values(OLYMPUS_THUMBNAIL).map(|jpeg| jpeg.place))?;
+    previews.add_jpeg(note.child(OLYMPUS_SETTINGS)?.range(OLYMPUS_PREVIEW_OFFSET, OLYMPUS_PREVIEW_LENGTH)?)?;
     Ok(())
 }
