@@ -42,8 +42,6 @@ pub use p2p_node_store as store;
 #[cfg_attr(docsrs, doc(hidden))]
 pub use p2p_node_util as util;
 #[cfg_attr(docsrs, doc(hidden))]
-pub use p2p_node_util::{buffers, plain_text, runner, timing};
-#[cfg_attr(docsrs, doc(hidden))]
 pub use p2p_node_vfs as vfs;
 #[cfg_attr(docsrs, doc(hidden))]
 pub use p2p_node_web as web;

@@ -12,16 +12,6 @@ pub(super) enum Tone {
 }
 
 impl Tone {
-    fn style(self) -> Style {
-        let bold = Style::new().bold();
-        match self {
-            Self::Good => bold.green(),
-            Self::Neutral => bold,
-            Self::Warning => bold.yellow(),
-            Self::Bad => bold.red(),
-        }
-    }
-
     /// Styles text for standard output.
     pub(super) fn on_stdout(self, text: &str) -> String {
         self.paint(text, &Term::stdout())
@@ -33,6 +23,13 @@ impl Tone {
     }
 
     fn paint(self, text: &str, stream: &Term) -> String {
-        self.style().force_styling(stream.features().colors_supported()).apply_to(text).to_string()
+        let bold = Style::new().bold();
+        let style = match self {
+            Self::Good => bold.green(),
+            Self::Neutral => bold,
+            Self::Warning => bold.yellow(),
+            Self::Bad => bold.red(),
+        };
+        style.force_styling(stream.features().colors_supported()).apply_to(text).to_string()
     }
 }

@@ -1,7 +1,5 @@
 //! Gives `daemon` an option for each row in the table of settings.
 
-use std::fmt;
-
 use clap::{
     Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches, ValueHint,
     builder::{OsStringValueParser, TypedValueParser as _},
@@ -9,14 +7,9 @@ use clap::{
 use p2p_node_daemon::settings::{GivenSettings, HelpSection, SETTINGS, Setting, Settings, ValueForm, default_settings};
 
 /// The settings on the command line. They are parsed when they are loaded, like those from the other sources.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("SettingOptions {{ .. }}")]
 pub struct SettingOptions(pub GivenSettings);
-
-impl fmt::Debug for SettingOptions {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_struct("SettingOptions").finish_non_exhaustive()
-    }
-}
 
 fn with_option() -> impl Iterator<Item = &'static Setting<Settings>> {
     SETTINGS.iter().filter(|setting| setting.section != HelpSection::Hidden)
