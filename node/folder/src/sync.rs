@@ -97,7 +97,7 @@ const MAX_REQUESTS: usize = 8;
 type Result<T, E = FolderSyncError> = std::result::Result<T, E>;
 
 /// Why a folder cannot be synced, or why saving it failed.
-#[derive(Clone, Debug, thiserror::Error)]
+#[derive(Clone, Debug, thiserror::Error, derive_more::From)]
 #[allow(missing_docs)] // The messages document the variants.
 pub enum FolderSyncError {
     #[error("cannot read {}: {why}", path.display())]
@@ -153,24 +153,13 @@ pub enum FolderSyncError {
     #[error("syncing was stopped")]
     Stopped,
     #[error(transparent)]
-    Tree(#[from] FsError),
-}
-
-impl From<AddError> for FolderSyncError {
-    fn from(why: AddError) -> Self {
-        Self::Tree(why.into())
-    }
+    #[from(FsError, AddError, StoreError)]
+    Tree(FsError),
 }
 
 impl From<io::Error> for FolderSyncError {
     fn from(why: io::Error) -> Self {
         Self::Disk(reason(&why))
-    }
-}
-
-impl From<StoreError> for FolderSyncError {
-    fn from(why: StoreError) -> Self {
-        Self::Tree(why.into())
     }
 }
 
