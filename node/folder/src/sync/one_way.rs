@@ -33,7 +33,7 @@ use super::{
     changes::ChangedPaths,
     renames::ReportedRenames,
     schedule::{RoundPace, VERSION_INTERVAL, WorkLeft},
-    worker::{FolderWorker, RoundCause, RoundEnd, SyncDirection},
+    worker::{FolderWorker, RoundCause, RoundEnd, RoundRequest, SyncDirection},
 };
 
 #[derive(Default, Debug)]
@@ -75,12 +75,8 @@ impl SyncDirection for OneWayRounds {
         retry_pause: VERSION_INTERVAL,
     };
 
-    fn answer(
-        worker: &mut FolderWorker<Self>,
-        command: SyncCommand,
-        progress: watch::Sender<JobProgress>,
-    ) -> BoxFuture<'_, Result<RoundReport>> {
-        worker.answer(command, progress).boxed()
+    fn answer<'a>(worker: &'a mut FolderWorker<Self>, request: &RoundRequest) -> BoxFuture<'a, Result<RoundReport>> {
+        worker.answer(request.command.clone(), request.progress.clone()).boxed()
     }
 
     fn follow(worker: &mut FolderWorker<Self>, _: RoundCause) -> BoxFuture<'_, ()> {

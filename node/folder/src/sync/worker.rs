@@ -82,11 +82,7 @@ pub(super) trait SyncDirection: Sized + Send + Sync {
     const PACE: RoundPace;
 
     /// Runs the rounds that a command asks for.
-    fn answer(
-        worker: &mut FolderWorker<Self>,
-        command: SyncCommand,
-        progress: watch::Sender<JobProgress>,
-    ) -> BoxFuture<'_, Result<RoundReport>>;
+    fn answer<'a>(worker: &'a mut FolderWorker<Self>, request: &RoundRequest) -> BoxFuture<'a, Result<RoundReport>>;
 
     /// Runs a background round, which no command waits for.
     fn follow(worker: &mut FolderWorker<Self>, cause: RoundCause) -> BoxFuture<'_, ()>;
@@ -291,7 +287,7 @@ impl<D: SyncDirection> FolderWorker<D> {
         let deletions_waited = self.record.deletions_wait();
         let closed = self.distrust_open_files(true).await;
         self.record.has_new_copy_count |= request.command.options.replicas.is_some();
-        let answering = D::answer(self, request.command.clone(), request.progress.clone());
+        let answering = D::answer(self, &request);
         let Some(mut outcome) = interrupter.run(requests, answering).await else {
             self.note_dropped_round();
             // A confirmation answers the question that the user saw. If the folder has progressed, it may now show a

@@ -7,9 +7,9 @@ pub(crate) mod options;
 use std::{collections::HashSet, mem, time::Duration};
 
 use futures::{FutureExt as _, future::BoxFuture};
-use p2p_node_util::{io_reason::SkippedList, lock, progress::JobProgress};
+use p2p_node_util::{io_reason::SkippedList, lock};
 use p2p_node_vfs::{FsError, PublishError};
-use tokio::{sync::watch, time::Instant};
+use tokio::time::Instant;
 
 use super::{
     backlog::{BacklogBatch, SendBacklog},
@@ -20,11 +20,11 @@ use super::{
     scan::displaced::MIN_STAY,
 };
 use crate::sync::{
-    FolderCondition, FolderSyncError, Result, RoundReport, SyncCommand,
+    FolderCondition, FolderSyncError, Result, RoundReport,
     changes::ChangedPaths,
     network_mark::mark_of,
     schedule::{RoundPace, WorkLeft},
-    worker::{DueChanges, RoundCause, RoundEnd, SyncDirection},
+    worker::{DueChanges, RoundCause, RoundEnd, RoundRequest, SyncDirection},
 };
 
 /// When the name has grown by this many chunks, the next commit is prepared in the background. Less growth delays a
@@ -40,12 +40,8 @@ impl SyncDirection for TwoWayRounds {
         retry_pause: MIN_STAY,
     };
 
-    fn answer(
-        worker: &mut TwoWayWorker,
-        command: SyncCommand,
-        progress: watch::Sender<JobProgress>,
-    ) -> BoxFuture<'_, Result<RoundReport>> {
-        worker.answer(command, progress).boxed()
+    fn answer<'a>(worker: &'a mut TwoWayWorker, request: &RoundRequest) -> BoxFuture<'a, Result<RoundReport>> {
+        worker.answer(request.command.clone(), request.progress.clone()).boxed()
     }
 
     fn follow(worker: &mut TwoWayWorker, cause: RoundCause) -> BoxFuture<'_, ()> {
