@@ -16,10 +16,11 @@ mod reported;
 use std::{io, path::Path, time::Duration};
 
 use p2p_node_content::scanner::{SearchStep, search};
-use p2p_node_platform::{FileStatus, FileTime, link_status, machine::is_on_battery};
+use p2p_node_platform::{FileKind, FileStatus, FileTime, link_status, machine::is_on_battery};
 use p2p_node_store::Store;
 use p2p_node_util::{lock, progress::JobProgress};
 use p2p_node_vfs::tree::TreePath;
+use p2p_protocol::dag::ChildLink;
 use serde::{Deserialize, Serialize};
 use tokio::{
     sync::{mpsc, oneshot, watch},
@@ -81,8 +82,13 @@ pub struct Difference {
 }
 
 impl Difference {
-    fn new(path: TreePath, kind: DifferenceKind) -> Self {
-        Self { path, kind, stamp: None, inode: None, stored: None, has_stored_stamp: false }
+    /// `status` describes the entry on disk, and `link` the stored entry.
+    fn new(path: TreePath, kind: DifferenceKind, status: Option<FileStatus>, link: Option<ChildLink>) -> Self {
+        let file = status.filter(|status| status.kind != FileKind::Directory);
+        let stamp = file.map(|file| (file.size, file.modified, file.changed));
+        let inode = file.map(|file| file.id.inode);
+        let stored = link.map(|link| link.cid.to_string());
+        Self { path, kind, stamp, inode, stored, has_stored_stamp: false }
     }
 
     /// Returns whether both differences describe the same file on disk and the same stored entry.
@@ -351,6 +357,18 @@ impl FolderVerifier {
     }
 }
 
+/// Returns the paths of the entries below `directory`, in the folder at `top`, for which `is_wanted` holds. Blocks.
+fn paths_below(top: &Path, directory: &[String], is_wanted: impl Fn(&[String], &FileStatus) -> bool) -> Vec<TreePath> {
+    let mut paths = Vec::new();
+    search(top, directory, |path, _| {
+        if link_status(&top.join(path.join("/"))).is_ok_and(|status| is_wanted(path, &status)) {
+            paths.push(path.to_vec());
+        }
+        SearchStep::Enter
+    });
+    paths
+}
+
 /// Returns the current paths of the unchanged files that `differences` are about, in the folder at `top`.
 async fn find_files(top: &Path, mut differences: Vec<Difference>) -> io::Result<Vec<TreePath>> {
     differences.retain(|known| known.stamp.is_some());
@@ -359,16 +377,7 @@ async fn find_files(top: &Path, mut differences: Vec<Difference>) -> io::Result<
     }
     let top = top.to_owned();
     let finding = unblock(move || {
-        let mut paths = Vec::new();
-        search(&top, &[], |path, _| {
-            if let Ok(status) = link_status(&top.join(path.join("/")))
-                && differences.iter().any(|known| known.is_about(&top, path, &status))
-            {
-                paths.push(path.to_vec());
-            }
-            SearchStep::Enter
-        });
-        Ok(paths)
+        Ok(paths_below(&top, &[], |path, status| differences.iter().any(|known| known.is_about(&top, path, status))))
     });
     finding.await
 }

@@ -147,11 +147,7 @@ impl OpenPair {
     }
 
     fn differs(&mut self, name: &str, kind: DifferenceKind, status: Option<FileStatus>, link: Option<ChildLink>) {
-        let file = status.filter(|status| status.kind != FileKind::Directory);
-        let stamp = file.map(|file| (file.size, file.modified, file.changed));
-        let inode = file.map(|file| file.id.inode);
-        let stored = link.map(|link| link.cid.to_string());
-        self.totals.differences.push(Difference { stamp, inode, stored, ..Difference::new(self.child(name), kind) });
+        self.totals.differences.push(Difference::new(self.child(name), kind, status, link));
     }
 
     fn entry_differs(&mut self, entry: &ComparedEntry, kind: DifferenceKind) {
@@ -254,7 +250,7 @@ impl FolderWalk {
             }
             Err(why) => {
                 let kind = DifferenceKind::Unreadable(reason(&why));
-                let differences = vec![Difference::new(path, kind)];
+                let differences = vec![Difference::new(path, kind, None, None)];
                 return Ok((WalkTotals { differences, ..WalkTotals::default() }, Vec::new()));
             }
         };
@@ -319,7 +315,7 @@ impl FolderWalk {
         // A directory that is not stored counts as a difference here only if it is empty. One with only excluded
         // entries need not be stored.
         if links.is_none() && listing.entries().is_empty() {
-            open.totals.differences.push(Difference::new(open.path.clone(), DifferenceKind::OnlyOnDisk));
+            open.totals.differences.push(Difference::new(open.path.clone(), DifferenceKind::OnlyOnDisk, None, None));
         }
         let wanted = self.scope.names_in(&open.path);
         let is_wanted = |name: &str| wanted.as_ref().is_none_or(|wanted| wanted.contains(name));

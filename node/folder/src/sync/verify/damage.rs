@@ -7,10 +7,7 @@
 use std::{collections::BTreeSet, path::Path, sync::Arc};
 
 use futures::{StreamExt as _, stream};
-use p2p_node_content::{
-    ingest::is_database,
-    scanner::{SearchStep, search},
-};
+use p2p_node_content::ingest::is_database;
 use p2p_node_platform::{self as platform, FileKind, FileStatus};
 use p2p_node_util::{lock, progress::JobProgress};
 use p2p_node_vfs::{StoredNode, View, ViewedEntry, tree::TreePath};
@@ -19,6 +16,7 @@ use tokio::sync::watch;
 use super::{
     Difference, DifferenceKind, ReportedDifferences,
     compare::{FolderWalk, Reading},
+    paths_below,
 };
 use crate::sync::{Result, changes::ChangedPaths, unblock};
 
@@ -40,16 +38,7 @@ fn watched_status(path: &Path) -> Option<FileStatus> {
 /// Returns the files in the `renamed` directories whose metadata has changed at or after the Unix time `since`. A
 /// rename ends a directory's watches until the next scan, so a `chmod` there raises no event. Blocks.
 fn changed_below(top: &Path, renamed: &[TreePath], since: i64) -> BTreeSet<TreePath> {
-    let mut changed = BTreeSet::new();
-    for directory in renamed {
-        search(top, directory, |path, _| {
-            if platform::link_status(&top.join(path.join("/"))).is_ok_and(|status| status.changed.0 >= since) {
-                changed.insert(path.to_vec());
-            }
-            SearchStep::Enter
-        });
-    }
-    changed
+    renamed.iter().flat_map(|directory| paths_below(top, directory, |_, status| status.changed.0 >= since)).collect()
 }
 
 impl ReportedDifferences {
@@ -141,12 +130,7 @@ impl ReportedDifferences {
         if !is_unchanged || lock(&inbox.handled).saved_path(&path).as_ref() != Some(&saved_path) {
             return Ok(None);
         }
-        Ok(Some(Difference {
-            stamp: Some((status.size, status.modified, status.changed)),
-            inode: Some(status.id.inode),
-            stored: Some(link.cid.to_string()),
-            has_stored_stamp: true,
-            ..Difference::new(saved_path, DifferenceKind::Content)
-        }))
+        let difference = Difference::new(saved_path, DifferenceKind::Content, Some(status), Some(link));
+        Ok(Some(Difference { has_stored_stamp: true, ..difference }))
     }
 }
