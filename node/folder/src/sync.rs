@@ -691,7 +691,7 @@ impl SyncService {
         };
         if command.two_way && !was_two_way {
             if let Ok(verifier) = self.verifier(path) {
-                verifier.check_unwritten(&watch::Sender::default()).await;
+                verifier.reported.check_unwritten(&watch::Sender::default()).await;
             }
             verify::check_resolved(&self.deps.store, name, path).await?;
         }

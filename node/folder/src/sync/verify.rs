@@ -142,7 +142,7 @@ pub(super) struct FolderVerifier {
     deps: SyncDeps,
     view: watch::Receiver<WorkerView>,
     requests: mpsc::Sender<RoundRequest>,
-    reported: ReportedDifferences,
+    pub(super) reported: ReportedDifferences,
 }
 
 impl FolderVerifier {
@@ -150,11 +150,6 @@ impl FolderVerifier {
         let reported = ReportedDifferences::new(deps.clone(), view.clone());
         *lock(&view.borrow().differences) = reported.load().unwrap_or_default().unexplained;
         Self { deps, view, requests, reported }
-    }
-
-    /// See [`ReportedDifferences::check_unwritten`].
-    pub(super) async fn check_unwritten(&self, progress: &watch::Sender<JobProgress>) {
-        self.reported.check_unwritten(progress).await;
     }
 
     pub(super) fn folder(&self) -> SyncedFolder {
