@@ -21,8 +21,8 @@ use std::{
 use p2p_node_content::scanner::PATTERN_FILE;
 use p2p_node_vfs::tree::TreePath;
 use p2p_protocol::two_way::{
-    ContentId, DatabaseLog, DirectoryHead, Dot, ShownDirectory, ShownFile, StateFile, StateKind, StateLayout,
-    VersionVector,
+    ContentId, DatabaseLog, DirectoryHead, Dot, EntryContent, ShownDirectory, ShownFile, StateFile, StateKind,
+    StateLayout, VersionVector,
 };
 use serde::{Deserialize, Serialize};
 
@@ -82,12 +82,11 @@ pub(crate) struct FileNote {
 }
 
 impl FileNote {
-    /// Returns the note of a file that is not on the disk yet.
-    pub(crate) fn of(file: &ShownFile, name: &str, disk_name: &str) -> Self {
-        let content = file.content();
+    /// Returns a note of `content` that has no dots, and says nothing about the disk.
+    pub(crate) fn new(content: &EntryContent) -> Self {
         Self {
-            stands_for: (name != disk_name).then(|| name.to_owned()),
-            dots: dots_of(file),
+            stands_for: None,
+            dots: Vec::new(),
             kind: content.kind,
             id: content.id,
             size: content.size,
@@ -99,6 +98,12 @@ impl FileNote {
             earliest_date: None,
             base: None,
         }
+    }
+
+    /// Returns the note of a file that is not on the disk yet.
+    pub(crate) fn of(file: &ShownFile, name: &str, disk_name: &str) -> Self {
+        let stands_for = (name != disk_name).then(|| name.to_owned());
+        Self { stands_for, dots: dots_of(file), ..Self::new(file.content()) }
     }
 
     /// Returns a copy of the note that makes the file count as new. The file's name on other machines is kept.

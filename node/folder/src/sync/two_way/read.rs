@@ -58,23 +58,17 @@ pub(crate) struct EntryToRead {
 }
 
 impl EntryToRead {
+    fn new(place: ReadPlace, name: String, may_have_companions: bool) -> Self {
+        Self { place, name, objects: StoredObjects::new(), may_have_companions }
+    }
+
     pub(crate) fn scanned(scan: &FolderScan, (index, name): &(usize, String)) -> Self {
         let may_have_companions = scan.directories[*index].files[name].has_companions;
-        Self {
-            place: ReadPlace::Scanned(*index),
-            name: name.clone(),
-            objects: StoredObjects::new(),
-            may_have_companions,
-        }
+        Self::new(ReadPlace::Scanned(*index), name.clone(), may_have_companions)
     }
 
     pub(crate) fn displaced(slot: u64) -> Self {
-        Self {
-            place: ReadPlace::Displaced(slot),
-            name: displaced_name(slot),
-            objects: StoredObjects::new(),
-            may_have_companions: true,
-        }
+        Self::new(ReadPlace::Displaced(slot), displaced_name(slot), true)
     }
 }
 

@@ -319,7 +319,7 @@ impl<'a> CommitPlan<'a> {
 /// Returns the inventory's note, without dots, for a file that was `read`. The stored mode is kept if the mode on disk
 /// has not changed.
 fn note_of(read: &ReadEntry, old: Option<&FileNote>) -> FileNote {
-    let EntryContent { kind, id, size, mode: disk_mode, .. } = read.content;
+    let EntryContent { kind, id, mode: disk_mode, .. } = read.content;
     let mode = old.filter(|old| old.kind == kind && old.disk_mode == disk_mode).and_then(|old| old.mode).or(disk_mode);
     let id = match old {
         Some(old) if kind == StateKind::Repository && old.digest.is_some_and(|noted| noted != read.digest) => {
@@ -327,18 +327,5 @@ fn note_of(read: &ReadEntry, old: Option<&FileNote>) -> FileNote {
         }
         _ => id,
     };
-    FileNote {
-        stands_for: None,
-        dots: Vec::new(),
-        kind,
-        id,
-        size,
-        mode,
-        disk_mode,
-        digest: Some(read.digest),
-        stamp: read.stamp,
-        is_hidden: false,
-        earliest_date: None,
-        base: None,
-    }
+    FileNote { id, mode, disk_mode, digest: Some(read.digest), stamp: read.stamp, ..FileNote::new(&read.content) }
 }
