@@ -99,10 +99,7 @@ impl BackupService {
         for backup in backups {
             // A job that runs saves the state itself.
             let Ok(_turn) = backup.turn.try_lock() else { continue };
-            let ledger = lock(&backup.ledger).clone();
-            if let Err(error) = self.deps.save(&backup.name, &STATE_FILE, &ledger) {
-                tracing::warn!(%error, "cannot save the state of the backup {}", backup.name);
-            }
+            backup.save_ledger();
         }
     }
 

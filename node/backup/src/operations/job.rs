@@ -28,6 +28,20 @@ pub(crate) struct ConfiguredBackup {
     pub(crate) progress: Sender<JobProgress>,
 }
 
+impl ConfiguredBackup {
+    pub(crate) fn ledger(&self) -> BackupLedger {
+        lock(&self.ledger).clone()
+    }
+
+    /// Saves the backup's persistent state. A failed save is only logged, because a backup matters most when this
+    /// machine's disk is failing.
+    pub(crate) fn save_ledger(&self) {
+        if let Err(error) = self.deps.save(&self.name, &STATE_FILE, &self.ledger()) {
+            tracing::warn!(%error, "cannot save the state of the backup {}", self.name);
+        }
+    }
+}
+
 #[derive(derive_more::Deref)]
 pub(crate) struct BackupJob {
     #[deref]
@@ -72,16 +86,18 @@ impl BackupJob {
         let _never_made = std::fs::remove_dir_all(self.path(CACHE_DIRECTORY));
     }
 
-    pub(crate) fn ledger(&self) -> BackupLedger {
-        lock(&self.ledger).clone()
-    }
-
-    /// Applies `change` to the backup's persistent state and saves it. A failed save is only logged, because a backup
-    /// matters most when this machine's disk is failing.
+    /// Applies `change` to the backup's persistent state and saves it.
     pub(crate) fn note(&self, change: impl FnOnce(&mut BackupLedger)) {
         change(&mut lock(&self.ledger));
-        if let Err(error) = self.deps.save(&self.name, &STATE_FILE, &self.ledger()) {
-            tracing::warn!(%error, "cannot save the state of the backup {}", self.name);
+        self.save_ledger();
+    }
+
+    /// Like [`note`](Self::note), but writes nothing if the state stays the same.
+    pub(crate) fn note_if_changed(&self, change: impl FnOnce(&mut BackupLedger)) {
+        let before = self.ledger();
+        change(&mut lock(&self.ledger));
+        if self.ledger() != before {
+            self.save_ledger();
         }
     }
 
@@ -98,9 +114,7 @@ impl BackupJob {
         let files = self.faults.files();
         self.faults.retain(|_| false);
         let is_new = !files.is_subset(&self.ledger().suspects);
-        if is_new {
-            self.note(|ledger| ledger.suspects.extend(files));
-        }
+        self.note_if_changed(|ledger| ledger.suspects.extend(files));
         if let Err(BackupError::Damaged(what)) = outcome {
             self.note(|ledger| {
                 let damage = ledger.damage.get_or_insert_default();

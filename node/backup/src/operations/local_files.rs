@@ -68,7 +68,7 @@ pub(crate) struct BackupSettings {
 
 /// The persistent state of a backup, as recorded by its jobs. If it is lost, all snapshots count as new, and the next
 /// run examines everything.
-#[derive(Clone, Default, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct BackupLedger {
     /// The start time of the last run that finished.
@@ -161,7 +161,7 @@ impl BackupLedger {
     }
 }
 
-#[derive(Clone, Default, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct BackupDamage {
     /// A description of the damage, which does not reveal the name of any stored file.

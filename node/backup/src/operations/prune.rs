@@ -68,9 +68,7 @@ pub(crate) fn forget_expired(job: &BackupJob, session: &RepositorySession, snaps
         Err(BackupError::StaleLock { host, .. }) => Some(host),
         Err(why) => return Err(why),
     };
-    if job.ledger().stale_lock != stale_lock {
-        job.note(|ledger| ledger.stale_lock = stale_lock);
-    }
+    job.note_if_changed(|ledger| ledger.stale_lock = stale_lock);
     Ok(())
 }
 
@@ -235,9 +233,7 @@ pub(crate) fn note_ages(job: &BackupJob, snapshots: &SnapshotList) -> BTreeMap<I
         // Clamp to `now`, because the node's running time goes backwards if the store's index is rebuilt.
         seen.insert(snapshot.id, before.get(&snapshot.id).map_or(now, |since| now.min(*since)));
     }
-    if seen != before {
-        job.note(|ledger| ledger.seen.clone_from(&seen));
-    }
+    job.note_if_changed(|ledger| ledger.seen.clone_from(&seen));
     seen
 }
 

@@ -151,13 +151,10 @@ impl BackupJob {
             chosen_names.extend(selection.versions.iter().filter_map(|selected| selected.version.name.clone()));
             chosen_names.extend(unknown.iter().chain(&selection.unrestored).chain(&selection.outdated).cloned());
         }
-        let ledger = self.ledger();
-        if chosen != ledger.chosen || chosen_names != ledger.chosen_names {
-            self.note(|ledger| {
-                ledger.chosen = chosen;
-                ledger.chosen_names = chosen_names;
-            });
-        }
+        self.note_if_changed(|ledger| {
+            ledger.chosen = chosen;
+            ledger.chosen_names = chosen_names;
+        });
         selection.unknown = unknown.into_iter().collect();
         Ok(selection)
     }

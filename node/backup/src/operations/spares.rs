@@ -80,9 +80,7 @@ impl SpareFiles<'_> {
         let is_of_repository = |bytes: Bytes| self.session.cipher.open(&bytes).is_some();
         let gone = gone.filter(|file| self.load(*file).is_some_and(is_of_repository));
         let spares = Vec::from_iter(gone.map(|file| self.path(file)));
-        if self.job.ledger().lacks_snapshots == spares.is_empty() {
-            self.job.note(|ledger| ledger.lacks_snapshots = !spares.is_empty());
-        }
+        self.job.note_if_changed(|ledger| ledger.lacks_snapshots = !spares.is_empty());
         Ok(spares)
     }
 

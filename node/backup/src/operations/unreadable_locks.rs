@@ -27,8 +27,6 @@ pub(crate) fn remove_unreadable_locks(job: &BackupJob, session: &RepositorySessi
             unreadable.insert(id, since);
         }
     }
-    if unreadable != before {
-        job.note(|ledger| ledger.unreadable_locks = unreadable);
-    }
+    job.note_if_changed(|ledger| ledger.unreadable_locks = unreadable);
     Ok(())
 }
