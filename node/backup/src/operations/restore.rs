@@ -111,11 +111,7 @@ impl BackupRestore<'_> {
                 return self.restore_aside(chosen, current, lost);
             }
             if lacks_records {
-                return Ok(NameRestoral {
-                    kind: RestoralKind::LacksRecords,
-                    is_complete: false,
-                    ..NameRestoral::of(current)
-                });
+                return Ok(NameRestoral::incomplete(current, RestoralKind::LacksRecords));
             }
             if snapshot.tags.traits.describes(current) || has_repaired && self.options.at.is_none() {
                 let kind = if has_repaired { RestoralKind::Repaired } else { RestoralKind::Found };
@@ -183,11 +179,6 @@ impl BackupRestore<'_> {
             }
         };
         let lacking = lost.into_iter().filter(|path| !path.is_empty()).take(MAX_LISTED).collect();
-        Ok(NameRestoral {
-            kind: RestoralKind::StillLost { aside, unread },
-            is_complete: false,
-            lacking,
-            ..NameRestoral::of(current)
-        })
+        Ok(NameRestoral { lacking, ..NameRestoral::incomplete(current, RestoralKind::StillLost { aside, unread }) })
     }
 }

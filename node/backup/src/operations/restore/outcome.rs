@@ -66,4 +66,9 @@ impl NameRestoral {
         let kind = RestoralKind::Published;
         Self { name: name.clone(), root: *root, size: *size, kind, is_complete: true, lacking: Vec::new() }
     }
+
+    /// Describes a `version` that still lacks something after the restore.
+    pub(super) fn incomplete(version: &Publication, kind: RestoralKind) -> Self {
+        Self { kind, is_complete: false, ..Self::of(version) }
+    }
 }
