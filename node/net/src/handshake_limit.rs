@@ -6,27 +6,18 @@
 
 use std::{
     io,
-    pin::Pin,
-    sync::{Arc, Mutex, OnceLock, PoisonError},
-    task::{Context, Poll},
+    sync::{Arc, Mutex, OnceLock},
     thread::sleep,
     time::{Duration, Instant},
 };
 
-use futures::{FutureExt as _, future::BoxFuture};
-use libp2p::{
-    Multiaddr,
-    core::{
-        Transport,
-        transport::{Boxed, DialOpts, ListenerId, TransportError, TransportEvent},
-    },
-};
-use p2p_node_util::runner::now;
+use futures::future::BoxFuture;
+use p2p_node_util::{lock, runner::now};
 use p2p_protocol::token_bucket::TokenBucket;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{quic::tasks::run_with_tasks, system, transport::AdmittedConnection};
+use super::{quic::tasks::run_with_tasks, system};
 
 /// Burst size and rate of failed handshakes that do not yet count as a flood. Port scans and retries by nodes of other
 /// networks on the LAN cause some failures in normal operation.
@@ -67,11 +58,11 @@ impl Default for HandshakeLimiter {
 
 impl HandshakeLimiter {
     fn is_flooded(&self) -> bool {
-        now() < self.failures.lock().unwrap_or_else(PoisonError::into_inner).flooded_until
+        now() < lock(&self.failures).flooded_until
     }
 
     fn record_failure(&self) {
-        let mut failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut failures = lock(&self.failures);
         if !failures.allowance.try_take(now(), 1) {
             failures.flooded_until = now() + FLOOD_COOLDOWN;
         }
@@ -90,7 +81,7 @@ impl HandshakeLimiter {
     }
 
     /// Runs a handshake, on the throttled thread during a flood.
-    async fn run<T: Send + 'static>(&self, handshake: BoxFuture<'static, io::Result<T>>) -> io::Result<T> {
+    pub async fn run<T: Send + 'static>(&self, handshake: BoxFuture<'static, io::Result<T>>) -> io::Result<T> {
         let main_runtime = Handle::current();
         let throttled = if self.is_flooded() { self.throttled_runtime() } else { None };
         let outcome = match throttled {
@@ -123,46 +114,11 @@ impl Drop for HandshakeLimiter {
     }
 }
 
-/// Transport that runs inbound handshakes through a [`HandshakeLimiter`].
-pub(super) struct HandshakeLimitTransport {
-    pub inner: Boxed<AdmittedConnection>,
-    pub limiter: Arc<HandshakeLimiter>,
-}
-
-impl Transport for HandshakeLimitTransport {
-    type Output = AdmittedConnection;
-    type Error = io::Error;
-    type ListenerUpgrade = BoxFuture<'static, io::Result<Self::Output>>;
-    type Dial = <Boxed<AdmittedConnection> as Transport>::Dial;
-
-    fn listen_on(&mut self, id: ListenerId, address: Multiaddr) -> Result<(), TransportError<io::Error>> {
-        self.inner.listen_on(id, address)
-    }
-
-    fn remove_listener(&mut self, id: ListenerId) -> bool {
-        self.inner.remove_listener(id)
-    }
-
-    fn dial(&mut self, address: Multiaddr, options: DialOpts) -> Result<Self::Dial, TransportError<io::Error>> {
-        self.inner.dial(address, options)
-    }
-
-    fn poll(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<TransportEvent<Self::ListenerUpgrade, io::Error>> {
-        Pin::new(&mut self.inner).poll(context).map(|event| {
-            event.map_upgrade(|handshake| {
-                let limiter = Arc::clone(&self.limiter);
-                async move { limiter.run(handshake).await }.boxed()
-            })
-        })
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::thread::current;
+
+    use futures::FutureExt as _;
 
     use super::*;
 

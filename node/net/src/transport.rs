@@ -3,6 +3,7 @@
 //! Every connection passes [`admission`](super::admission) before the swarm sees it.
 
 use std::{
+    io,
     pin::Pin,
     sync::Arc,
     task::{Context, Poll},
@@ -32,7 +33,7 @@ use super::{
     behaviour::{Behaviour, NEVER},
     coalesce::CoalescingUpgrade,
     dial_limit::DialLimiter,
-    handshake_limit::{HandshakeLimitTransport, HandshakeLimiter},
+    handshake_limit::HandshakeLimiter,
     liveness::{ConnectionLink, LinkTable, Liveness},
     muxer::Yamux,
     quic::{self, QuicTransport},
@@ -82,13 +83,8 @@ pub(super) fn build_swarm(
     limiter: &DialLimiter,
 ) -> Result<Swarm<Behaviour>, NetError> {
     let direct = build_transport(&config.keypair, &config.keyring, config.transport, tuning, links, limiter)?;
-    let admission = AdmissionLayer {
-        local: config.keypair.public().to_peer_id(),
-        keyring: config.keyring.clone(),
-        limiter: Arc::default(),
-    };
-    let relayed = DelayedTransport { inner: relayed, delay: |_, _| RELAY_DELAY };
-    let relayed = for_swarm(admission.secure(relayed, &config.keypair)?, tuning, links);
+    let admission = AdmissionLayer::new(&config.keypair, &config.keyring);
+    let relayed = for_swarm(admission.secure(relayed, |_, _| RELAY_DELAY)?, tuning, links);
     let transport = OrTransport::new(relayed, direct).map(|either, _| either.into_inner()).boxed();
     // Idle mesh connections stay open; the driver detects dead connections.
     let settings = swarm::Config::with_tokio_executor().with_idle_connection_timeout(NEVER);
@@ -108,8 +104,7 @@ pub fn build_transport(
     links: &LinkTable,
     limiter: &DialLimiter,
 ) -> Result<AdmittedTransport, NetError> {
-    let admission =
-        AdmissionLayer { local: keypair.public().to_peer_id(), keyring: keyring.clone(), limiter: Arc::default() };
+    let admission = AdmissionLayer::new(keypair, keyring);
     let transport = match kind {
         TransportKind::Real => {
             tracing::debug!("preferred cipher on this processor: {}", tls::preferred_cipher());
@@ -118,15 +113,14 @@ pub fn build_transport(
             }
             let tcp = tcp::tokio::Transport::new(tcp::Config::default().nodelay(true));
             let links = links.clone();
-            let tcp = DelayedTransport { inner: tcp, delay: tcp_delay }
-                .map(move |socket, _| with_keepalive(socket, links.connection_count()));
-            let tcp = admission.secure(tcp, keypair)?;
+            let tcp = tcp.map(move |socket, _| with_keepalive(socket, links.connection_count()));
+            let tcp = admission.secure(tcp, tcp_delay)?;
             let quic = QuicTransport::new(keypair, tuning.bandwidth.download_rate()).map_err(setup_error)?;
-            let quic = DelayedTransport { inner: quic, delay: quic_delay }.map(|(peer, connection), _| {
+            let quic = quic.map(|(peer, connection), _| {
                 let liveness = Liveness::default();
                 (peer, liveness.clone().track_streams(connection), liveness)
             });
-            let quic = admission.wrap(quic);
+            let quic = admission.wrap(quic, quic_delay);
             let bandwidth = tuning.bandwidth.clone();
             let paced = OrTransport::new(tcp, quic).map(move |either, _| {
                 let AdmittedConnection { peer, muxer, link } = either.into_inner();
@@ -134,7 +128,7 @@ pub fn build_transport(
             });
             ResolvingTransport::new(paced.boxed(), limiter.clone()).boxed()
         }
-        TransportKind::Memory => admission.secure(MemoryTransport::new(), keypair)?,
+        TransportKind::Memory => admission.secure(MemoryTransport::new(), |_, _| Duration::ZERO)?,
     };
     Ok(for_swarm(transport, tuning, links))
 }
@@ -164,16 +158,20 @@ fn with_keepalive(socket: tcp::tokio::TcpStream, connections: usize) -> tcp::tok
     socket
 }
 
-/// Adds admission and the handshake limit to transports.
+/// Adds admission, the dial delay and the handshake limit to transports.
 struct AdmissionLayer {
-    local: PeerId,
+    keypair: Keypair,
     keyring: Keyring,
     limiter: Arc<HandshakeLimiter>,
 }
 
 impl AdmissionLayer {
+    fn new(keypair: &Keypair, keyring: &Keyring) -> Self {
+        Self { keypair: keypair.clone(), keyring: keyring.clone(), limiter: Arc::default() }
+    }
+
     /// Wraps `transport` so that it yields only connections to members.
-    fn wrap<T, M>(&self, transport: T) -> Boxed<AdmittedConnection>
+    fn wrap<T, M>(&self, transport: T, delay: DialDelay) -> Boxed<AdmittedConnection>
     where
         T: Transport<Output = (PeerId, M, Liveness), Error: Send + Sync, Dial: Send, ListenerUpgrade: Send>
             + Send
@@ -181,7 +179,7 @@ impl AdmissionLayer {
             + 'static,
         M: StreamMuxer<Substream: Unpin + Send, Error: Send + Sync> + Unpin + Send + 'static,
     {
-        let (local, keyring) = (self.local, self.keyring.clone());
+        let (local, keyring) = (self.keypair.public().to_peer_id(), self.keyring.clone());
         let admitted = async move |(peer, muxer, liveness), endpoint: ConnectedPoint| {
             admit((peer, muxer), endpoint.clone(), local, keyring).await.map(|(peer, muxer)| {
                 let link = ConnectionLink { liveness, route: Route::of(&endpoint) };
@@ -189,11 +187,11 @@ impl AdmissionLayer {
             })
         };
         let inner = transport.and_then(admitted).boxed();
-        HandshakeLimitTransport { inner, limiter: Arc::clone(&self.limiter) }.boxed()
+        ScheduledTransport { inner, delay, limiter: Arc::clone(&self.limiter) }.boxed()
     }
 
     /// Adds authentication, liveness tracking, multiplexing and admission to a byte-stream transport.
-    fn secure<T>(&self, transport: T, keypair: &Keypair) -> Result<Boxed<AdmittedConnection>, NetError>
+    fn secure<T>(&self, transport: T, delay: DialDelay) -> Result<Boxed<AdmittedConnection>, NetError>
     where
         T: Transport<
                 Output: AsyncRead + AsyncWrite + Unpin + Send + 'static,
@@ -207,14 +205,15 @@ impl AdmissionLayer {
         let transport = transport.map(|socket, _| BufReader::with_capacity(READ_BUFFER_BYTES, socket));
         // The dialler uses the first protocol that the peer supports.
         let upgrade = SelectUpgrade::new(
-            Tls::new(keypair).map_err(setup_error)?,
-            noise::Config::new(keypair).map_err(setup_error)?,
+            Tls::new(&self.keypair).map_err(setup_error)?,
+            noise::Config::new(&self.keypair).map_err(setup_error)?,
         );
         let multiplexed = transport.upgrade(Version::V1Lazy).authenticate(CoalescingUpgrade(upgrade)).multiplex(Yamux);
-        Ok(self.wrap(multiplexed.map(|(peer, muxer), _| {
+        let tracked = multiplexed.map(|(peer, muxer), _| {
             let liveness = muxer.liveness();
             (peer, muxer, liveness)
-        })))
+        });
+        Ok(self.wrap(tracked, delay))
     }
 }
 
@@ -232,26 +231,24 @@ fn tcp_delay(_: &Multiaddr, options: &DialOpts) -> Duration {
     if options.port_use == PortUse::Reuse { TCP_PUNCH_DELAY } else { Duration::ZERO }
 }
 
-/// Delays dials to favour other transports, because the swarm dials all addresses of a peer at once.
-struct DelayedTransport<T> {
-    inner: T,
-    /// Computes the delay of a dial.
-    delay: fn(&Multiaddr, &DialOpts) -> Duration,
+/// Computes the delay of a dial.
+type DialDelay = fn(&Multiaddr, &DialOpts) -> Duration;
+
+/// Decides when handshakes run. Dials are delayed to favour other transports, because the swarm dials all addresses of
+/// a peer at once. Inbound handshakes run through a [`HandshakeLimiter`].
+struct ScheduledTransport {
+    inner: Boxed<AdmittedConnection>,
+    delay: DialDelay,
+    limiter: Arc<HandshakeLimiter>,
 }
 
-impl<T> Transport for DelayedTransport<T>
-where
-    T: Transport + Unpin,
-    T::Dial: Send + 'static,
-    T::Output: 'static,
-    T::Error: 'static,
-{
-    type Output = T::Output;
-    type Error = T::Error;
-    type ListenerUpgrade = T::ListenerUpgrade;
-    type Dial = BoxFuture<'static, Result<T::Output, T::Error>>;
+impl Transport for ScheduledTransport {
+    type Output = AdmittedConnection;
+    type Error = io::Error;
+    type ListenerUpgrade = BoxFuture<'static, io::Result<AdmittedConnection>>;
+    type Dial = BoxFuture<'static, io::Result<AdmittedConnection>>;
 
-    fn listen_on(&mut self, id: ListenerId, address: Multiaddr) -> Result<(), TransportError<T::Error>> {
+    fn listen_on(&mut self, id: ListenerId, address: Multiaddr) -> Result<(), TransportError<io::Error>> {
         self.inner.listen_on(id, address)
     }
 
@@ -259,11 +256,11 @@ where
         self.inner.remove_listener(id)
     }
 
-    fn dial(&mut self, address: Multiaddr, options: DialOpts) -> Result<Self::Dial, TransportError<T::Error>> {
+    fn dial(&mut self, address: Multiaddr, options: DialOpts) -> Result<Self::Dial, TransportError<io::Error>> {
         let delay = (self.delay)(&address, &options);
         let dial = self.inner.dial(address, options)?;
         if delay.is_zero() {
-            return Ok(dial.boxed());
+            return Ok(dial);
         }
         Ok(async move {
             tokio::time::sleep(delay).await;
@@ -276,6 +273,11 @@ where
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<TransportEvent<Self::ListenerUpgrade, Self::Error>> {
-        Pin::new(&mut self.inner).poll(context)
+        Pin::new(&mut self.inner).poll(context).map(|event| {
+            event.map_upgrade(|handshake| {
+                let limiter = Arc::clone(&self.limiter);
+                async move { limiter.run(handshake).await }.boxed()
+            })
+        })
     }
 }
