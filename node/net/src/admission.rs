@@ -11,7 +11,7 @@ use std::{
     io,
     pin::pin,
     sync::{Arc, Mutex},
-    task::Poll,
+    task::{Context, Poll},
     time::Duration,
 };
 
@@ -215,6 +215,12 @@ pub(super) enum AdmissionFailure {
     Timeout,
 }
 
+impl From<io::Error> for AdmissionFailure {
+    fn from(_: io::Error) -> Self {
+        Self::Closed
+    }
+}
+
 impl AdmissionFailure {
     /// Searches the source chain of `error` for an admission failure.
     pub fn find<'a>(error: &'a (dyn std::error::Error + 'static)) -> Option<&'a Self> {
@@ -224,16 +230,12 @@ impl AdmissionFailure {
 
 /// Runs the handshake, and returns the connection once both sides have proven that they know the network key. `point`
 /// determines the role of this node, `local`.
-pub(super) async fn admit<M>(
+pub(super) async fn admit<M: StreamMuxer<Substream: Unpin> + Unpin>(
     (peer, mut muxer): (PeerId, M),
     point: ConnectedPoint,
     local: PeerId,
     keyring: Keyring,
-) -> Result<(PeerId, M), NotAdmitted>
-where
-    M: StreamMuxer + Unpin,
-    M::Substream: Unpin,
-{
+) -> Result<(PeerId, M), NotAdmitted> {
     // The peer id is checked here, because a mismatch in the swarm's own check would abandon the dials of the peer's
     // other addresses too. Mismatches are common, because machines in different homes often have the same private
     // address.
@@ -273,23 +275,14 @@ fn older_keys_for<'a>(membership: &'a Membership, peer: &PeerId) -> &'a [Admissi
 }
 
 /// Runs the dialler's side of the handshake. Like [`accept`], returns whether it ended in an exchange of key rotations.
-async fn open<M>(
+async fn open<M: StreamMuxer<Substream: Unpin> + Unpin>(
     muxer: &mut M,
     keyring: &Keyring,
     membership: &Membership,
     local: PeerId,
     peer: PeerId,
-) -> Result<bool, AdmissionFailure>
-where
-    M: StreamMuxer + Unpin,
-    M::Substream: Unpin,
-{
-    let mut stream = poll_fn(|context| match muxer.poll_outbound_unpin(context) {
-        Poll::Pending => drive(muxer, context),
-        ready => ready.map_err(drop),
-    })
-    .await
-    .map_err(|()| AdmissionFailure::Closed)?;
+) -> Result<bool, AdmissionFailure> {
+    let mut stream = first_stream(muxer, M::poll_outbound_unpin).await?;
     let others = older_keys_for(membership, &peer);
     let older = keyring.next_key_index(&peer, others.len()).and_then(|index| others.get(index));
     let key = older.unwrap_or(membership.key()).clone();
@@ -300,17 +293,14 @@ where
         stream.flush().await?;
         let mut answer = [0; ANSWER_BYTES];
         stream.read_exact(&mut answer).await?;
-        let (proof, exchange) = match opener.on_answer(&answer) {
-            Ok(answered) => answered,
-            Err(refused) => return Ok(Err(refused)),
-        };
+        let (proof, exchange) = opener.on_answer(&answer).map_err(AdmissionFailure::Refused)?;
         stream.write_all(&proof).await?;
         if exchange {
             keyring.exchange_as(membership, &mut stream).await?;
         }
         // The proof is flushed with the connection's next write, followed by the end of the stream.
         stream.close().await?;
-        Ok(Ok(exchange))
+        Ok(exchange)
     })
     .await;
     match opened {
@@ -320,23 +310,14 @@ where
     opened
 }
 
-async fn accept<M>(
+async fn accept<M: StreamMuxer<Substream: Unpin> + Unpin>(
     muxer: &mut M,
     keyring: &Keyring,
     membership: &Membership,
     local: PeerId,
     peer: PeerId,
-) -> Result<bool, AdmissionFailure>
-where
-    M: StreamMuxer + Unpin,
-    M::Substream: Unpin,
-{
-    let mut stream = poll_fn(|context| match muxer.poll_inbound_unpin(context) {
-        Poll::Pending => drive(muxer, context),
-        ready => ready.map_err(drop),
-    })
-    .await
-    .map_err(|()| AdmissionFailure::Closed)?;
+) -> Result<bool, AdmissionFailure> {
+    let mut stream = first_stream(muxer, M::poll_inbound_unpin).await?;
     let parties = HandshakeParties { opener: peer, acceptor: local };
     run_with_muxer(muxer, async {
         let mut hello = [0; HELLO_BYTES];
@@ -351,60 +332,57 @@ where
                 others.find_map(|key| HandshakeAcceptor::on_hello(key, &parties, &hello, rand::random(), true).ok());
             answered = older.ok_or(refused);
         }
-        let (acceptor, answer) = match answered {
-            Ok(answered) => answered,
-            Err(refused) => return Ok(Err(refused)),
-        };
+        let (acceptor, answer) = answered.map_err(AdmissionFailure::Refused)?;
         stream.write_all(&answer).await?;
         stream.flush().await?;
         let mut proof = [0; PROOF_BYTES];
         stream.read_exact(&mut proof).await?;
-        let proven = acceptor.on_proof(&proof);
-        if proven == Ok(true) {
+        let exchange = acceptor.on_proof(&proof).map_err(AdmissionFailure::Refused)?;
+        if exchange {
             keyring.exchange_as(membership, &mut stream).await?;
         }
-        Ok(proven)
+        Ok(exchange)
+    })
+    .await
+}
+
+/// Waits for the stream that `poll_stream` opens or accepts, while polling the muxer.
+async fn first_stream<M: StreamMuxer + Unpin>(
+    muxer: &mut M,
+    poll_stream: impl Fn(&mut M, &mut Context<'_>) -> Poll<Result<M::Substream, M::Error>>,
+) -> Result<M::Substream, AdmissionFailure> {
+    poll_fn(|context| match poll_stream(muxer, context) {
+        Poll::Pending if has_ended(muxer, context) => Poll::Ready(Err(AdmissionFailure::Closed)),
+        polled => polled.map_err(|_| AdmissionFailure::Closed),
     })
     .await
 }
 
 /// Runs `handshake` while polling the muxer, which otherwise makes no progress.
-async fn run_with_muxer<M, T>(
+async fn run_with_muxer<M: StreamMuxer + Unpin>(
     muxer: &mut M,
-    handshake: impl Future<Output = io::Result<Result<T, HandshakeError>>>,
-) -> Result<T, AdmissionFailure>
-where
-    M: StreamMuxer + Unpin,
-{
+    handshake: impl Future<Output = Result<bool, AdmissionFailure>>,
+) -> Result<bool, AdmissionFailure> {
     let mut handshake = pin!(handshake);
-    let result = poll_fn(|context| {
-        if let Poll::Ready(result) = handshake.as_mut().poll(context) {
-            return Poll::Ready(result);
-        }
-        match drive::<M, ()>(muxer, context) {
-            Poll::Pending => Poll::Pending,
-            // The data received before the close may complete the handshake.
-            Poll::Ready(_) => match handshake.as_mut().poll(context) {
-                Poll::Pending => Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into())),
-                result => result,
-            },
-        }
+    poll_fn(|context| match handshake.as_mut().poll(context) {
+        // The data received before the close may complete the handshake.
+        Poll::Pending if has_ended(muxer, context) => match handshake.as_mut().poll(context) {
+            Poll::Pending => Poll::Ready(Err(AdmissionFailure::Closed)),
+            result => result,
+        },
+        polled => polled,
     })
-    .await;
-    result.map_err(|_| AdmissionFailure::Closed)?.map_err(AdmissionFailure::Refused)
+    .await
 }
 
-/// Polls the muxer. Returns `Ready` only once the connection has ended.
-fn drive<M, T>(muxer: &mut M, context: &mut std::task::Context<'_>) -> Poll<Result<T, ()>>
-where
-    M: StreamMuxer + Unpin,
-{
+/// Polls the muxer, and returns whether the connection has ended.
+fn has_ended<M: StreamMuxer + Unpin>(muxer: &mut M, context: &mut Context<'_>) -> bool {
     loop {
         match muxer.poll_unpin(context) {
             // An address change can be ignored at this stage.
             Poll::Ready(Ok(_)) => {}
-            Poll::Ready(Err(_)) => return Poll::Ready(Err(())),
-            Poll::Pending => return Poll::Pending,
+            Poll::Ready(Err(_)) => return true,
+            Poll::Pending => return false,
         }
     }
 }
