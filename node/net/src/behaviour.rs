@@ -175,9 +175,9 @@ fn gossip(network: &str) -> Result<gossipsub::Behaviour, NetError> {
         .duplicate_cache_time(Duration::from_secs(300))
         .connection_handler_queue_len(1024)
         .build()
-        .map_err(|error| invalid(network, error))?;
+        .map_err(|error| NetError::unreachable(network, error))?;
     gossipsub::Behaviour::new(gossipsub::MessageAuthenticity::Anonymous, config)
-        .map_err(|error| invalid(network, error))
+        .map_err(|error| NetError::unreachable(network, error))
 }
 
 /// Starts mDNS for one address family. Returns `None` if it is disabled or fails; other discovery methods still work.
@@ -218,9 +218,5 @@ pub(super) fn closed_event(peer_id: PeerId, connection_id: ConnectionId) -> From
 
 /// Converts a protocol name, which must start with `/`, to libp2p's type.
 pub(super) fn stream_protocol(name: String) -> Result<StreamProtocol, NetError> {
-    StreamProtocol::try_from_owned(name.clone()).map_err(|error| invalid(&name, error))
-}
-
-fn invalid(subject: &str, error: impl std::fmt::Display) -> NetError {
-    NetError::Unreachable { subject: subject.to_owned(), reason: error.to_string() }
+    StreamProtocol::try_from_owned(name.clone()).map_err(|error| NetError::unreachable(name, error))
 }

@@ -189,37 +189,6 @@ impl CertificateVerifier {
     fn reject_chain(intermediates: &[CertificateDer<'_>]) -> Result<(), Error> {
         if intermediates.is_empty() { Ok(()) } else { Err(Error::General("there is more than one certificate".into())) }
     }
-
-    fn verify_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        let parsed = certificate::parse(certificate)?;
-        parsed.verify_signature(signed.scheme, message, signed.signature())?;
-        lock(&self.verified).insert(certificate.to_vec(), parsed.peer_id());
-        Ok(HandshakeSignatureValid::assertion())
-    }
-
-    /// Returns the schemes that libp2p's parser supports, best first.
-    fn schemes() -> Vec<SignatureScheme> {
-        vec![
-            SignatureScheme::ECDSA_NISTP384_SHA384,
-            SignatureScheme::ECDSA_NISTP256_SHA256,
-            SignatureScheme::ED25519,
-            SignatureScheme::RSA_PSS_SHA512,
-            SignatureScheme::RSA_PSS_SHA384,
-            SignatureScheme::RSA_PSS_SHA256,
-            SignatureScheme::RSA_PKCS1_SHA512,
-            SignatureScheme::RSA_PKCS1_SHA384,
-            SignatureScheme::RSA_PKCS1_SHA256,
-        ]
-    }
-
-    fn reject_tls12<T>() -> Result<T, Error> {
-        Err(Error::General("TLS 1.2 is not supported".into()))
-    }
 }
 
 impl ServerCertVerifier for CertificateVerifier {
@@ -240,7 +209,7 @@ impl ServerCertVerifier for CertificateVerifier {
         _: &CertificateDer<'_>,
         _: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        Self::reject_tls12()
+        Err(Error::General("TLS 1.2 is not supported".into()))
     }
 
     fn verify_tls13_signature(
@@ -249,11 +218,25 @@ impl ServerCertVerifier for CertificateVerifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.verify_signature(message, certificate, signed)
+        let parsed = certificate::parse(certificate)?;
+        parsed.verify_signature(signed.scheme, message, signed.signature())?;
+        lock(&self.verified).insert(certificate.to_vec(), parsed.peer_id());
+        Ok(HandshakeSignatureValid::assertion())
     }
 
+    /// Returns the schemes that libp2p's parser supports, best first.
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        Self::schemes()
+        vec![
+            SignatureScheme::ECDSA_NISTP384_SHA384,
+            SignatureScheme::ECDSA_NISTP256_SHA256,
+            SignatureScheme::ED25519,
+            SignatureScheme::RSA_PSS_SHA512,
+            SignatureScheme::RSA_PSS_SHA384,
+            SignatureScheme::RSA_PSS_SHA256,
+            SignatureScheme::RSA_PKCS1_SHA512,
+            SignatureScheme::RSA_PKCS1_SHA384,
+            SignatureScheme::RSA_PKCS1_SHA256,
+        ]
     }
 }
 
@@ -273,11 +256,11 @@ impl ClientCertVerifier for CertificateVerifier {
 
     fn verify_tls12_signature(
         &self,
-        _: &[u8],
-        _: &CertificateDer<'_>,
-        _: &DigitallySignedStruct,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        Self::reject_tls12()
+        ServerCertVerifier::verify_tls12_signature(self, message, certificate, signed)
     }
 
     fn verify_tls13_signature(
@@ -286,11 +269,11 @@ impl ClientCertVerifier for CertificateVerifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.verify_signature(message, certificate, signed)
+        ServerCertVerifier::verify_tls13_signature(self, message, certificate, signed)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        Self::schemes()
+        ServerCertVerifier::supported_verify_schemes(self)
     }
 }
 
