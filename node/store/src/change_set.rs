@@ -146,8 +146,8 @@ impl<'a> IndexChangeSet<'a> {
         match record {
             LogRecord::Chunk(entry, payload) => self.put_chunk(entry.key(), *entry, payload.len() as u32, at),
             LogRecord::Deletion(entry, reason, _) => self.drop_chunk(*entry, *reason),
-            LogRecord::Value(key, value) => self.put_value(key.clone(), ValueInfo::of(key, value), at),
-            LogRecord::Unset(key, _) => self.drop_value(key.clone()),
+            LogRecord::Value(key, value) => self.set_value(key.clone(), Some((at, ValueInfo::of(key, value)))),
+            LogRecord::Unset(key, _) => self.set_value(key.clone(), None),
         }
     }
 
@@ -205,16 +205,6 @@ impl<'a> IndexChangeSet<'a> {
         }
     }
 
-    /// Sets the value of `key`.
-    pub(super) fn put_value(&mut self, key: Bytes, content: ValueInfo, at: RecordRef) -> Result<(), StoreError> {
-        self.set_value(key, Some((at, content)))
-    }
-
-    /// Removes the value of `key`.
-    pub(super) fn drop_value(&mut self, key: Bytes) -> Result<(), StoreError> {
-        self.set_value(key, None)
-    }
-
     fn set_value(&mut self, key: Bytes, after: Option<(RecordRef, ValueInfo)>) -> Result<(), StoreError> {
         let before = match self.values.get(&key) {
             Some(change) => change.before,
@@ -222,6 +212,13 @@ impl<'a> IndexChangeSet<'a> {
         };
         self.values.insert(key, ValueChange { before, after });
         Ok(())
+    }
+
+    /// Applies the changes to the index. `locations` are those of the newly appended records.
+    pub(super) fn apply(self, locations: &[LogLocation], position: &LogPosition) -> Result<(), StoreError> {
+        let table = self.table;
+        let (batches, _) = self.finish(locations, position)?;
+        batches.into_iter().try_for_each(|batch| table.index().apply(batch))
     }
 
     /// Returns the index batches to apply in order, and the records that became live or dead. `locations` has one

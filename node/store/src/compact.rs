@@ -22,7 +22,7 @@ use super::{
     index::{paged, table::IndexTable},
     log::{SealedSegment, io_error},
     read::BlockingMode,
-    record::{HEADER_BYTES, LogRecord, RecordHeader, body_checksum},
+    record::{HEADER_BYTES, LogRecord, RecordHeader},
     segment::{self, LogLocation, SEGMENT_HEADER_BYTES, SegmentItem, SegmentReader},
     shared::{StoreState, StoredRead},
     writer::WriteRequest,
@@ -181,22 +181,12 @@ impl Compactor {
             // `compact` returns before passing an unknown record here.
             RecordHeader::Unknown { .. } => return Ok(RecordStatus::Dead),
             RecordHeader::Deletion(entry, reason, origin) => LogRecord::Deletion(entry, reason, origin),
-            RecordHeader::Unset { checksum, origin, .. } => {
-                match walk.read(location.offset + header.header_bytes(), header.body_bytes()) {
-                    Ok(key) if body_checksum(&key, &[]) == checksum => LogRecord::Unset(key.into(), origin),
-                    _ => return Ok(RecordStatus::Damaged),
+            RecordHeader::Value { .. } | RecordHeader::Unset { .. } => {
+                let body = walk.read(location.offset + header.header_bytes(), header.body_bytes());
+                match body.ok().and_then(|body| header.value_record(body)) {
+                    Some(record) => record,
+                    None => return Ok(RecordStatus::Damaged),
                 }
-            }
-            RecordHeader::Value { key, checksum, .. } => {
-                let Ok(body) = walk.read(location.offset + header.header_bytes(), header.body_bytes()) else {
-                    return Ok(RecordStatus::Damaged);
-                };
-                let body = Bytes::from(body);
-                let (key, value) = (body.slice(..key), body.slice(key..));
-                if body_checksum(&key, &value) != checksum {
-                    return Ok(RecordStatus::Damaged);
-                }
-                LogRecord::Value(key, value)
             }
         };
         Ok(RecordStatus::Live(record))

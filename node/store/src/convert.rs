@@ -18,12 +18,11 @@ use p2p_protocol::replication::ReferenceRow;
 pub use self::copy::ConversionCopy;
 use super::{
     FORMAT, StoreError,
-    change_set::{IndexChangeSet, RecordRef},
     index::{paged, table::IndexTable},
     layout,
     log::{RecordLog as _, SegmentLog},
     record::LogRecord,
-    replay::apply,
+    replay::index_appended,
 };
 
 /// Key prefixes of the records that format 5 no longer has: the features of other machines, and an early list of recent
@@ -90,11 +89,6 @@ fn remove_records(log: &mut SegmentLog, table: &IndexTable, prefix: &[u8]) -> Re
         }
         let records = Vec::from_iter(page.into_iter().map(|(key, _)| LogRecord::Unset(key, None)));
         let locations = log.append(&records)?;
-        log.sync()?;
-        let mut changes = IndexChangeSet::replay(table);
-        for (number, record) in records.iter().enumerate() {
-            changes.add(record, RecordRef::Batch(number))?;
-        }
-        apply(table, changes, &locations, &log.position())?;
+        index_appended(table, log, &records, &locations)?;
     }
 }

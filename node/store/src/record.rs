@@ -113,6 +113,21 @@ impl RecordHeader {
         }
     }
 
+    /// Returns the value or value deletion that has this header and `body`. Returns `None` if the body fails its
+    /// checksum, or if the header is of another kind.
+    pub(super) fn value_record(self, body: Vec<u8>) -> Option<LogRecord> {
+        let body = Bytes::from(body);
+        match self {
+            Self::Value { key, checksum, .. } if body_checksum(&body[..key], &body[key..]) == checksum => {
+                Some(LogRecord::Value(body.slice(..key), body.slice(key..)))
+            }
+            Self::Unset { checksum, origin, .. } if body_checksum(&body, &[]) == checksum => {
+                Some(LogRecord::Unset(body, origin))
+            }
+            _ => None,
+        }
+    }
+
     /// Returns the unverified header length from the common prefix in `bytes`, or `None` if no header starts there.
     pub(super) fn claimed_bytes(bytes: &[u8]) -> Option<usize> {
         if bytes.get(..4)? != MAGIC {

@@ -16,7 +16,7 @@ use p2p_protocol::{Chunk, ChunkRef};
 
 use super::{
     StoreError, UnreadableValue,
-    change_set::{ChunkCounters, IndexChangeSet, RecordRef},
+    change_set::ChunkCounters,
     disk::Disk,
     index::{
         paged,
@@ -25,7 +25,7 @@ use super::{
     index_scan::scan_index,
     log::{RecordLog as _, SegmentLog, io_error},
     record::{DeletionReason, HEADER_BYTES, LogRecord, RecordHeader, VALUE_HEADER_BYTES, body_checksum},
-    replay::{apply, replay},
+    replay::{index_appended, replay},
     segment::{self, LogLocation, SEGMENT_HEADER_BYTES, SegmentItem, SegmentReader},
     shutdown_record::{SegmentStats, ShutdownRecord},
 };
@@ -265,9 +265,9 @@ fn rescue_lost(old: &IndexTable, table: &IndexTable, log: &mut SegmentLog) -> Re
         let now = table.value(&key)?.map(|indexed| indexed.location);
         let newer = now.is_some_and(|found| found >= location);
         let recorded = match lost.read_header(location) {
-            Some(header @ RecordHeader::Value { key: split, checksum, .. }) => {
+            Some(header @ RecordHeader::Value { .. }) => {
                 let body = lost.read_bytes(location, header.header_bytes(), header.body_bytes());
-                body.is_some_and(|body| body_checksum(&body[..split], &body[split..]) == checksum)
+                body.and_then(|body| header.value_record(body)).is_some()
             }
             _ => false,
         };
@@ -369,12 +369,7 @@ impl<'a> RescueWriter<'a> {
             }
             Err(error) => return Err(error),
         };
-        self.log.sync()?;
-        let mut changes = IndexChangeSet::replay(self.table);
-        for (number, record) in records.iter().enumerate() {
-            changes.add(record, RecordRef::Batch(number))?;
-        }
         self.total += records.len() as u64;
-        apply(self.table, changes, &locations, &self.log.position())
+        index_appended(self.table, self.log, &records, &locations)
     }
 }

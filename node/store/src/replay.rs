@@ -10,9 +10,9 @@ use super::{
     change_set::{IndexChangeSet, RecordRef},
     disk::DiskFile,
     erase::is_erased,
-    index::table::{IndexTable, LogPosition, ValueInfo},
+    index::table::{IndexTable, LogPosition},
     log::{RecordLog as _, SegmentLog, io_error},
-    record::{HEADER_BYTES, RecordHeader, SegmentSalt, body_checksum},
+    record::{LogRecord, RecordHeader, SegmentSalt},
     salvage::SalvagedFile,
     segment::{self, LogLocation, SEGMENT_HEADER_BYTES, SegmentItem, SegmentReader},
 };
@@ -57,8 +57,7 @@ pub(super) fn replay(table: &IndexTable, log: &mut SegmentLog, from: Option<LogP
     }
     if changed {
         // The position moves to the end of the log, even if the log is empty.
-        let changes = IndexChangeSet::replay(table);
-        apply(table, changes, &[], &log.position())?;
+        IndexChangeSet::replay(table).apply(&[], &log.position())?;
     }
     // The sync is needed even if nothing was replayed: the previous process may have died before syncing, and the
     // segment that holds the durable position must not be deleted first.
@@ -108,10 +107,10 @@ impl SegmentReplay<'_> {
             }
             if changes.len() >= REPLAY_BATCH {
                 let full = std::mem::replace(&mut changes, IndexChangeSet::replay(self.table));
-                apply(self.table, full, &[], &self.position())?;
+                full.apply(&[], &self.position())?;
             }
         }
-        apply(self.table, changes, &[], &self.position())
+        changes.apply(&[], &self.position())
     }
 
     fn position(&self) -> LogPosition {
@@ -127,12 +126,12 @@ impl SegmentReplay<'_> {
         head: RecordHeader,
     ) -> Result<bool, StoreError> {
         let location = LogLocation { segment: self.number, offset };
-        let body =
-            |from: u64| walk.read(offset + from, head.body_bytes()).map_err(|e| io_error("reading", self.path, e));
+        let body_offset = offset + head.header_bytes();
+        let body = || walk.read(body_offset, head.body_bytes()).map_err(|e| io_error("reading", self.path, e));
         match head {
             RecordHeader::Chunk(entry, payload_bytes) => {
                 if self.verify {
-                    let payload = Bytes::from(body(HEADER_BYTES as u64)?);
+                    let payload = Bytes::from(body()?);
                     if Chunk::unpack(entry, payload.clone()).is_err() {
                         // An erased payload is not damage: a later record removed or moved the chunk.
                         return Ok(is_erased(&payload));
@@ -141,39 +140,28 @@ impl SegmentReplay<'_> {
                 changes.put_chunk(entry.key(), entry, payload_bytes, RecordRef::Log(location))?;
             }
             RecordHeader::Deletion(entry, reason, _) => changes.drop_chunk(entry, reason)?,
-            RecordHeader::Unset { checksum, .. } => {
-                let key = body(head.header_bytes())?;
-                if body_checksum(&key, &[]) != checksum {
-                    return Ok(false);
-                }
-                changes.drop_value(key.into())?;
-            }
             // Records of a newer version are skipped, and compaction leaves them in place.
             RecordHeader::Unknown { .. } => {}
-            RecordHeader::Value { key, checksum, .. } => {
-                let body = body(head.header_bytes())?;
-                let (key, value) = body.split_at(key);
-                if body_checksum(key, value) != checksum {
-                    return Ok(false);
-                }
-                let content = ValueInfo { length: value.len() as u32, checksum };
-                changes.put_value(key.to_vec().into(), content, RecordRef::Log(location))?;
-            }
+            RecordHeader::Value { .. } | RecordHeader::Unset { .. } => match head.value_record(body()?) {
+                Some(record) => changes.add(&record, RecordRef::Log(location))?,
+                None => return Ok(false),
+            },
         }
         Ok(true)
     }
 }
 
-/// Applies a change set to the index. `locations` are those of its newly appended records.
-pub(super) fn apply(
+/// Syncs the log and indexes `records`, which were just appended at `locations`.
+pub(super) fn index_appended(
     table: &IndexTable,
-    changes: IndexChangeSet<'_>,
+    log: &mut SegmentLog,
+    records: &[LogRecord],
     locations: &[LogLocation],
-    position: &LogPosition,
 ) -> Result<(), StoreError> {
-    let (batches, _) = changes.finish(locations, position)?;
-    for batch in batches {
-        table.index().apply(batch)?;
+    log.sync()?;
+    let mut changes = IndexChangeSet::replay(table);
+    for (number, record) in records.iter().enumerate() {
+        changes.add(record, RecordRef::Batch(number))?;
     }
-    Ok(())
+    changes.apply(locations, &log.position())
 }
