@@ -8,12 +8,13 @@ use std::{
     collections::BTreeMap,
     ops::{Bound, Range, RangeBounds},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicBool, Ordering},
     },
 };
 
 use bytes::Bytes;
+use p2p_node_util::lock;
 use p2p_protocol::Key;
 
 use super::{Index, IndexWrite, MAX_BATCH, table::bounds};
@@ -79,18 +80,14 @@ impl KeyTableIndex {
         Ok(Self { index, state, garbage: AtomicBool::new(true) })
     }
 
-    fn state(&self) -> MutexGuard<'_, GenerationState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns the current generation, or `None` if the table is lost or was never built.
     pub(crate) fn generation(&self) -> Option<u64> {
-        self.state().head.map(|head| head.generation)
+        lock(&self.state).head.map(|head| head.generation)
     }
 
     /// Returns the number of entries.
     pub(crate) fn entries(&self) -> u64 {
-        self.state().head.map_or(0, |head| head.entries)
+        lock(&self.state).head.map_or(0, |head| head.entries)
     }
 
     pub(crate) fn get(&self, key: &Key) -> Result<Option<Bytes>, StoreError> {
@@ -141,7 +138,7 @@ impl KeyTableIndex {
         changes: impl IntoIterator<Item = &'a TableChange>,
         mut replaced: impl FnMut(usize, &[u8], Option<&[u8]>),
     ) -> Result<Vec<bool>, StoreError> {
-        let mut state = self.state();
+        let mut state = lock(&self.state);
         let mut applied = Vec::new();
         let mut writes = KeyTableBatch::default();
         for change in changes {
@@ -210,7 +207,7 @@ impl KeyTableIndex {
     pub(crate) fn begin(&self) -> u64 {
         // A random number stays unique across index rebuilds.
         let generation = rand::random_range(1..u64::MAX);
-        let mut state = self.state();
+        let mut state = lock(&self.state);
         if state.loading.replace(GenerationHead { generation, entries: 0, sum: 0 }).is_some() {
             self.garbage.store(true, Ordering::SeqCst);
         }
@@ -219,7 +216,7 @@ impl KeyTableIndex {
 
     /// Adds new, distinct entries to `generation`. Returns `false` if that generation is not being loaded.
     pub(crate) fn load(&self, generation: u64, entries: &[(Key, Bytes)]) -> Result<bool, StoreError> {
-        let Some(mut loading) = self.state().loading.filter(|loading| loading.generation == generation) else {
+        let Some(mut loading) = lock(&self.state).loading.filter(|loading| loading.generation == generation) else {
             return Ok(false);
         };
         let mut writes = Vec::with_capacity(entries.len());
@@ -231,7 +228,7 @@ impl KeyTableIndex {
         }
         // The lock is not held here, so changes to the current generation need not wait.
         self.index.apply(writes)?;
-        let mut state = self.state();
+        let mut state = lock(&self.state);
         let same = state.loading.is_some_and(|loading| loading.generation == generation);
         if same {
             state.loading = Some(loading);
@@ -241,7 +238,7 @@ impl KeyTableIndex {
 
     /// Adds `notes` and durably activates `generation`. Returns `false` if it is no longer being loaded.
     pub(crate) fn finish(&self, generation: u64, notes: &[(Bytes, Bytes)]) -> Result<bool, StoreError> {
-        let mut state = self.state();
+        let mut state = lock(&self.state);
         let Some(mut head) = state.loading.filter(|loading| loading.generation == generation) else {
             return Ok(false);
         };
@@ -262,7 +259,7 @@ impl KeyTableIndex {
 
     /// Abandons `generation` if it is being loaded.
     pub(crate) fn abandon(&self, generation: u64) {
-        let mut state = self.state();
+        let mut state = lock(&self.state);
         if state.loading.is_some_and(|loading| loading.generation == generation) {
             state.loading = None;
             self.garbage.store(true, Ordering::SeqCst);
@@ -279,7 +276,7 @@ impl KeyTableIndex {
         // The flag is cleared first, so that the next sweep finds garbage created meanwhile.
         self.garbage.store(false, Ordering::SeqCst);
         // The lock is held throughout, so that a newly started generation is not mistaken for garbage.
-        let state = self.state();
+        let state = lock(&self.state);
         let mut live: Vec<u64> = [state.head, state.loading].into_iter().flatten().map(|h| h.generation).collect();
         live.sort_unstable();
         // Garbage lies in the gaps between live generations. `u64::MAX` is never used, so `+ 1` cannot overflow.
@@ -305,7 +302,7 @@ impl KeyTableIndex {
     /// Compares the [total](Self::count) of all `entries`, plus the notes, with the count and checksum in the head
     /// record. Invalidates the table on a mismatch.
     pub(crate) fn check(&self, entries: KeyTableSum) -> Result<(), StoreError> {
-        let Some(head) = self.state().head else { return Ok(()) };
+        let Some(head) = lock(&self.state).head else { return Ok(()) };
         let notes = self.tally(&[NOTE, NOTE + 1].map(|kind| kind_prefix(head.generation, kind)))?;
         if (entries.sum ^ notes.sum, entries.rows) != (head.sum, head.entries) {
             tracing::warn!("a part of the index failed its checksum; rebuilding it");
@@ -317,7 +314,7 @@ impl KeyTableIndex {
     /// Marks the table as lost, so that its owner rebuilds it.
     pub(crate) fn invalidate(&self) -> Result<(), StoreError> {
         self.index.apply(vec![(vec![HEAD], None)])?;
-        self.state().head = None;
+        lock(&self.state).head = None;
         Ok(())
     }
 
@@ -490,9 +487,9 @@ mod tests {
             (keys.range(&(..), 1000).expect("it reads"), keys.notes(None, 1000).expect("it reads"), keys.entries())
         };
         assert_eq!(seen(&at_once), seen(&one_by_one));
-        let state = at_once.state().head;
+        let state = lock(&at_once.state).head;
         at_once.check(at_once.count(&(0..256)).expect("it reads")).expect("it reads");
-        assert_eq!((at_once.state().head, state.is_some()), (state, true), "what is written adds up to its sum");
+        assert_eq!((lock(&at_once.state).head, state.is_some()), (state, true), "what is written adds up to its sum");
         let batches = |index: &CountingIndex| index.1.lock().expect("not poisoned").clone();
         assert_eq!(batches(&apart).len(), 180);
         let batches = batches(&together);

@@ -18,7 +18,7 @@ use std::{
     fs::{File, OpenOptions},
     path::Path,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicUsize, Ordering},
         mpsc::{self, RecvTimeoutError},
     },
@@ -27,6 +27,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use p2p_node_util::lock;
 
 use self::cached_pages::{CachedPages, KEYS_PER_LEAF, READS_PER_KEY};
 use super::{Index, IndexPair, IndexVisitor, IndexWrite, PredecessorIndex, StoreError};
@@ -122,12 +123,8 @@ impl SledIndex {
         Ok(metadata.map_err(|error| StoreError::Index(format!("its file cannot be examined: {error}")))?.len())
     }
 
-    fn cached(&self) -> MutexGuard<'_, CachedPages> {
-        self.cached.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn copy_pair(&self, (key, value): (sled::IVec, sled::IVec)) -> IndexPair {
-        self.cached().note(&key);
+        lock(&self.cached).note(&key);
         (Bytes::copy_from_slice(&key), Bytes::copy_from_slice(&value))
     }
 
@@ -181,7 +178,7 @@ impl Index for SledIndex {
         call_sled(|| {
             for pair in scan(tree, start, end) {
                 let (key, value) = pair?;
-                self.cached().note(&key);
+                lock(&self.cached).note(&key);
                 seen = visit(&key, &value);
                 if seen.is_err() {
                     break;
@@ -196,7 +193,7 @@ impl Index for SledIndex {
         let tree = self.tree()?;
         let count = writes.len();
         for (key, _) in &writes {
-            self.cached().note(key);
+            lock(&self.cached).note(key);
         }
         call_sled(|| {
             // One write is atomic by itself. A batch costs two more writes to the file, each waking sled's threads.
@@ -235,12 +232,12 @@ impl Index for SledIndex {
         for _ in 0..EPOCH_FLUSHES {
             crossbeam_epoch::pin().flush();
         }
-        self.cached().poll()
+        lock(&self.cached).poll()
     }
 
     fn trim(&self) -> Result<bool, StoreError> {
         let tree = self.tree()?;
-        let keys = self.cached().take_due(TRIM_STEP_KEYS);
+        let keys = lock(&self.cached).take_due(TRIM_STEP_KEYS);
         for key in &keys {
             call_sled(|| evict_beside(tree, key))?;
         }
