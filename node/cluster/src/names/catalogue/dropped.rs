@@ -17,8 +17,10 @@ use p2p_protocol::catalogue::{CatalogueMap, EntryKey, EntrySubject, Lineage, MAX
 use tokio::{sync::Notify, time::Instant};
 
 use super::{
-    Catalogue, CataloguePublisher, LiveChange, PublishError, ledger::PublishDecision, notes::NoteKind,
-    now_milliseconds, snapshots::hidden_name,
+    Catalogue, CataloguePublisher, LiveChange, PublishError,
+    ledger::PublishDecision,
+    notes::{NoteKind, as_note},
+    snapshots::hidden_name,
 };
 
 const ANNOUNCEMENT: &str = "dropped";
@@ -229,13 +231,8 @@ impl CataloguePublisher {
                 publisher: local,
                 name: Some(name),
                 label: ranges.join(" "),
-                version,
-                floor: version,
-                time_milliseconds: now_milliseconds(),
-                removed: true,
-                wrapped_key: None,
                 lineage: Lineage { snapshot_of: Some(newest.version), ..Lineage::default() },
-                ..newest
+                ..as_note(newest, version)
             }))
         });
         announcing.await.map(drop)

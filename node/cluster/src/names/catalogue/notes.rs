@@ -71,19 +71,15 @@ impl Catalogue {
         self.publish_derived(EntrySubject::Name(name.clone()), move |notes, local| {
             let own = notes.versions().filter(|note| note.publisher == local);
             let version = own.map(|note| note.version).fold(latest, u64::max).checked_add(1)?;
-            Some(PublishDecision::Publish(Publication {
-                publisher: local,
-                name: Some(name),
-                label,
-                version,
-                floor: version,
-                time_milliseconds: now_milliseconds(),
-                removed: true,
-                wrapped_key: None,
-                lineage,
-                ..current
-            }))
+            let note = Publication { publisher: local, name: Some(name), label, lineage, ..as_note(current, version) };
+            Some(PublishDecision::Publish(note))
         })
         .await
     }
+}
+
+/// Turns `base` into a removal that is dated now and supersedes all versions before `version`.
+pub(super) fn as_note(base: Publication, version: u64) -> Publication {
+    let time_milliseconds = now_milliseconds();
+    Publication { version, floor: version, time_milliseconds, removed: true, wrapped_key: None, ..base }
 }
