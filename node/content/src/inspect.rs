@@ -52,7 +52,7 @@ pub use self::{
     confine::NameFilter,
     error::{ReadError, dag_error, fetch_error},
     lengths::{MAX_PATH_BYTES, check_lengths},
-    level_walk::measure_dag,
+    level_walk::{child_links, measure_dag},
     listing::PublicationChunks,
     lost::{LostFiles, MissingChunks, find_lost_files},
     moment::{DATE_FORMS, Moment, MomentError},

@@ -119,7 +119,7 @@ pub(super) async fn content_bytes<S: ChunkSource>(source: &S, root: Cid, referen
 }
 
 /// Returns a node's links with their stated sizes, which for raw leaves are the chunk lengths.
-fn child_links(chunk: &Chunk, node: &DagNode) -> Result<Vec<(Cid, u64)>, DagError> {
+pub fn child_links(chunk: &Chunk, node: &DagNode) -> Result<Vec<(Cid, u64)>, DagError> {
     if let DagNode::File { parts, .. } = node {
         return Ok(parts.iter().map(|part| (part.cid, part.size)).collect());
     }

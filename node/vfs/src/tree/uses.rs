@@ -8,12 +8,12 @@ use std::{collections::BTreeMap, path::Path};
 
 use futures::future::join_all;
 use p2p_node_cluster::copies::fetch::ChunkSource;
-use p2p_node_content::{distinct_chunks::DistinctChunks, inspect::ReadError};
-use p2p_node_util::blocking::BlockingPool;
-use p2p_protocol::{
-    Cid, Codec,
-    dag::{DagNode, decode, links},
+use p2p_node_content::{
+    distinct_chunks::DistinctChunks,
+    inspect::{ReadError, child_links},
 };
+use p2p_node_util::blocking::BlockingPool;
+use p2p_protocol::{Cid, Codec, dag::decode};
 
 use super::{DraftNodes, TreeRoots};
 use crate::{FsError, Result};
@@ -89,10 +89,7 @@ async fn add_difference_of_dags<S: ChunkSource>(
             let chunk = chunk?;
             found.push((nodes.stored(cid, chunk.len() as u64), count));
             let node = nodes.valid(decode(&chunk))?;
-            let children: Vec<_> = match &node {
-                DagNode::File { parts, .. } => parts.iter().map(|part| (part.cid, part.size)).collect(),
-                _ => nodes.valid(links(&chunk))?.iter().map(|link| (link.cid, link.tsize)).collect(),
-            };
+            let children = nodes.valid(child_links(&chunk, &node))?;
             let mut leaf_bytes = 0_u64;
             for (child, bytes) in children {
                 if child.codec == Codec::Raw {
