@@ -13,12 +13,13 @@ set -euo pipefail
 
 usage() {
     cat <<'TEXT'
-Usage: scripts/chaos.sh [--minutes M] [--seed S] [-n N] [--two-way] [--sabotage] [--aloud] [--logs DIR] [--release]
+Usage: scripts/chaos.sh [--minutes M] [--seed S] [-n N] [OPTION...]
 
   --minutes M   duration of fault injection (default 1); the final checks take up to six more minutes
   --seed S      random seed; it reproduces a run as far as process timing allows (default 1)
   -n N          number of machines, 5 to 50 (default 6)
   --two-way     editors also save into a two-way folder on three machines; no save may be lost
+  --sites       every third machine is at a second site; each chunk must end up at both
   --sabotage    destroy a copy on every machine to test the checks; the run must exit 1
   --logs DIR    keep each machine's log in DIR (P2P_TEST_LOG=debug logs more)
   --aloud       print events as they happen, not only after a failure

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Runs a network on this machine and checks each mechanism: Kademlia, mDNS, placement, gossip, and repair after the loss
-# of the node that added the files.
+# Runs a network on this machine and checks each mechanism: Kademlia, mDNS, placement, gossip, repair after the loss of
+# the node that added the files, and a second site.
 #
 # Needs bash 5, coreutils, findutils, diffutils and Rust. The mDNS step also needs `unshare` and `ip`.
 # Cleans up unless --keep is given.
@@ -207,21 +207,28 @@ build() {
     program=$(cd -- "$root" && cd -- "${CARGO_TARGET_DIR:-target}/$profile" && pwd)/p2p-node
 }
 
+# start_node INDEX INVITER [OPTION...]: starts a daemon with the join code of INVITER, or founds the network if that is
+# negative.
+start_node() {
+    local index=$1 inviter=$2 code=''
+    if ((inviter >= 0)); then
+        code=$(node "$inviter" network code 2>>"$base/node$inviter.log") || fail "node $inviter has no join code"
+    fi
+    # The join code is passed in the environment, because an argument would expose it in the process list. The repair
+    # delay is shortened from its default of 15 minutes.
+    P2P_NODE_JOIN=$code nohup "$program" --data-dir "$base/node$index" daemon --listen /ip4/127.0.0.1/tcp/0 \
+        --no-mdns --repair-delay 2s --metrics 127.0.0.1:0 --json "${@:3}" \
+        >"$base/node$index.out" 2>"$base/node$index.log" </dev/null &
+    pids[index]=$!
+    disown
+    wait_for "node $index to start" is_ready "$index"
+}
+
 # Starts the daemons in a chain. A join code contains only the address of the daemon that printed it, so each daemon
 # must find the others through Kademlia.
 show_kademlia() {
-    local index code='' start=$EPOCHREALTIME
-    for ((index = 0; index < count; index++)); do
-        # The join code is passed in the environment, because an argument would expose it in the process list. The
-        # repair delay is shortened from its default of 15 minutes.
-        P2P_NODE_JOIN=$code nohup "$program" --data-dir "$base/node$index" daemon --listen /ip4/127.0.0.1/tcp/0 \
-            --no-mdns --repair-delay 2s --metrics 127.0.0.1:0 --json \
-            >"$base/node$index.out" 2>"$base/node$index.log" </dev/null &
-        pids[index]=$!
-        disown
-        wait_for "node $index to start" is_ready "$index"
-        code=$(node "$index" network code 2>>"$base/node$index.log") || fail "node $index has no join code"
-    done
+    local index start=$EPOCHREALTIME
+    for ((index = 0; index < count; index++)); do start_node "$index" $((index - 1)) --site home; done
     for index in "${!pids[@]}"; do
         wait_for "node $index to find the others" knows_all "$index" $((count - 1))
     done
@@ -319,6 +326,23 @@ show_loss() {
     result Repair "all $placed chunks were on their $copies closest peers again within $(since "$lost") s of the loss"
 }
 
+can_lose_home() {
+    [[ $(node 1 status --json) =~ \"name\":\"home\",[^}]*\"can_be_lost\":true ]]
+}
+
+show_sites() {
+    local start=$EPOCHREALTIME chunk held=0
+    # Without --trust-site, daemons on one computer would not believe that they are apart.
+    start_node "$count" 1 --site cottage --trust-site
+    wait_for "status to say that home can be lost" can_lose_home
+    while read -r chunk; do
+        if [[ -n ${chunk_keys[$chunk]-} ]]; then held=$((held + 1)); fi
+    done < <(list_replicas "$count")
+    ((held == ${#chunk_keys[@]})) || fail "home is said to be safe to lose, but the cottage has only $held chunks"
+    result Sites \
+        "a daemon joined with --site cottage, and had all $held chunks after $(since "$start") s; home can be lost"
+}
+
 program=${P2P_NODE-}
 if [[ -z $program ]]; then build; fi
 
@@ -339,6 +363,7 @@ show_loss
 for index in "${!pids[@]}"; do
     has_entry "$index" || fail "node $index no longer lists the entry"
 done
+show_sites
 
 say
 say "ok: $count peers, $files files, $(human "$size"): added in $add_seconds s on $copies peers each," \

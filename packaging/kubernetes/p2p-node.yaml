@@ -58,6 +58,12 @@ spec:
                 topologyKey: kubernetes.io/hostname
                 labelSelector:
                   matchLabels: {app: p2p-node}
+      topologySpreadConstraints:
+        - maxSkew: 1
+          topologyKey: topology.kubernetes.io/zone
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: {app: p2p-node}
       containers:
         - name: p2p-node
           image: p2p-node
@@ -71,6 +77,12 @@ spec:
             - name: P2P_NODE_LABEL
               valueFrom:
                 fieldRef: {fieldPath: metadata.name}
+            # Kubernetes 1.35 and later copy the node's zone to the pod. Without that label, all pods are at one site.
+            - name: P2P_NODE_SITE
+              valueFrom:
+                fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}
+            # Zones share a fast network, which would otherwise contradict their labels.
+            - {name: P2P_NODE_TRUST_SITE, value: "true"}
             - name: P2P_NODE_BOOTSTRAP
               value: /dns4/p2p-node-0.p2p-node/tcp/4242,/dns4/p2p-node-1.p2p-node/tcp/4242
           ports:

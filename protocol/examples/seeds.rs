@@ -247,6 +247,7 @@ fn transfers() -> Vec<Vec<u8>> {
         capacity_bytes: 1 << 40,
         free_bytes: 1 << 30,
         label: Label::default(),
+        location: p2p_protocol::site::Location::UNKNOWN,
     };
     let draining = TransferMessage::PeerHandshake(PeerHandshake {
         full: true,

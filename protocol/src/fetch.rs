@@ -199,6 +199,16 @@ impl FetchScheduler {
         Self { preferred_rank: id.last().map_or(0, |byte| usize::from(*byte)) % self.replicas, ..self }
     }
 
+    /// Names the peers at other sites. Such a peer is asked for a chunk only after the other peers of its round,
+    /// however busy they are, and gets a hedge only if the first request has stalled.
+    #[must_use]
+    pub fn with_distant(mut self, peers: impl IntoIterator<Item = PeerId>) -> Self {
+        for peer in peers {
+            self.peers.entry(peer).or_default().is_distant = true;
+        }
+        self
+    }
+
     /// Removes the in-flight request for `want` to `peer`. Returns `None` if it has already ended.
     fn take_request(&mut self, want: WantId, peer: &PeerId) -> Option<FetchAttempt> {
         let attempt = self.wants.get_mut(&want)?.take_attempt(peer)?;

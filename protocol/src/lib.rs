@@ -37,6 +37,7 @@ pub mod replicate;
 pub mod replication;
 pub mod rng;
 pub mod seal;
+pub mod site;
 pub mod state_machine;
 pub mod token_bucket;
 pub mod two_way;

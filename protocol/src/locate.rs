@@ -8,6 +8,7 @@
 //! Neither does I/O or reads a clock: the caller reports connections, handshakes, lookup results and the current time.
 
 pub mod handshake_scheduler;
+mod sites;
 #[cfg(test)]
 mod tests;
 
@@ -19,11 +20,12 @@ use std::{
 
 use libp2p_identity::PeerId;
 
+use self::sites::KnownSites;
 use crate::{
     key::Key,
     label::Label,
     placement,
-    placement::{EXTRA_CANDIDATES, KeyedPeer, Region, RegionCache},
+    placement::{EXTRA_CANDIDATES, KeyedPeer, MAX_INDEXING_ALL, Region, RegionCache},
     ranking::Ranking,
     replication::PeerFlags,
 };
@@ -69,6 +71,8 @@ impl GreetedPeer {
 /// new lookup.
 #[derive(Debug)]
 pub struct LocateTable {
+    id: PeerId,
+    /// This node, if it stores chunks.
     local: Option<KeyedPeer>,
     known: BTreeMap<PeerId, GreetedPeer>,
     /// The connected storing peers that are not draining. Includes this node if it stores chunks and is not draining.
@@ -80,16 +84,18 @@ pub struct LocateTable {
     lookup_failed: Option<Instant>,
     /// The peers that were locked out by a rotation of the network key. None of them counts as a storing peer.
     excluded: BTreeSet<PeerId>,
+    sites: KnownSites,
 }
 
 impl LocateTable {
     /// Creates a table without peers. If `storing` is set, this node is itself a candidate for storing chunks.
-    pub fn new(local: PeerId, storing: bool) -> Self {
-        let local = storing.then(|| KeyedPeer::from(local));
+    pub fn new(id: PeerId, storing: bool) -> Self {
+        let local = storing.then(|| KeyedPeer::from(id));
         let ranking = Arc::new(Ranking::new(local));
         let sources = ranking.clone();
         let (known, regions) = (BTreeMap::new(), RegionCache::default());
         Self {
+            id,
             local,
             known,
             ranking,
@@ -98,6 +104,7 @@ impl LocateTable {
             regions,
             lookup_failed: None,
             excluded: BTreeSet::new(),
+            sites: KnownSites::default(),
         }
     }
 
@@ -189,19 +196,30 @@ impl LocateTable {
     /// copy. Returns whether any removed peer was a storing peer.
     pub fn forget(&mut self, has_left: impl Fn(&PeerId) -> bool) -> bool {
         let gone = self.known.extract_if(.., |peer, known| !known.connected && has_left(peer));
-        gone.filter(|(_, known)| known.status.storing).count() > 0
+        let has_storing = gone.filter(|(_, known)| known.status.storing).count() > 0;
+        self.update_sites();
+        has_storing
     }
 
     /// Returns the peers that may store the chunk at `key`, closest first (see [`placement::candidates`]). `own` holds
     /// this node's flags.
     pub fn candidates(&self, key: &Key, copies: usize, own: PeerFlags) -> Vec<PeerId> {
-        placement::candidates(&self.ranking, key, copies, |peer| self.known.get(peer).map_or(own, |known| known.status))
+        let flags = |peer: &PeerId| self.known.get(peer).map_or(own, |known| known.status);
+        placement::candidates(&self.ranking, key, copies, self.sites.has_labels, flags)
     }
 
-    /// Returns the peers to ask for the chunk at `key`, in the order to try them (see [`placement::sources`]). This
-    /// node is treated as a full peer, because it has already checked its own store.
+    /// Returns the peers to ask for the chunk at `key`, in the order to try them (see [`placement::sources`]), and
+    /// those of this node's site first. This node is treated as a full peer, because it has already checked its own
+    /// store.
     pub fn read_order(&self, key: &Key, limit: usize) -> Vec<PeerId> {
-        placement::sources(&self.sources, key, limit, |peer| self.known.get(peer).is_none_or(|known| known.status.full))
+        let is_full = |peer: &PeerId| self.known.get(peer).is_none_or(|known| known.status.full);
+        if !self.sites.has_other_site {
+            return placement::sources(&self.sources, key, limit, is_full);
+        }
+        let mut peers = placement::sources(&self.sources, key, limit.max(MAX_INDEXING_ALL), is_full);
+        peers.sort_by_cached_key(|peer| self.is_elsewhere(peer));
+        peers.truncate(limit);
+        peers
     }
 
     /// Sets whether this node is draining, that is, handing its chunks over before it leaves. Returns whether the value
@@ -215,6 +233,7 @@ impl LocateTable {
 
     /// Rebuilds `ranking` and `sources`. Returns whether `ranking` changed.
     fn update_rankings(&mut self) -> bool {
+        self.update_sites();
         let connected = |(peer, known): (&PeerId, &GreetedPeer)| {
             let candidate = KeyedPeer { peer: *peer, key: known.key };
             (known.status.storing && known.connected).then_some((candidate, known.status.draining))

@@ -2,13 +2,15 @@
 //!
 //! Here k is the chunk's number of copies (its replication factor, usually 3), not Kademlia's bucket size. A *storing*
 //! peer is a peer that offers disk space to the network. If one of the k closest peers is full or failing, the next
-//! closest peer stores the chunk instead.
+//! closest peer stores the chunk instead. If the k holders share a site or a computer, [`ReplicaSet`] adds a holder.
 //!
 //! One Kademlia lookup finds the closest peers for a whole subtree of the keyspace. `RegionCache` remembers these
 //! subtrees, so that most chunks are placed without a lookup of their own.
 //!
 //! The local node may be one of the k closest peers. A Kademlia lookup never returns the local node, so the caller adds
 //! it to the candidates.
+
+mod replica_set;
 
 use std::{
     collections::BTreeMap,
@@ -17,6 +19,7 @@ use std::{
 
 use libp2p_identity::PeerId;
 
+pub use self::replica_set::ReplicaSet;
 use crate::{key::Key, ranking::Ranking, replication::PeerFlags};
 
 /// Maximum number of copies (replication factor) that a publication may request.
@@ -56,11 +59,17 @@ pub const MAX_INDEXING_ALL: usize = 64;
 
 /// Returns the peers that may store a chunk with the given `key` and number of `copies`, closest first.
 ///
-/// These are the `copies + STAND_INS` closest peers. If any of them is full, they are followed by the more distant
-/// peers whose reference tables cover the whole keyspace.
-pub fn candidates(ranking: &Ranking, key: &Key, copies: usize, flags: impl Fn(&PeerId) -> PeerFlags) -> Vec<PeerId> {
+/// These are the `copies + STAND_INS` closest peers. If any of them is full, or the network `has_labels` of sites, they
+/// are followed by the more distant peers whose reference tables cover the whole keyspace.
+pub fn candidates(
+    ranking: &Ranking,
+    key: &Key,
+    copies: usize,
+    has_labels: bool,
+    flags: impl Fn(&PeerId) -> PeerFlags,
+) -> Vec<PeerId> {
     let mut peers = ranking.nearest(key, copies + STAND_INS);
-    if peers.len() < ranking.len() && peers.iter().any(|peer| flags(peer).full) {
+    if peers.len() < ranking.len() && (has_labels || peers.iter().any(|peer| flags(peer).full)) {
         let further = ranking.nearest(key, MAX_INDEXING_ALL).into_iter().skip(peers.len());
         peers.extend(further.filter(|peer| flags(peer).indexes_all));
     }

@@ -183,8 +183,9 @@ mod tests {
     #[test]
     fn refusals_fall_back_to_at_most_twelve_more_peers() {
         let ranking = crate::ranking::Ranking::new((0..20).map(|number| peer(number).into()));
-        let ranked =
-            crate::placement::candidates(&ranking, &(&peer(0)).into(), 3, |_| crate::replication::PeerFlags::default());
+        let ranked = crate::placement::candidates(&ranking, &(&peer(0)).into(), 3, false, |_| {
+            crate::replication::PeerFlags::default()
+        });
         let mut plan = ReplicaPlan::new(3, ranked.clone());
         let mut asked = Vec::new();
         while let Some(peer) = plan.poll_request() {

@@ -25,6 +25,10 @@
 //! before other peers take over its chunks. When a full peer has space again, the records of its missing chunks are
 //! cleared.
 //!
+//! A chunk is also assigned to this node if the nearer credible peers are all at one other site, or on one other
+//! computer ([`ReplicaSet`](crate::placement::ReplicaSet)). If no machine at this node's site has the chunk yet, only
+//! the site's nearest holder fetches it from outside, and the others fetch it from that holder.
+//!
 //! In a private network of up to 64 storing machines, each machine indexes the whole keyspace, and can therefore
 //! substitute for a full peer at any distance from a key. A few large disks can thus store what does not fit on many
 //! small disks.
@@ -44,8 +48,8 @@
 //! acknowledgement. Every storing peer seen within seven grace periods must also have completed a catalogue sync that
 //! began after the chunk became unreferenced, so that one side of a partition cannot delete chunks that the other side
 //! needs. That wait ends after seven grace periods. A copy is evicted only when space is needed and k nearer peers have
-//! proved possession. Those peers must have been known for the probation period. All nodes agree on which peers are
-//! nearer, so the k nearest holders never evict.
+//! proved possession, and this node adds no site or computer to theirs. Those peers must have been known for the
+//! probation period. All nodes agree on which peers are nearer, so the holders of the replica set never evict.
 //!
 //! # Rules for deletion
 //!
@@ -63,6 +67,9 @@
 //! - An archive evicts nothing.
 //! - Eviction needs low space and k nearer honest holders that are past their probation.
 //! - All k holders must prove possession. A truncated response proves nothing.
+//! - The holders that prove possession span two sites or include this node's, and likewise for computers.
+//! - With several sites, a node that lacks assigned chunks keeps the versions that it last completed, unless it is
+//!   full.
 //! - A view change invalidates proofs.
 //! - A peer that failed a proof is not asked again.
 
@@ -85,6 +92,7 @@ mod prefix_counts;
 mod range_scan;
 mod repair_queue;
 mod settled;
+mod site_waits;
 
 #[cfg(test)]
 mod rules_tests;
@@ -101,7 +109,7 @@ pub use references::{LocalTime, PIN, ReferenceRow, Referrer, SpanReference, Uplo
 pub use repair_loop::RepairLoop;
 pub use view::{PeerFlags, PeerView};
 
-use crate::{ChunkRef, key::Key};
+use crate::{ChunkRef, key::Key, site::Location};
 
 /// A node always has reference table rows for the keys to which it is among the k + `EXTRA` nearest peers, where k is
 /// the number of copies. Audits rely on these rows.
@@ -135,6 +143,8 @@ pub struct RepairConfig {
     pub is_private: bool,
     /// Whether every referenced chunk is assigned to this node.
     pub is_archive: bool,
+    /// This node's site and computer.
+    pub location: Location,
 }
 
 impl Default for RepairConfig {
@@ -149,6 +159,7 @@ impl Default for RepairConfig {
             newcomer: Duration::from_secs(24 * 3600),
             is_private: false,
             is_archive: false,
+            location: Location::UNKNOWN,
         }
     }
 }
@@ -283,6 +294,11 @@ pub enum RepairInput {
     Edited(Instant, Vec<RowEdit>),
     /// Fetch these missing chunks before all others. The number is their requested number of copies.
     Hurry(u8, Vec<ChunkRef>),
+    /// Fetch those of these missing chunks that are assigned to this node in the given order, each with its requested
+    /// number of copies. The first chunk gets the given turn, and lower turns come first.
+    Order(u64, Vec<(ChunkRef, u8)>),
+    /// Whether a storing member, connected or not, is at another site.
+    OtherSite(bool),
     /// Stored chunks lost their references, or unreferenced chunks arrived.
     Unreferenced,
     /// Pauses garbage collection because of unindexed publications. `None` resumes it.

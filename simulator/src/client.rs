@@ -118,21 +118,23 @@ impl World {
         }
     }
 
-    /// Stores a chunk on `node` and on the k nearest nodes that `node` knows. Returns the number of acknowledgements.
+    /// Stores a chunk on `node` and on the k nearest nodes that `node` knows, those of its site first. Returns the
+    /// number of acknowledgements.
     fn put(&mut self, node: NodeId, key: Key, entry: ChunkRef, copies: u8) -> usize {
         let k = usize::from(copies);
         let reach = k + STAND_INS;
         let Some(view) = self.view(node) else { return 0 };
-        let ranked: Vec<NodeId> = if self.is_large() {
+        let mut ranked: Vec<NodeId> = if self.is_large() {
             let ranked = self.nearest_up(&key, reach);
             self.count_lookups(node, 1);
             ranked
         } else {
             let own = &self.nodes[node];
             let flags = |peer: &_| if *peer == own.peer { own.flags() } else { view.flags(peer) };
-            let peers = placement::candidates(view.ranking(), &key, k, flags);
+            let peers = placement::candidates(view.ranking(), &key, k, view.has_labels(), flags);
             peers.iter().map(|peer| self.by_peer[peer]).collect()
         };
+        ranked.sort_by_key(|to| self.nodes[*to].location.site != self.nodes[node].location.site);
         let mut acknowledged = 0;
         for to in ranked {
             if acknowledged == k {

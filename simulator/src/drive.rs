@@ -115,7 +115,8 @@ impl World {
             }
             RepairOutput::Pull { entry, from } => {
                 let key = entry.key();
-                let from: Vec<NodeId> = from.iter().filter_map(|peer| self.by_peer.get(peer).copied()).collect();
+                let mut from: Vec<NodeId> = from.iter().filter_map(|peer| self.by_peer.get(peer).copied()).collect();
+                from.sort_by_key(|peer| self.nodes[*peer].location.site != self.nodes[id].location.site);
                 let source = self.source(id, &key, &from);
                 let wait = match source {
                     Some(_) => self.delay() + Duration::from_secs_f64(f64::from(entry.length) / BYTES_PER_SECOND),
@@ -171,7 +172,9 @@ impl World {
     }
 
     pub(crate) fn on_prove(&mut self, id: NodeId, starts: u32, peer: NodeId, request: u64, keys: &[Key]) {
-        let there = self.reaches(id, peer);
+        // A proof counts only if its connection confirms the location that the node assumes.
+        let assumed = self.view(id).map(|view| view.location(&self.nodes[peer].peer));
+        let there = self.reaches(id, peer) && assumed == Some(self.nodes[peer].location);
         let disk = &self.nodes[peer].disk;
         let proved = there.then(|| keys.iter().map(|key| disk.holds(key)).collect());
         let wait = if there { self.delay() } else { TIMEOUT };
@@ -200,6 +203,8 @@ impl World {
             self.stats.pulls += 1;
             let bytes = u64::from(entry.length);
             self.stats.pulled_bytes += bytes;
+            let site_of = |node: NodeId| self.nodes[node].location.site;
+            self.stats.crossings += u64::from(source.is_some_and(|(source, _)| site_of(source) != site_of(id)));
             self.stats.joined_bytes += u64::from(joined) * bytes;
             self.stats.absent_bytes += u64::from(absent && !joined) * bytes;
             let waited = self.model.on_pulled(key, self.now);
@@ -309,6 +314,7 @@ impl World {
             self.check_copies(&key, "evicted");
             self.check_pinned(id, &key, "evicted");
             self.check_eviction_at_home(id, &key);
+            self.check_spread_kept(id, &key);
         }
         self.report_space(id);
     }

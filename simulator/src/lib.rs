@@ -18,6 +18,7 @@ pub mod model;
 pub mod node;
 pub mod offices;
 pub mod sampled;
+pub mod sites;
 pub mod stats;
 pub mod trace;
 pub mod world;

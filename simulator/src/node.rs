@@ -17,6 +17,7 @@ use p2p_protocol::{
         indexer::ManifestIndexer, peer_rank::PeerRank,
     },
     rng::SeededRng,
+    site::Location,
 };
 
 use crate::{
@@ -159,6 +160,8 @@ pub struct Node {
     pub key: Key,
     /// The kind of machine that the node simulates.
     pub traits: NodeTraits,
+    /// Where the node is. It changes only while the node is down.
+    pub location: Location,
     /// State that survives a restart.
     pub disk: Disk,
     /// The last backup of the disk.
@@ -200,6 +203,7 @@ impl Node {
             peer,
             key: Key::from(&peer),
             traits: NodeTraits::default(),
+            location: Location::UNKNOWN,
             disk: Disk::default(),
             backup: None,
             running: None,
@@ -230,6 +234,7 @@ impl Node {
             full: running.is_some_and(|running| running.repair.is_full()),
             failing: false,
             draining: self.disk.draining,
+            location: self.location,
             indexes_all: running
                 .is_some_and(|running| running.repair.stands_in_anywhere() && running.indexer.has_all_keys()),
         }
@@ -238,7 +243,7 @@ impl Node {
     /// Starts the state machines at `now`.
     pub fn start(&mut self, now: Instant, settings: RepairConfig, rng: SeededRng) {
         self.starts += 1;
-        let settings = RepairConfig { is_archive: self.traits.is_archive, ..settings };
+        let settings = RepairConfig { is_archive: self.traits.is_archive, location: self.location, ..settings };
         let repair = RepairLoop::new(self.peer, true, settings, now, self.disk.clock, rng);
         let indexer = ManifestIndexer::new(settings.grace, self.disk.ranges.clone()).with_private(settings.is_private);
         self.running = Some(RunningNode {

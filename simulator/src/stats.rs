@@ -7,6 +7,8 @@ use std::time::Duration;
 pub struct RunStats {
     /// Chunk copies fetched by repair.
     pub pulls: u64,
+    /// The number of those fetches that came from another site.
+    pub crossings: u64,
     /// Bytes fetched by repair.
     pub pulled_bytes: u64,
     /// Part of `pulled_bytes` fetched by nodes among the k nearest that joined after [`since`](Self::since).

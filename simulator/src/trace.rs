@@ -6,6 +6,7 @@ use p2p_protocol::{
     manifest::ManifestForm,
     replication::{RepairConfig, RepairInput},
     rng::SeededRng,
+    site::SiteId,
 };
 
 use crate::{catalogue::PublicationKey, node::NodeId, world::World};
@@ -64,6 +65,8 @@ pub enum TraceEvent {
     CloneDisk(NodeId),
     /// A node starts lying: it stores nothing and claims to have everything.
     Lie(NodeId),
+    /// A node restarts with the label of another site.
+    Relabel(NodeId, SiteId),
     /// From now on, new content gets prefix-tree manifests.
     UsePrefixTrees,
     /// The publisher adds a version that shares most chunks with the previous version.
@@ -185,6 +188,7 @@ impl World {
             TraceEvent::RestoreBackup(node) => self.restore_backup(node % count),
             TraceEvent::CloneDisk(node) => self.clone_node(node % count),
             TraceEvent::Lie(node) => self.lie(node % count),
+            TraceEvent::Relabel(node, site) => self.relabel(node % count, site),
             TraceEvent::UsePrefixTrees => self.form = ManifestForm::PrefixTree,
             TraceEvent::Edit(publication, edit) => {
                 if let Some(key) = self.pick(publication) {

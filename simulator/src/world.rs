@@ -342,14 +342,8 @@ impl World {
                 let peer = self.nodes[*other].peer;
                 self.send(id, RepairInput::Remembered(peer));
                 self.recall(id, *other);
-                let draining = self.nodes[*other].disk.draining;
-                self.send(
-                    id,
-                    RepairInput::Flags(
-                        peer,
-                        PeerFlags { storing: true, full: false, failing: false, draining, indexes_all: false },
-                    ),
-                );
+                let flags = PeerFlags { full: false, indexes_all: false, ..self.nodes[*other].flags() };
+                self.send(id, RepairInput::Flags(peer, flags));
             }
         }
         let (used, capacity) = (self.nodes[id].disk.used, self.nodes[id].disk.capacity);

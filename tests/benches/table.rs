@@ -33,8 +33,14 @@ const CHUNK_BYTES: usize = 1024;
 const COPIES: u8 = 3;
 /// Rows referenced per call.
 const PAGE: usize = 4096;
-const STORING: PeerFlags =
-    PeerFlags { storing: true, full: false, failing: false, draining: false, indexes_all: false };
+const STORING: PeerFlags = PeerFlags {
+    storing: true,
+    full: false,
+    failing: false,
+    draining: false,
+    indexes_all: false,
+    location: p2p_protocol::site::Location::UNKNOWN,
+};
 
 fn main() -> ExitCode {
     // Cargo appends `--bench` to the arguments.

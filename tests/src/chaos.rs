@@ -52,6 +52,8 @@ pub struct ChaosConfig {
     pub sabotage: bool,
     /// Whether [`editors`] also change files in a two-way folder during the run.
     pub two_way: bool,
+    /// Whether every third daemon is at a second site.
+    pub sites: bool,
     /// Whether to print events as they happen.
     pub verbose: bool,
     /// Directory for the daemons' logs, one file each, at the level set by `P2P_TEST_LOG`.
@@ -67,7 +69,23 @@ impl ChaosConfig {
         let settings =
             ["--repair-delay", "5s", "--gc-grace", &grace, "--trash-period", "0"].map(str::to_owned).to_vec();
         let time = Duration::from_secs(60);
-        Self { program, nodes: 6, time, seed: 1, sabotage: false, two_way: false, verbose: false, logs: None, settings }
+        Self {
+            program,
+            nodes: 6,
+            time,
+            seed: 1,
+            sabotage: false,
+            two_way: false,
+            sites: false,
+            verbose: false,
+            logs: None,
+            settings,
+        }
+    }
+
+    /// Returns whether the daemon `index` is at the second site.
+    fn is_far(&self, index: usize) -> bool {
+        self.sites && index % 3 == 2
     }
 }
 

@@ -23,6 +23,7 @@ pub mod references;
 pub mod repair;
 pub mod replicate;
 pub mod scrub;
+pub mod site_records;
 pub mod throttle;
 pub mod transfer;
 mod window;

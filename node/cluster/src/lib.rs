@@ -20,6 +20,7 @@ pub fn stored_formats() -> Vec<&'static dyn p2p_node_store::StoredFormat> {
         copies::baseline::FORMATS,
         copies::repair::drain::FORMATS,
         copies::repair::pins::FORMATS,
+        copies::site_records::FORMATS,
         names::catalogue::copy_rules::FORMATS,
         names::catalogue::records::FORMATS,
         names::catalogue_sync::fresh::FORMATS,

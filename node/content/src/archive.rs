@@ -5,18 +5,18 @@
 //! with 70 % of the bytes downloaded. This service only tells the repair loop which chunks to fetch first, and records
 //! each version once it is complete.
 
-mod backlog;
+pub(crate) mod backlog;
 mod filler;
 mod shortfall;
 mod version;
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use p2p_node_cluster::copies::{archive::ArchiveRecords, repair::RepairService};
 use p2p_node_util::{boxed, worker::TaskGroup};
 use tokio::sync::{mpsc, oneshot, watch};
 
-pub use self::shortfall::ArchiveShortfall;
+pub use self::shortfall::{Shortfall, ShortfallCounter};
 
 /// The services and settings that an `ArchiveService` depends on.
 #[derive(Clone, Debug)]
@@ -36,7 +36,7 @@ pub struct ArchiveService {
     /// Asks the filler task whether every version that the catalogue has announced is stored completely.
     questions: mpsc::Sender<oneshot::Sender<bool>>,
     is_filling: watch::Receiver<bool>,
-    counted: Arc<watch::Sender<Option<ArchiveShortfall>>>,
+    counter: ShortfallCounter,
 }
 
 impl ArchiveService {
@@ -44,10 +44,10 @@ impl ArchiveService {
     pub fn start(deps: ArchiveDeps, tasks: &TaskGroup) -> Self {
         let (questions, asked) = mpsc::channel(1);
         let (filling, is_filling) = watch::channel(true);
-        let service = Self { repair: deps.repair.clone(), questions, is_filling, counted: Arc::default() };
+        let counter = ShortfallCounter::start(deps.repair.clone(), is_filling.clone(), tasks);
+        let service = Self { repair: deps.repair.clone(), questions, is_filling, counter };
         deps.records.start_expiry(tasks);
         tasks.spawn("archive", |work| filler::run(deps, asked, filling, work));
-        drop(tasks.serve("archive estimates", service.clone().count_shortfall()));
         service
     }
 
@@ -59,13 +59,12 @@ impl ArchiveService {
     /// Returns how much data is missing, or `None` if the archive holds every version that was in its catalogue at the
     /// time of the call.
     #[boxed]
-    pub async fn shortfall(&self) -> Option<ArchiveShortfall> {
+    pub async fn shortfall(&self) -> Option<Shortfall> {
         // Checking the repair loop first ensures that a new version has been announced before the filler is asked.
         if self.repair.is_settled().await && self.is_backlog_empty().await == Some(true) {
             return None;
         }
-        let counted = *self.counted.borrow();
-        Some(counted.unwrap_or_else(|| self.queued_shortfall()))
+        Some(self.counter.latest())
     }
 
     async fn is_backlog_empty(&self) -> Option<bool> {

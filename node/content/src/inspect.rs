@@ -24,9 +24,10 @@ use std::path::PathBuf;
 use futures::{StreamExt as _, stream};
 use p2p_node_cluster::{
     copies::{
-        archive::ArchiveRecords,
-        fetch::{ChunkSource, FetchService},
+        archive::{ArchiveRecords, HeldVersion},
+        fetch::{ChunkSource, FetchJob, FetchService},
         locate::LocateService,
+        site_records,
         transfer::TransferService,
     },
     names::{
@@ -39,7 +40,7 @@ use p2p_node_store::Store;
 use p2p_node_util::{blocking::BlockingPool, boxed, worker::TaskGroup};
 use p2p_protocol::{
     ChunkRef, Cid, Codec,
-    catalogue::ContentKind,
+    catalogue::{ContentKind, Publication},
     dag::{DagNode, DirectoryEntry, DirectoryWalker, decode},
     seal::RootKey,
 };
@@ -150,6 +151,26 @@ impl Inspect {
             }
             (why, _) => Err(why),
         }
+    }
+
+    /// Returns the versions of `name` that have left the catalogue, and whose chunks this machine keeps because it is
+    /// an archive or is behind. Blocks on the disk.
+    pub fn withdrawn(&self, name: &str) -> Vec<Publication> {
+        let held = self.archive.iter().flat_map(|archive| archive.held(Some(name)).unwrap_or_default());
+        let mut superseded = site_records::superseded(&self.store).unwrap_or_default();
+        superseded.retain(|version| version.name.as_deref() == Some(name));
+        held.filter_map(HeldVersion::into_version).chain(superseded).collect()
+    }
+
+    /// Returns a job that reads the tree of `version`, and the link to its root. Returns `None` if the tree is
+    /// encrypted with a key that the members do not have.
+    pub(crate) fn open_version(&self, version: &Publication) -> Option<(FetchJob, Cid)> {
+        let job = self.fetch.begin(version.root, vec![version.publisher], version.replicas);
+        if version.kind != ContentKind::Sealed {
+            return Some((job, version.root));
+        }
+        let RootKey { codec, key } = self.keyring.as_ref()?.current().unwrap(version.wrapped_key.as_ref()?)?;
+        Some((job.with_key(key, self.blocking.clone()), Cid { codec, ..version.root }))
     }
 
     /// Follows the path of `target`, decrypting with `key` or else with the members' key.

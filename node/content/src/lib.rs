@@ -6,6 +6,7 @@ pub mod attributes;
 pub mod database_log;
 pub mod distinct_chunks;
 pub mod export;
+pub mod far_site;
 pub mod import;
 pub mod ingest;
 pub mod inspect;

@@ -9,6 +9,7 @@ use p2p_node_backup::{
 use p2p_node_platform::shell::command;
 use p2p_node_util::{boxed, plain_text::composed, progress::JobProgress};
 use p2p_node_vfs::{GapKind, SaveGap};
+use p2p_protocol::site::Site;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch::Sender;
 
@@ -54,6 +55,9 @@ pub struct BackupChoices {
     pub warn_after: Option<Duration>,
     /// The stored names to back up. An empty list selects everything.
     pub only: Vec<String>,
+    /// Where the target is, if not at this machine's site.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub site: Option<Site>,
 }
 
 /// A handle for running the `backup` commands on a node.
@@ -74,7 +78,7 @@ impl NodeBackups<'_> {
     pub async fn add(&self, name: String, location: BackupLocation, choices: BackupChoices) -> Result<BackupAccess> {
         let target = location.parse()?;
         let shown = target.to_string();
-        let BackupChoices { every, warn_after, only } = choices;
+        let BackupChoices { every, warn_after, only, site } = choices;
         let only = as_names(&only);
         for name in &only {
             if self.node.fs().current_named(name).await.is_none() {
@@ -90,6 +94,7 @@ impl NodeBackups<'_> {
             every,
             warn_after,
             only,
+            site,
         };
         let added = self.service.add(new).await?;
         Ok(BackupAccess {

@@ -8,6 +8,8 @@ mod monitor;
 mod status;
 mod verdict;
 
+pub use p2p_node_cluster::copies::repair::drain::SiteLoss;
+
 pub use self::{
     monitor::{AlertSender, HeartbeatSender, Monitor},
     status::{

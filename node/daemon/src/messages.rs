@@ -427,6 +427,9 @@ impl From<RepairError> for Error {
             RepairError::NoRoom => {
                 Self::failed(message).hint("add a machine or raise --capacity on one, and run `p2p-node drain` again")
             }
+            RepairError::OneSiteLeft => Self::refused(message).hint(
+                "first add a machine with free space at another site, or accept that with `p2p-node drain --yes`",
+            ),
             RepairError::DrainCancelled | RepairError::Unpinnable => Self::failed(message),
             RepairError::TooManyPins => {
                 Self::refused(message).hint("remove some pins with `p2p-node unpin`; a whole folder counts as one pin")
@@ -475,6 +478,7 @@ impl From<NodeError> for Error {
             }
             NodeError::LightArchive => Self::refused(message)
                 .hint("to discard the data held only by this machine, start it with --archive=false"),
+            NodeError::SiteInOpenNetwork => Self::usage(message).hint("omit --site"),
             NodeError::Rotation(_) => Self::refused(message),
             NodeError::OtherNetwork { path, .. } => Self::refused(message).hint(format!(
                 "to move the content into a private network, whose machines can then read it, run `{}` (`network \

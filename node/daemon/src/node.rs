@@ -14,6 +14,7 @@ mod origins;
 mod role;
 mod rotation;
 mod services;
+mod site;
 mod upgrade;
 mod watcher;
 
@@ -59,6 +60,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
+pub(crate) use self::site::OwnPlace;
 use self::{
     change_log::ChangeLog,
     membership::{ResolvedNetwork, resolve_network},
@@ -164,6 +166,9 @@ pub enum NodeError {
     /// The machine is an archive, but its settings say that it should store no copies.
     #[error("An archive cannot be a light machine")]
     LightArchive,
+    /// The settings name a site, but the network is open.
+    #[error("Only a private network has sites")]
+    SiteInOpenNetwork,
     /// The store's last writes took too long.
     #[error("the store did not finish its last writes in time")]
     NotClosed,
@@ -352,7 +357,9 @@ impl LocalNode {
         let newcomer = if membership.is_private() { Duration::ZERO } else { settings.duty.newcomer };
         let is_private = membership.is_private();
         let is_archive = resolve_archive(settings, &store).await?;
-        let replication = replication::RepairConfig { newcomer, is_private, is_archive, ..settings.duty };
+        let place = OwnPlace::resolve(settings, &store, &membership).await?;
+        let location = place.location;
+        let replication = replication::RepairConfig { newcomer, is_private, is_archive, location, ..settings.duty };
         let met = known.iter().filter_map(|known| Some((known.peer, known.first_storing_ago?))).collect();
         let default_entries = if membership.is_private() { PRIVATE_ENTRIES } else { MAX_ENTRIES };
         let is_established =
@@ -427,7 +434,7 @@ impl LocalNode {
         peer_cache::fill_member_list(services.catalogue.member_list(), &known);
         // Load the monitor before anything expires entries of the member list, because its saved status reports say
         // which machines are monitored and must be kept.
-        let monitor = Monitor::open(settings, &membership, &services);
+        let monitor = Monitor::open(settings, &membership, &services, place);
         services.leaving.start(&services.top_tasks).await?;
         upgrade::republish(&services, &keypair, &settings.data_dir).await?;
         let name = membership.id().to_owned();

@@ -32,7 +32,7 @@ pub use self::{
     },
     household::{
         Alert, AlertChange, AlertEvent, AlertReceiverLine, ArchiveReport, MachineFolder, MachinePin, RestoreTestReport,
-        UnsavedMachine, WhatIfReport,
+        SiteReport, UnsavedMachine, WhatIfReport,
     },
     names::{CopiesLine, OtherVersion, RemovalScope, RemovedLine},
     network::{
@@ -111,6 +111,9 @@ pub struct AddOptions {
     pub local: bool,
     /// Return once every chunk has this many confirmed copies.
     pub wait: Option<u8>,
+    /// Return once the loss of any one site would not lose the new version.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub wait_sites: bool,
     /// Number of versions to keep, including this one; 0 keeps all. Defaults to 10.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keep: Option<u64>,

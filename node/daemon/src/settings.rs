@@ -38,7 +38,7 @@ pub use self::{
     origin::HttpOrigin,
     receivers::{AlertCommand, AlertUrl},
     role::MachineRole,
-    syntax::{LogFormat, ValueForm},
+    syntax::{LogFormat, ValueForm, parse_site},
     table::{SETTINGS, Settings, default_settings},
 };
 use crate::error::{Error, Result};

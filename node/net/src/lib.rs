@@ -50,8 +50,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-#[cfg(feature = "simulated")]
-pub use self::muxer::fuzzing::fuzz_yamux;
 pub use admission::Keyring;
 pub use bandwidth::{BandwidthLimiter, BandwidthLimits};
 pub use bans::BAN_DURATION;
@@ -66,6 +64,9 @@ use p2p_node_util::timing::DurationHistogram;
 pub use p2p_protocol::{discovery::PeerSource, wire::version::protocol_name};
 use tokio::sync::{mpsc, oneshot, watch};
 pub use transport::{AdmittedTransport, build_transport};
+
+#[cfg(feature = "simulated")]
+pub use self::muxer::fuzzing::fuzz_yamux;
 
 /// Configuration for joining the network.
 #[derive(Clone, Debug)]
@@ -178,6 +179,8 @@ pub struct PeerInfo {
     pub connected: bool,
     /// Whether the connection that carries new streams is relayed.
     pub relayed: bool,
+    /// Whether that connection stays within this machine or its local network.
+    pub local: bool,
     /// Dialable addresses, without `/p2p/…`.
     pub addresses: Vec<Multiaddr>,
     /// Protocols reported by identify.

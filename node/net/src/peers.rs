@@ -167,6 +167,7 @@ impl PeerTracker {
             let entry = Arc::make_mut(entry);
             entry.epoch += 1;
             entry.relayed = best.is_relayed();
+            entry.local = best.is_local();
             entry.liveness = best.liveness.clone();
             self.changed = true;
         }
@@ -225,6 +226,7 @@ impl PeerTracker {
         let entry = PeerInfo {
             connected: true,
             relayed: preferred.is_relayed(),
+            local: preferred.is_local(),
             addresses: addresses.clone(),
             protocols,
             agent: Some(sanitise(&info.agent_version)),

@@ -531,6 +531,7 @@ impl SimulatedState {
         for (local, other, source) in [(a, b, source), (b, a, PeerSource::Incoming)] {
             let Some(node) = self.nodes.get(&other) else { continue };
             let peer = PeerInfo {
+                local: false,
                 connected: true,
                 relayed: false,
                 addresses: vec![node.address.clone()],

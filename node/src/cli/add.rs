@@ -152,9 +152,27 @@ pub struct PublishArgs {
     /// Return once the content is stored on this machine; make the copies in the background
     #[arg(long)]
     pub local: bool,
-    /// Return once K copies are on disk, 1 to 16 [default: all copies, or one per machine if there are fewer machines]
-    #[arg(long, value_name = "K", value_parser = copies_parser(), conflicts_with = "local")]
-    pub wait: Option<u8>,
+    /// Return once K copies are on disk, 1 to 16; or with `sites`, once any one site can be lost [default: all copies,
+    /// or one per machine if there are fewer machines at this site]
+    #[arg(long, value_name = "K|sites", value_parser = parse_wait, conflicts_with = "local")]
+    pub wait: Option<WaitFor>,
+}
+
+/// The value of `--wait`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum WaitFor {
+    /// This many copies of each chunk.
+    Copies(u8),
+    /// Copies at two sites.
+    Sites,
+}
+
+fn parse_wait(text: &str) -> Result<WaitFor, String> {
+    match text.parse() {
+        Ok(copies @ 1..=MAX_REPLICAS) => Ok(WaitFor::Copies(copies)),
+        _ if text.eq_ignore_ascii_case("sites") => Ok(WaitFor::Sites),
+        _ => Err(format!("use a number from 1 to {MAX_REPLICAS}, or sites")),
+    }
 }
 
 impl PublishArgs {
@@ -167,7 +185,9 @@ impl PublishArgs {
 
     pub(super) fn options(self) -> AddOptions {
         let Self { name, keep, replace, replicas, local, wait, yes: _ } = self;
-        AddOptions { name, keep, replace, replicas, local, wait, ..AddOptions::default() }
+        let wait_sites = wait == Some(WaitFor::Sites);
+        let wait = if let Some(WaitFor::Copies(copies)) = wait { Some(copies) } else { None };
+        AddOptions { name, keep, replace, replicas, local, wait, wait_sites, ..AddOptions::default() }
     }
 }
 

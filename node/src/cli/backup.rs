@@ -20,8 +20,9 @@ use p2p_node_daemon::{
     backups::BackupChoices,
     error::{Error, Kind},
     report::{BackupRestoreLine, BackupState},
-    settings::units::parse_period,
+    settings::{parse_site, units::parse_period},
 };
+use p2p_protocol::site::Site;
 use serde::{Serialize, de::DeserializeOwned};
 
 use self::location::BackupLocationArgs;
@@ -58,6 +59,9 @@ pub enum BackupCommand {
         /// Back up only this stored folder; may be repeated
         #[arg(long, value_name = "NAME")]
         only: Vec<String>,
+        /// Where the disk or server is, such as office [default: at this machine's site]
+        #[arg(long, value_name = "NAME", value_parser = parse_site)]
+        site: Option<Site>,
     },
     /// Bring a backup up to date now, and wait until it finishes
     Run {
@@ -132,8 +136,8 @@ pub(super) async fn run(args: BackupArgs, client: &ApiClient, output: &mut Print
     let mut backups = BackupClient { client, output };
     match args.command {
         None => backups.list().await,
-        Some(BackupCommand::Add { name, location, every, warn_after, only }) => {
-            let choices = BackupChoices { every, warn_after, only };
+        Some(BackupCommand::Add { name, location, every, warn_after, only, site }) => {
+            let choices = BackupChoices { every, warn_after, only, site };
             let added = backups.call(&BackupAddRequest { name, location: location.read()?, choices }, "").await?;
             if added.shares_disk {
                 output::warn("the backup is on the same disk as the data directory. Is the backup disk mounted?");

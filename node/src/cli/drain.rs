@@ -26,11 +26,14 @@ pub struct DrainArgs {
     /// Stop draining and accept copies again
     #[arg(long)]
     pub cancel: bool,
+    /// Drain even if all files are then at a single site
+    #[arg(short, long, conflicts_with = "cancel")]
+    pub yes: bool,
 }
 
 /// Drains the node, or cancels draining, and prints a summary.
 pub(super) async fn run(args: DrainArgs, client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
-    let answer = call_checked(client, &DrainRequest { cancel: args.cancel }).await?;
+    let answer = call_checked(client, &DrainRequest { cancel: args.cancel, yes: args.yes }).await?;
     let meter = ProgressMeter::new("drain", "this machine", output);
     let drained = tokio::select! {
         drained = meter.follow(answer) => drained?,

@@ -2,7 +2,8 @@
 
 use clap::Args;
 use p2p_node_api::{client::ApiClient, commands::what_if::WhatIfRequest};
-use p2p_node_daemon::report::WhatIfReport;
+use p2p_node_daemon::{report::WhatIfReport, settings::parse_site};
+use p2p_protocol::site::Site;
 
 use super::{
     output::{CliFailure, Printer},
@@ -17,12 +18,15 @@ const MAX_PATHS: usize = 20;
 #[derive(Args, Clone, Debug)]
 pub struct WhatIfArgs {
     /// Label or id of a machine, as `p2p-node status` lists them
-    #[arg(value_name = "MACHINE", required = true)]
+    #[arg(value_name = "MACHINE", required_unless_present = "sites")]
     pub machines: Vec<String>,
+    /// Assume that all machines and backups at this site are lost; may be repeated
+    #[arg(long = "site", value_name = "NAME", value_parser = parse_site)]
+    pub sites: Vec<Site>,
 }
 
 pub(super) async fn run(args: WhatIfArgs, client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
-    let answer = client.call(&WhatIfRequest { machines: args.machines }).await?;
+    let answer = client.call(&WhatIfRequest { machines: args.machines, sites: args.sites }).await?;
     let report = ProgressMeter::new("what-if", "all files", output).follow(answer).await?;
     output.result(&report, &describe(&report).join("\n"))
 }

@@ -214,9 +214,13 @@ impl Fs {
         let unconfirmed = self.begin_confirmation(&receipt.publication).await;
         if !wait.local || is_ephemeral {
             let (publication, locate) = (&receipt.publication, &self.deps.locate);
-            let wanted = publication.replicas.min(wait.copies.unwrap_or(u8::MAX));
-            let mut candidates =
-                locate.ranked(&publication.key().address(), usize::from(wanted) + EXTRA_CANDIDATES).await;
+            let wanted = wait.replication(publication.replicas).quorum(locate).min(wait.copies.unwrap_or(u8::MAX));
+            let address = publication.key().address();
+            let mut candidates = match wait.copies {
+                Some(_) => locate.candidates(&address, publication.replicas).await,
+                None => locate.write_candidates(&address, publication.replicas, wanted).await,
+            };
+            candidates.truncate(usize::from(wanted) + EXTRA_CANDIDATES);
             let mut expected = wanted.min(u8::try_from(locate.seen()).unwrap_or(u8::MAX));
             let is_avoided = |peer: &PeerId| wait.leaves_slow && self.deps.replicate.is_slow(peer);
             if candidates.iter().any(is_avoided) {

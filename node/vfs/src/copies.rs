@@ -72,9 +72,8 @@ impl Fs {
         let fetching = self.deps.fetch.begin(version.root, vec![version.publisher], version.replicas);
         let mut chunks = PublicationChunks::new(version, name, &fetching);
         // The job does not count chunks that already have all their copies, so tell it how many copies those have.
-        job.assume_copies(
-            self.deps.locate.ranked_cached(&p2p_protocol::Key([0; 32]), version.replicas.into()).len() as u8
-        );
+        let quorum = self.deps.locate.write_quorum(version.replicas);
+        job.assume_copies(self.deps.locate.ranked_cached(&p2p_protocol::Key([0; 32]), quorum.into()).len() as u8);
         loop {
             let mut batch = chunks.next(RENEWAL_BATCH).await?;
             if batch.is_empty() {

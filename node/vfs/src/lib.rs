@@ -43,6 +43,7 @@ mod rewrites;
 mod save_state;
 pub mod search;
 mod side_effects;
+mod sites;
 #[cfg(test)]
 mod tests;
 mod transaction;
@@ -77,6 +78,7 @@ pub use p2p_node_cluster::{
         catalogue_sync::Confirmation,
     },
 };
+pub use p2p_node_content::scanner::is_log_header;
 use p2p_node_content::{
     export::ExportService, import::ImportService, ingest::IngestService, inspect::Inspect, pin::PinService,
 };
@@ -84,8 +86,6 @@ use p2p_node_net::{Keyring, Network};
 use p2p_node_store::{Store, StoreError};
 use p2p_node_util::{blocking::BlockingPool, worker::TaskGroup};
 use p2p_protocol::placement::PairPolicy;
-
-pub use p2p_node_content::scanner::is_log_header;
 
 pub use self::{
     anchor::{GrantState, PathAnchor, ReviewedAnchor},
@@ -111,6 +111,7 @@ pub use self::{
     rewrites::{RewriteUndo, VersionMark, text::is_ordinary_text},
     save_state::{GapKind, Proof, SaveCheck, SaveGap, SaveState},
     side_effects::is_side_effect,
+    sites::SiteShortfall,
     transaction::{
         AddSource, ChunkStaging, Durability, If, KeyChoice, StagedFile, Transaction, TreeParent, TreeRequest,
     },

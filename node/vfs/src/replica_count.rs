@@ -5,6 +5,7 @@
 //! version.
 
 mod listed;
+mod readable;
 
 use std::{
     cmp::Reverse,
@@ -61,6 +62,8 @@ pub struct AilingName {
     pub wanted: u8,
     /// What it lacks.
     pub health: NameHealth,
+    /// If the current version is unreadable, a reference to the last version that is complete.
+    pub last_readable: Option<String>,
     /// Whether it is in the trash.
     pub is_removed: bool,
     /// The publishers of its earlier versions. Only a version's publisher can drop it immediately.
@@ -95,6 +98,7 @@ impl LiveName {
 #[derive(Debug)]
 struct NameCount {
     health: NameHealth,
+    last_readable: Option<String>,
     /// The [`count_key`] of each version.
     counted: HashSet<(Cid, u8)>,
     /// The manifest of the newest version, and the copies that were looked for.
@@ -155,6 +159,7 @@ impl ReplicaCount {
                     reference,
                     wanted,
                     health: count.health,
+                    last_readable: count.last_readable.clone(),
                     is_removed: live.heads.is_empty(),
                     publishers: live.earlier.iter().map(|version| version.publisher).collect(),
                 });
@@ -171,6 +176,7 @@ impl ReplicaCount {
         let lifetime = LIFETIME_PER_CHUNK * u32::try_from(chunks).unwrap_or(u32::MAX);
         let mut count = NameCount {
             health: NameHealth::Whole,
+            last_readable: None,
             counted: HashSet::new(),
             base: None,
             at: Instant::now(),
@@ -200,6 +206,9 @@ impl ReplicaCount {
             let health = self.count_version(fs, finder, &mut listed, version.replicas).await;
             if health == NameHealth::Unreadable {
                 count.health = if index < live.heads.len() { health } else { NameHealth::HistoryUnreadable };
+                if count.health == health {
+                    count.last_readable = fs.last_readable_before(version, finder).await;
+                }
                 break;
             }
             count.health = count.health.max(health);

@@ -170,7 +170,7 @@ impl Fs {
     }
 
     /// Returns whether this machine's own copy counts towards a version's number of copies.
-    fn counts_own_copy(&self) -> bool {
+    pub(crate) fn counts_own_copy(&self) -> bool {
         self.deps.store.takes_copies() && !self.deps.repair.is_draining()
     }
 

@@ -8,6 +8,8 @@ mod chunks;
 mod patch;
 mod stage;
 
+use std::{future::pending, time::Duration};
+
 use p2p_node_cluster::copies::replicate::ReplicationReport;
 use p2p_node_content::{ingest::SentCopies, inspect::MAX_PATH_BYTES};
 use p2p_node_util::boxed;
@@ -17,6 +19,7 @@ use p2p_protocol::{
     dag::{ChildLink, FileMetadata, attribute_path},
     seal::ContentKey,
 };
+use tokio::time::Instant;
 
 pub use self::{
     begin::{KeyChoice, TreeParent, TreeRequest},
@@ -31,6 +34,9 @@ use crate::{
     rewrites::RewriteWatch,
     tree::{EditableTree, Placed, TreeEdit, TreePath, TreeRoots, WhenTaken, join_path},
 };
+
+/// How long an answer about newer versions stays good for a commit. After longer work, another round trip hardly shows.
+const MAX_REFRESH_AGE: Duration = Duration::from_secs(2);
 
 /// Maximum number of entries checked for over-long paths when a directory moves to a longer path. An over-long path
 /// that this misses does not damage the name, but can be read only by a `get` of a folder above it.
@@ -295,6 +301,28 @@ impl Transaction {
     pub async fn refresh(&mut self) {
         let is_fresh = self.fs.deps.catalogue_sync.refresh(self.name()).await;
         self.change_whole(|whole| whole.is_fresh = Some(is_fresh));
+    }
+
+    /// Runs `work`, and meanwhile asks the peers for newer versions if the quorum may include another site. The commit
+    /// of a whole tree then need not wait for that round trip, unless the answer is late or has grown old.
+    async fn refresh_during<T>(&mut self, work: impl Future<Output = T>) -> T {
+        let deps = &self.fs.deps;
+        let is_named = self.whole().is_some_and(|whole| whole.request.name.is_some());
+        let is_useful = is_named && !self.wait.local && deps.locate.has_other_site();
+        let (began, mut is_fresh) = (Instant::now(), false);
+        let ask = async {
+            is_fresh = is_useful && deps.catalogue_sync.refresh(self.name()).await;
+            pending().await
+        };
+        let outcome = tokio::select! {
+            biased;
+            outcome = ask => outcome,
+            outcome = work => outcome,
+        };
+        if is_fresh && began.elapsed() < MAX_REFRESH_AGE {
+            self.change_whole(|whole| whole.is_fresh = Some(true));
+        }
+        outcome
     }
 
     /// Fails the whole transaction if a limited login may not make one of its edits.

@@ -164,9 +164,10 @@ impl SurvivorCount {
     fn count_repair(&mut self, chunk: &ChunkRef, holders: &[PeerId], replicas: u8) {
         let bytes = u64::from(chunk.length);
         // As in repair, the new replica set is the nearest machines that have the chunk or free space for it.
-        let mut heirs = self.fs.deps.locate.candidates_cached(&chunk.key(), usize::from(replicas) + self.dead.len());
+        let locate = &self.fs.deps.locate;
+        let mut heirs = locate.candidates_cached(&chunk.key(), usize::from(replicas) + self.dead.len());
         heirs.retain(|peer| !self.dead.contains(peer) && (holders.contains(peer) || !self.full.contains(peer)));
-        heirs.truncate(replicas.into());
+        heirs = locate.holders_among(heirs, replicas);
         heirs.retain(|peer| !holders.contains(peer));
         if !heirs.is_empty() && self.copied.insert(short_id(chunk.cid)) {
             heirs.into_iter().for_each(|peer| *self.forecast.copied.entry(peer).or_default() += bytes);
@@ -188,11 +189,10 @@ impl Fs {
     ) -> Result<LossForecast> {
         self.deps.inspect.wait_for_catalogue().await;
         let may_lack_names = self.first_catalogue_sync().await != FirstCatalogueSync::Finished;
-        let full = self.deps.locate.storing().into_iter().filter(|(.., flags)| flags.full).map(|(peer, ..)| peer);
         let mut replica_count = SurvivorCount {
             fs: self.clone(),
             dead: dead.clone(),
-            full: full.chain(self.deps.store.usage().full.then(|| self.local())).collect(),
+            full: self.deps.locate.full().into_iter().collect(),
             finder: finder.without(dead.clone()),
             progress: progress.clone(),
             lost: MissingChunks::assumed(),

@@ -83,6 +83,8 @@ pub(super) struct FetchPeer {
     /// The end of the current backoff, if any.
     pub(super) backoff_until: Option<Instant>,
     pub(super) is_banned: bool,
+    /// Whether the peer is at another site.
+    pub(super) is_distant: bool,
 }
 
 impl Default for FetchPeer {
@@ -99,6 +101,7 @@ impl Default for FetchPeer {
             failures: 0,
             backoff_until: None,
             is_banned: false,
+            is_distant: false,
         }
     }
 }

@@ -178,10 +178,12 @@ impl WantState {
     /// `None` if waiting for a busy peer is faster. If `late` is set, windows are ignored.
     fn best_peer(&self, now: Instant, peers: &BTreeMap<PeerId, FetchPeer>, late: bool) -> Option<(PeerId, Duration)> {
         let unknown = FetchPeer::default();
-        let eligible = || {
+        let usable = || {
             let states = self.current_round().iter().map(|id| (*id, peers.get(id).unwrap_or(&unknown)));
             states.filter(|(_, peer)| !peer.is_banned && peer.backoff_until.is_none())
         };
+        let may_go_far = (late || self.attempts.is_empty()) && usable().all(|(_, peer)| peer.is_distant);
+        let eligible = || usable().filter(|(_, peer)| may_go_far || !peer.is_distant);
         let only_candidate = eligible().nth(1).is_none();
         let best = eligible()
             .filter(|(_, peer)| late || peer.has_capacity(self.bytes, only_candidate))

@@ -20,8 +20,14 @@ fn peer(seed: u8) -> PeerId {
     Keypair::ed25519_from_bytes([seed; 32]).expect("32 bytes are a key").public().to_peer_id()
 }
 
-const STORING: PeerFlags =
-    PeerFlags { storing: true, full: false, failing: false, draining: false, indexes_all: false };
+const STORING: PeerFlags = PeerFlags {
+    storing: true,
+    full: false,
+    failing: false,
+    draining: false,
+    indexes_all: false,
+    location: crate::site::Location::UNKNOWN,
+};
 const CLIENT: PeerFlags = PeerFlags { storing: false, ..STORING };
 
 fn unlabelled(peer: PeerId) -> (PeerId, Label) {

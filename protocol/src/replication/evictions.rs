@@ -10,43 +10,58 @@ use std::{
 use libp2p_identity::PeerId;
 
 use super::REQUEST_KEYS;
-use crate::{ChunkRef, key::Key};
+use crate::{ChunkRef, key::Key, placement::ReplicaSet, site::Location};
 
 /// Maximum number of copies awaiting proofs, chosen so that a single request to each peer covers them all.
 const MAX_PROVING: usize = REQUEST_KEYS;
 
+/// A peer that may prove that it holds a chunk.
+pub(super) type Prover = (PeerId, Location);
+
 /// The peers whose proofs allow an eviction.
 #[derive(Debug)]
 pub(super) struct EvictionProvers {
-    /// The number of proofs that are needed.
-    needed: usize,
+    /// The holders that have given their proof.
+    proved: ReplicaSet,
+    /// The location of this node, whose copy they must make redundant.
+    own: Location,
     /// Peers whose proof is outstanding.
-    awaited: BTreeSet<PeerId>,
+    awaited: BTreeMap<PeerId, Location>,
     /// Peers that are asked in a second round, once the peers in `awaited` have answered and if enough proofs are still
     /// possible.
-    later: Vec<PeerId>,
+    later: Vec<Prover>,
 }
 
 impl EvictionProvers {
-    /// Chooses the peers to ask for proofs among the `likely` holders and the `full` peers. Returns `None` if there are
-    /// fewer than `needed` in total.
+    /// Chooses the peers to ask for proofs among the `likely` holders and the `full` peers, for the empty replica `set`
+    /// of the chunk. Returns `None` if all of them together would still need a copy at `own`.
     ///
-    /// If the likely holders are too few, the full peers are asked first. They often lack the chunk, in which case the
-    /// other peers are spared from hashing it for nothing.
-    pub(super) fn choose(needed: usize, mut likely: Vec<PeerId>, full: Vec<PeerId>) -> Option<Self> {
+    /// If the likely holders are not enough, the full peers are asked first. They often lack the chunk, in which case
+    /// the other peers are spared from hashing it for nothing.
+    pub(super) fn choose(set: ReplicaSet, own: Location, likely: Vec<Prover>, full: Vec<Prover>) -> Option<Self> {
         debug_assert_eq!(
-            likely.iter().chain(&full).collect::<BTreeSet<_>>().len(),
+            likely.iter().chain(&full).map(|(peer, _)| peer).collect::<BTreeSet<_>>().len(),
             likely.len() + full.len(),
             "one peer's proof would count twice"
         );
-        if needed == 0 || likely.len() + full.len() < needed {
-            return None;
+        let mut chosen = BTreeMap::new();
+        let mut expected = set;
+        for (peer, location) in &likely {
+            if expected.needs(own) && expected.needs(*location) {
+                expected.add(*location);
+                chosen.insert(*peer, *location);
+            }
         }
-        if likely.len() < needed {
-            return Some(Self { needed, awaited: full.into_iter().collect(), later: likely });
-        }
-        likely.truncate(needed);
-        Some(Self { needed, awaited: likely.into_iter().collect(), later: Vec::new() })
+        let provers = match expected.needs(own) {
+            true => Self { proved: set, own, awaited: full.into_iter().collect(), later: likely },
+            false => Self { proved: set, own, awaited: chosen, later: Vec::new() },
+        };
+        (!provers.awaited.is_empty() && provers.may_succeed()).then_some(provers)
+    }
+
+    fn may_succeed(&self) -> bool {
+        let outstanding = self.awaited.values().chain(self.later.iter().map(|(_, location)| location));
+        !self.proved.with(outstanding.copied()).needs(self.own)
     }
 }
 
@@ -105,7 +120,7 @@ impl Evictions {
         if self.proving.contains_key(&key) {
             return;
         }
-        for peer in &provers.awaited {
+        for peer in provers.awaited.keys() {
             self.unsent.entry(*peer).or_default().push(key);
         }
         self.proving.insert(key, PendingEviction { entry, provers });
@@ -140,22 +155,20 @@ impl Evictions {
         let (mut evictable, mut failed) = (Vec::new(), Vec::new());
         for (at, key) in keys.into_iter().enumerate() {
             let Some(PendingEviction { entry, provers }) = self.proving.get_mut(&key) else { continue };
-            if !provers.awaited.remove(&peer) {
-                continue;
-            }
+            let Some(location) = provers.awaited.remove(&peer) else { continue };
             match proved.map(|proved| proved.get(at).copied().unwrap_or(false)) {
-                Some(true) => provers.needed -= 1,
+                Some(true) => provers.proved.add(location),
                 Some(false) => failed.push(key),
                 None => {}
             }
-            if provers.needed == 0 {
+            if !provers.proved.needs(provers.own) {
                 evictable.push(*entry);
                 self.proving.remove(&key);
-            } else if provers.awaited.len() + provers.later.len() < provers.needed {
+            } else if !provers.may_succeed() {
                 self.proving.remove(&key);
             } else if provers.awaited.is_empty() {
-                for peer in provers.later.drain(..) {
-                    provers.awaited.insert(peer);
+                for (peer, location) in provers.later.drain(..) {
+                    provers.awaited.insert(peer, location);
                     self.unsent.entry(peer).or_default().push(key);
                 }
             }
@@ -193,8 +206,33 @@ mod tests {
         (entry.key(), entry)
     }
 
+    fn choose(needed: usize, likely: Vec<PeerId>, full: Vec<PeerId>) -> Option<EvictionProvers> {
+        let [likely, full] =
+            [likely, full].map(|peers| peers.into_iter().map(|peer| (peer, Location::UNKNOWN)).collect());
+        EvictionProvers::choose(ReplicaSet::new(needed, false), Location::UNKNOWN, likely, full)
+    }
+
+    #[test]
+    fn last_copy_of_a_site_needs_a_proof_from_outside_the_other_site() {
+        let [home, far] = ["home", "far"].map(crate::site::location);
+        let set = ReplicaSet::new(2, true);
+        let at_home = vec![(peer(1), home), (peer(2), home)];
+        assert!(EvictionProvers::choose(set, far, at_home.clone(), Vec::new()).is_none());
+        for has_far_copy in [false, true] {
+            let (mut evictions, (key, entry)) = (Evictions::default(), chunk("one"));
+            let provers = EvictionProvers::choose(set, far, [&at_home[..], &[(peer(3), far)]].concat(), Vec::new());
+            evictions.add(key, entry, provers.expect("a far peer"));
+            let mut evicted = Vec::new();
+            while let Some((asked, _)) = evictions.next_request(1) {
+                let proved = [asked != peer(3) || has_far_copy];
+                evicted.extend(evictions.on_response(1, Some(&proved)).expect("a known request").1);
+            }
+            assert_eq!(evicted.len(), usize::from(has_far_copy));
+        }
+    }
+
     fn all_of(peers: &[PeerId]) -> EvictionProvers {
-        EvictionProvers::choose(peers.len(), peers.to_vec(), Vec::new()).expect("they are enough")
+        choose(peers.len(), peers.to_vec(), Vec::new()).expect("they are enough")
     }
 
     /// Queues two chunks and sends their proof requests to two peers.
@@ -238,7 +276,7 @@ mod tests {
         evictions.on_response(1, Some(&[true, true])).expect("a known request");
         evictions.reset(Instant::now());
         assert_eq!(evictions.on_response(2, Some(&[true, true])).expect("a known request").1, []);
-        assert!(EvictionProvers::choose(0, Vec::new(), Vec::new()).is_none(), "no copy goes without a proof");
+        assert!(choose(0, Vec::new(), Vec::new()).is_none(), "no copy goes without a proof");
     }
 
     #[test]
@@ -246,7 +284,7 @@ mod tests {
         let mut evictions = Evictions::default();
         let [kept, evicted] = [chunk("one"), chunk("two")];
         for (key, entry) in [kept, evicted] {
-            let provers = EvictionProvers::choose(2, vec![peer(1)], vec![peer(2), peer(3)]);
+            let provers = choose(2, vec![peer(1)], vec![peer(2), peer(3)]);
             evictions.add(key, entry, provers.expect("three peers"));
         }
         for (request, proved) in [(1, [false, false]), (2, [false, true])] {

@@ -6,6 +6,9 @@
 //! any publication made before the barrier on the other side of a partition. A peer that never completes a sync is
 //! awaited no longer than a departed peer. An unreadable manifest [pauses](GcPause) deletion.
 //!
+//! With several sites, the chunk must also have become unreferenced before this node last held all its assigned chunks.
+//! Otherwise a site behind a slow line could free an old version before it has the new one, and so have neither.
+//!
 //! This module keeps no rows. A full scan of the reference table finds the expired rows and records when the next scan
 //! is worthwhile: when the next grace period ends, or when the barrier may have advanced past a blocked row.
 
@@ -30,6 +33,9 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(600);
 const CATALOGUE_SYNC_RETRY: Duration = Duration::from_secs(60);
 /// Lower bound on the intervals, however short the grace period.
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a node must go on holding all assigned chunks before that counts for garbage collection, capped by half
+/// the grace period. The news that a version was dropped can arrive shortly before its replacement.
+const COMPLETION_MARGIN: Duration = Duration::from_secs(60);
 
 /// Why garbage collection is paused. In each case, a chunk without a reference may still belong to a live version that
 /// is not indexed.
@@ -112,6 +118,10 @@ pub(super) struct GcSchedule {
     /// When the current pause began. Meaningless while there is no pause.
     paused_at: Instant,
     is_full: bool,
+    /// Whether the versions that were live at `completed_at` are kept.
+    keeps_completed: bool,
+    /// When this run last held all assigned chunks, less the margin.
+    completed_at: LocalTime,
 }
 
 impl GcSchedule {
@@ -131,6 +141,8 @@ impl GcSchedule {
             pause: None,
             paused_at: now,
             is_full: false,
+            keeps_completed: false,
+            completed_at: LocalTime::default(),
         }
     }
 
@@ -184,6 +196,16 @@ impl GcSchedule {
         self.is_full = is_full;
     }
 
+    pub(super) fn keep_completed(&mut self, keeps: bool) {
+        self.keeps_completed = keeps;
+    }
+
+    /// Records that this node holds all its assigned chunks.
+    pub(super) fn on_complete(&mut self, now: Instant) {
+        let margin = COMPLETION_MARGIN.min(self.grace / 2);
+        self.completed_at = LocalTime(self.local_time(now).0.saturating_sub(margin.as_secs()));
+    }
+
     pub(super) fn is_paused(&self) -> bool {
         self.pause.is_some()
     }
@@ -204,6 +226,9 @@ impl GcSchedule {
     pub(super) fn limit(&self, now: Instant, view: &PeerView) -> GcLimit {
         let longest = self.grace * GC_WAIT_GRACES;
         match self.pause {
+            None if self.keeps_completed && !self.is_full => {
+                GcLimit { unreferenced_before: self.barrier(now, view).min(self.completed_at), only_withdrawn: false }
+            }
             None => GcLimit { unreferenced_before: self.barrier(now, view), only_withdrawn: false },
             Some(GcPause::Unreadable) if self.is_full => {
                 let unreferenced_before = if now >= self.paused_at + longest {
@@ -335,7 +360,14 @@ mod tests {
             view.set_flags(
                 start,
                 peer(other),
-                PeerFlags { storing, full: false, failing: false, draining: false, indexes_all: false },
+                PeerFlags {
+                    storing,
+                    full: false,
+                    failing: false,
+                    draining: false,
+                    indexes_all: false,
+                    location: crate::site::Location::UNKNOWN,
+                },
             );
         }
         (GcSchedule::new(GRACE, start, FIRST), view)
@@ -461,7 +493,14 @@ mod tests {
             view.set_flags(
                 now,
                 other,
-                PeerFlags { storing: true, full: false, failing: false, draining: false, indexes_all: false },
+                PeerFlags {
+                    storing: true,
+                    full: false,
+                    failing: false,
+                    draining: false,
+                    indexes_all: false,
+                    location: crate::site::Location::UNKNOWN,
+                },
             );
             gc.on_caught_up(other, now);
             all.insert(other, gc.local_time(now));
@@ -500,7 +539,14 @@ mod tests {
             view.set_flags(
                 start,
                 other,
-                PeerFlags { storing: true, full: false, failing: false, draining: false, indexes_all: false },
+                PeerFlags {
+                    storing: true,
+                    full: false,
+                    failing: false,
+                    draining: false,
+                    indexes_all: false,
+                    location: crate::site::Location::UNKNOWN,
+                },
             );
             gc.barrier(start, &view) >= FIRST
         };

@@ -15,6 +15,8 @@ pub struct PeerRank {
     differ: Vec<usize>,
     /// Whether the peer is excluded from every replica set, however few peers there are.
     excluded: bool,
+    /// Number of ranks that [`within`](Self::within) adds to its count.
+    slack: usize,
 }
 
 impl PeerRank {
@@ -31,13 +33,19 @@ impl PeerRank {
             }
             differ[bits] += 1;
         }
-        Self { peer, differ, excluded: false }
+        Self { peer, differ, excluded: false, slack: 0 }
     }
 
     /// Returns a copy that ranks last for every key, as a peer that stores no chunks does.
     #[must_use]
     pub fn excluded(&self) -> Self {
         Self { excluded: true, ..self.clone() }
+    }
+
+    /// Returns a copy whose ranges reach `slack` ranks further.
+    #[must_use]
+    pub fn widened(&self, slack: usize) -> Self {
+        Self { slack, ..self.clone() }
     }
 
     /// Returns the number of other peers nearer to `key`.
@@ -53,7 +61,7 @@ impl PeerRank {
     pub fn within(&self, count: usize) -> KeyRangeSet {
         let mut ranges = KeyRangeSet::new();
         if !self.excluded {
-            self.collect_within(Key([0; 32]), 0, count, &mut ranges);
+            self.collect_within(Key([0; 32]), 0, count.saturating_add(self.slack), &mut ranges);
         }
         ranges
     }

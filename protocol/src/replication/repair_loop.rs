@@ -8,8 +8,8 @@ use std::{
 use libp2p_identity::PeerId;
 
 use super::{
-    AuditOutcome, EXTRA, KeyRange, LocalTime, MAX_AUDIT_INTERVAL, PeerView, PullOutcome, ReferenceRow, RepairConfig,
-    RepairInput, RepairOutput, RowEdit, ScannedRow,
+    AuditOutcome, EXTRA, KeyRange, LocalTime, MARGIN, MAX_AUDIT_INTERVAL, PeerView, PullOutcome, ReferenceRow,
+    RepairConfig, RepairInput, RepairOutput, RowEdit, ScannedRow,
     audit_schedule::AuditSchedule,
     copy_counts::{CopyCounter, CopyCounts},
     evictions::{EvictionProvers, Evictions},
@@ -18,13 +18,14 @@ use super::{
     peer_rank::PeerRank,
     prefix_counts::{CopyHistogram, PrefixCounts},
     range_scan::RangeScanner,
-    repair_queue::{HoldingsResult, LocatedChunk, RepairQueue, queried_ranks},
+    repair_queue::{HURRIED_TURN, HoldingsResult, LocatedChunk, RepairQueue, queried_ranks},
 };
 use crate::{
     ChunkRef,
     key::Key,
     placement::{MAX_INDEXING_ALL, STAND_INS},
     rng::SeededRng,
+    site::evidence::Completion,
     state_machine::StateMachine,
 };
 
@@ -70,6 +71,11 @@ pub struct RepairLoop {
     fixed_rank: Option<PeerRank>,
     /// The rank of a node that is nearest to every key.
     first_rank: PeerRank,
+    /// This node's rank with the margin added, while there are sites. Any of the k + 12 nearest peers may then be a
+    /// chunk's only holder at a second site, and so must have its row.
+    rank_with_sites: Option<PeerRank>,
+    /// Whether the view allowed extra holders when it last changed.
+    could_spread: bool,
     /// Whether there are too many storing machines for each to index all keys.
     is_crowded: bool,
     holdings: PeerHoldings,
@@ -103,13 +109,19 @@ impl RepairLoop {
         time: LocalTime,
         rng: SeededRng,
     ) -> Self {
-        let view = PeerView::new(local, storing, settings.repair_delay).with_sleep_delay(settings.sleep_delay);
+        let view = PeerView::new(local, storing, settings.repair_delay)
+            .with_sleep_delay(settings.sleep_delay)
+            .at(settings.location);
+        let mut gc = GcSchedule::new(settings.grace, now, time);
+        gc.keep_completed(settings.location.is_labelled());
         // A view without peers ranks this node first for every key.
         let fixed_rank =
             if storing { settings.is_archive.then(|| view.rank().clone()) } else { Some(view.rank().excluded()) };
         Self {
             settings,
             first_rank: view.rank().clone(),
+            rank_with_sites: None,
+            could_spread: false,
             is_crowded: false,
             view,
             fixed_rank,
@@ -126,7 +138,7 @@ impl RepairLoop {
             audits: AuditSchedule::new(settings.audit_interval, settings.repair_delay),
             evictions: Evictions::default(),
             requests: 0,
-            gc: GcSchedule::new(settings.grace, now, time),
+            gc,
             counts: PrefixCounts::default(),
             outputs: VecDeque::new(),
         }
@@ -144,7 +156,8 @@ impl RepairLoop {
 
     /// Returns the rank from which the indexer derives the key ranges that the reference table covers.
     pub fn indexed_rank(&self) -> &PeerRank {
-        self.fixed_rank.as_ref().unwrap_or(if self.stands_in_anywhere() { &self.first_rank } else { self.view.rank() })
+        let first = self.stands_in_anywhere().then_some(&self.first_rank);
+        self.fixed_rank.as_ref().or(first).or(self.rank_with_sites.as_ref()).unwrap_or(self.view.rank())
     }
 
     /// Returns whether this node indexes the whole keyspace, so that it can store a chunk in place of full peers even
@@ -225,6 +238,21 @@ impl RepairLoop {
         self.outputs.is_empty() && self.scanner.is_idle() && self.queue.len() == 0
     }
 
+    /// Returns whether every indexed chunk that is assigned to this node is stored, and nothing is left to index.
+    fn is_complete(&self) -> bool {
+        self.scanner.is_idle() && self.queue.len() == 0 && !self.full && !self.gc.is_paused()
+    }
+
+    /// Returns this node's claim to hold its share of `catalogue`, or `None` if it lacks chunks or cannot tell.
+    pub fn completion(&self, catalogue: [u8; 16]) -> Option<Completion> {
+        let is_small = self.view.ranking().len() <= 1 + STAND_INS;
+        self.is_complete().then(|| Completion {
+            catalogue,
+            members: self.view.assumed_members(),
+            reaches_all: is_small || self.stands_in_anywhere() || self.settings.is_archive,
+        })
+    }
+
     /// Returns the current role of a chunk on this node.
     pub fn role(&self, now: Instant, key: &Key, row: &ReferenceRow) -> ChunkRole {
         match row.copies() {
@@ -246,23 +274,24 @@ impl RepairLoop {
             return false;
         }
         // This node's rank nearly always decides the assignment. The nearer peers are examined only if this node may
-        // have to replace one of them.
-        if nearer < k || !(self.view.has_unreliable() || self.holdings.contains(key)) {
+        // have to replace or complement them.
+        if nearer < k || !(self.view.has_unreliable() || self.view.may_spread() || self.holdings.contains(key)) {
             return nearer < k;
         }
-        let mut credible = 0;
+        let own = self.settings.location;
+        let mut credible = self.view.replica_set(k);
         let mut running = 0;
         for (rank, peer) in self.view.ranking().nearest(key, nearer).iter().enumerate() {
-            let has_rows = rank < k + STAND_INS || self.view.flags(peer).indexes_all;
-            if has_rows && self.is_credible(now, key, peer) {
-                credible += 1;
+            let flags = self.view.flags(peer);
+            if (rank < k + STAND_INS || flags.indexes_all) && self.is_credible(now, key, peer) {
+                credible.add(flags.location);
                 running += usize::from(!self.view.is_asleep(peer));
             }
-            if running == k {
+            if running >= k && !credible.needs(own) {
                 return false;
             }
         }
-        credible < k || (running < k.min(RUNNING_COPIES) && self.may_stand_in())
+        credible.needs(own) || (running < k.min(RUNNING_COPIES) && self.may_stand_in())
     }
 
     fn may_stand_in(&self) -> bool {
@@ -289,15 +318,20 @@ impl RepairLoop {
         let most = if self.is_crowded { RESUME_INDEXING_ALL } else { MAX_INDEXING_ALL };
         let was_crowded = std::mem::replace(&mut self.is_crowded, self.view.ranking().len() > most);
         // A change of a peer that is far from a key matters only if some nearer peers do not hold their assigned
-        // chunks.
-        let has_unreliable = self.view.has_unreliable() || self.holdings.lacked_count() > 0;
+        // chunks, or share a location.
+        let could_spread = std::mem::replace(&mut self.could_spread, self.view.may_spread());
+        let matters_anywhere =
+            self.view.has_unreliable() || self.holdings.lacked_count() > 0 || self.could_spread || could_spread;
+        let had_labels = self.rank_with_sites.is_some();
+        self.rank_with_sites = self.view.has_labels().then(|| self.view.rank().widened(MARGIN));
         let shared_keys = |ranks: usize| {
             let view = &self.view;
             let own = view.rank().within(ranks);
             changed.iter().map(move |key| own.intersection(&view.rank_of(*key).within(ranks)))
         };
         let near = shared_keys(count).any(|keys| !keys.is_empty());
-        if has_unreliable && (self.stands_in_anywhere() || self.settings.is_private && self.is_crowded != was_crowded) {
+        let reaches_far = self.stands_in_anywhere() || self.settings.is_private && self.is_crowded != was_crowded;
+        if matters_anywhere && reaches_far || had_labels != self.view.has_labels() {
             self.scanner.mark(KeyRange::ALL);
         } else {
             for keys in shared_keys(usize::from(self.max_copies) + STAND_INS + 1) {
@@ -395,7 +429,17 @@ impl RepairLoop {
         for entry in chunks {
             let key = entry.key();
             self.queue.add(key, entry, (copies, true), &self.possible_holders(&key, copies));
-            self.queue.hurry(key);
+            self.queue.advance_to(key, HURRIED_TURN);
+        }
+    }
+
+    fn order(&mut self, now: Instant, first_turn: u64, chunks: Vec<(ChunkRef, u8)>) {
+        for (turn, (entry, copies)) in (first_turn..).zip(chunks) {
+            let key = entry.key();
+            if !self.full && self.is_assigned(now, &key, copies) {
+                self.queue.add(key, entry, (copies, false), &self.possible_holders(&key, copies));
+                self.queue.advance_to(key, turn);
+            }
         }
     }
 
@@ -410,19 +454,25 @@ impl RepairLoop {
         provers.retain(|peer| {
             self.view.is_connected(peer) && !self.view.is_liar(peer) && !self.holdings.is_missing(key, peer)
         });
-        let mut ready: Vec<_> = provers.iter().filter_map(|peer| self.may_prove_from(peer)).collect();
-        ready.sort_unstable();
-        match ready.get(k - 1) {
+        let mut by_readiness = provers.clone();
+        by_readiness.sort_by_cached_key(|peer| self.may_prove_from(peer));
+        let mut ready = self.view.replica_set(k);
+        let last_needed = by_readiness.iter().find(|peer| {
+            ready.add(self.view.location(peer));
+            !ready.needs(self.settings.location)
+        });
+        match last_needed.and_then(|peer| self.may_prove_from(peer)) {
             None => return,
-            Some(at) if *at > now => return self.evictions.schedule(*at),
+            Some(at) if at > now => return self.evictions.schedule(at),
             // The eviction batch is full. The key is marked dirty, so that scanning resumes from it once there is
             // capacity.
             Some(_) if !self.evictions.has_capacity() => return self.scanner.mark(KeyRange::single(*key)),
             Some(_) => {}
         }
         provers.retain(|peer| self.may_prove_from(peer).is_some_and(|at| at <= now));
-        let (likely, full) = provers.into_iter().partition(|peer| self.is_credible(now, key, peer));
-        if let Some(provers) = EvictionProvers::choose(k, likely, full) {
+        let provers = provers.into_iter().map(|peer| (peer, self.view.location(&peer)));
+        let (likely, full) = provers.partition(|(peer, _)| self.is_credible(now, key, peer));
+        if let Some(provers) = EvictionProvers::choose(self.view.replica_set(k), self.settings.location, likely, full) {
             self.evictions.add(*key, row.entry, provers);
         }
     }
@@ -450,6 +500,9 @@ impl RepairLoop {
 
     fn on_holdings(&mut self, now: Instant, request: u64, has: Option<&[bool]>) {
         let Some(HoldingsResult { peer, reported, located }) = self.queue.on_response(request, has) else { return };
+        if reported.iter().any(|(_, has)| *has == Some(true)) {
+            self.queue.on_progress(now, &peer);
+        }
         for (key, has) in reported {
             match has {
                 Some(true) if self.view.is_full(&peer) => self.holdings.set_held(key, peer),
@@ -459,21 +512,44 @@ impl RepairLoop {
             }
         }
         for chunk in located {
-            if chunk.pinned || self.is_assigned(now, &chunk.key, chunk.copies) && !self.has_nearer_copies(&chunk) {
-                self.queue.mark_ready(chunk.key);
-            } else {
+            if !chunk.pinned && (!self.is_assigned(now, &chunk.key, chunk.copies) || self.has_nearer_copies(&chunk)) {
                 self.queue.remove(&chunk.key);
+            } else if let Some(peer) = self.fetcher_for_site(&chunk) {
+                self.queue.wait_for(now, chunk.key, peer);
+            } else {
+                self.queue.mark_ready(chunk.key);
             }
         }
     }
 
-    /// Returns whether k peers nearer than this node have just reported holding the chunk. This uses their responses
-    /// directly, because `holdings` may have been too full to record them.
+    /// Returns whether the nearer peers that have just reported holding the chunk make this node's copy redundant. This
+    /// uses their responses directly, because `holdings` may have been too full to record them.
     fn has_nearer_copies(&self, chunk: &LocatedChunk) -> bool {
         let k = usize::from(chunk.copies);
         let nearer = self.view.ranking().nearest(&chunk.key, self.view.nearer(&chunk.key).min(k + self.stand_ins()));
         let holds = |peer: &&PeerId| self.queue.is_holder(&chunk.key, peer) && !self.view.is_liar(peer);
-        !self.settings.is_archive && nearer.iter().filter(holds).count() >= k
+        let holders = self.view.replica_set(k).with(nearer.iter().filter(holds).map(|peer| self.view.location(peer)));
+        !self.settings.is_archive && !holders.needs(self.settings.location)
+    }
+
+    /// Returns the peer that fetches a chunk for this node's site, if only other sites have the chunk and that is not
+    /// this node's task.
+    fn fetcher_for_site(&self, chunk: &LocatedChunk) -> Option<PeerId> {
+        let Self { view, settings, .. } = self;
+        let own = settings.location.site?;
+        let holders = self.queue.holders(&chunk.key);
+        let is_outside = |peer: &PeerId| view.location(peer).site.is_some_and(|site| site != own);
+        // A user is waiting for a pin. An archive marks all chunks as pinned.
+        if holders.is_empty() || !holders.iter().all(is_outside) || chunk.pinned && !settings.is_archive {
+            return None;
+        }
+        let k = usize::from(chunk.copies);
+        let ranked = view.ranking().nearest(&chunk.key, k + self.stand_ins()).into_iter();
+        let credible = ranked.filter(|peer| !view.is_liar(peer) && (!view.is_full(peer) || holders.contains(peer)));
+        let mut assigned = view.replica_set(k).select(credible.map(|peer| (peer, view.location(&peer))));
+        let is_running = |peer: &PeerId| *peer == view.local() || view.is_connected(peer);
+        let fetcher = assigned.find(|peer| view.location(peer).site == Some(own) && is_running(peer))?;
+        (fetcher != view.local()).then_some(fetcher)
     }
 
     /// Records that a queried peer lacks a chunk.
@@ -584,7 +660,11 @@ impl RepairLoop {
         if self.scanner.next_full_scan() <= now || (self.needs_space() && self.evictions.take_due(now)) {
             self.scanner.start_full_scan(now);
         }
+        if self.is_complete() {
+            self.gc.on_complete(now);
+        }
         self.poll_gc(now);
+        self.queue.poll_awaited(now);
         for peer in self.audits.take_due(now, |peer| self.view.is_connected(peer)) {
             self.outputs.push_back(RepairOutput::Audit(peer));
         }
@@ -687,6 +767,8 @@ impl StateMachine for RepairLoop {
             RepairInput::Changed(range) => self.scanner.mark(range),
             RepairInput::Edited(begun, edits) => self.on_edited(now, begun, edits),
             RepairInput::Hurry(copies, chunks) => self.hurry(copies, chunks),
+            RepairInput::Order(first_turn, chunks) => self.order(now, first_turn, chunks),
+            RepairInput::OtherSite(exists) => self.gc.keep_completed(exists || self.settings.location.is_labelled()),
             RepairInput::Unreferenced => self.gc.on_unreferenced(now),
             RepairInput::PauseGc(pause) => self.gc.set_pause(now, pause),
             RepairInput::Draining(draining) => {

@@ -11,7 +11,7 @@ use std::{
 
 use libp2p_identity::PeerId;
 
-use super::{KeyRange, REQUEST_KEYS};
+use super::{KeyRange, REQUEST_KEYS, site_waits::SiteWaits};
 use crate::{ChunkRef, key::Key, rng::SeededRng};
 
 /// Maximum number of queued chunks (under 2 MiB). Scans pause while the queue is full.
@@ -23,13 +23,17 @@ const MAX_PULL_BYTES: u64 = 8 << 20;
 /// Initial backoff after a failed fetch. It doubles up to `MAX_BACKOFF`.
 const MIN_BACKOFF: Duration = Duration::from_secs(30);
 const MAX_BACKOFF: Duration = Duration::from_secs(3600);
+/// The turn of a chunk that nobody has asked for.
+const LAST_TURN: u64 = u64::MAX;
+/// The turn that all hurried chunks share. It follows the turns of chunks that were given an order.
+pub(super) const HURRIED_TURN: u64 = LAST_TURN - 1;
 
 #[derive(Debug)]
 struct QueuedRepair {
     entry: ChunkRef,
     copies: u8,
     pinned: bool,
-    is_urgent: bool,
+    turn: u64,
     /// Number of peers that have not yet answered whether they hold the chunk.
     unanswered: usize,
     holders: Vec<PeerId>,
@@ -39,14 +43,14 @@ struct QueuedRepair {
 
 impl QueuedRepair {
     fn order(&self, key: Key, local: u64) -> PullOrder {
-        PullOrder { can_wait: !self.is_urgent, holders: self.holders.len(), distance: key.head() ^ local, key }
+        PullOrder { turn: self.turn, holders: self.holders.len(), distance: key.head() ^ local, key }
     }
 }
 
 /// The sort key of a chunk that is ready to be fetched. The chunk with the lowest key is fetched first.
 #[derive(PartialEq, Eq, PartialOrd, Ord, Debug)]
 struct PullOrder {
-    can_wait: bool,
+    turn: u64,
     holders: usize,
     distance: u64,
     key: Key,
@@ -55,6 +59,8 @@ struct PullOrder {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum RepairStage {
     Querying,
+    /// Another machine of this site is expected to fetch the chunk first.
+    Awaiting,
     Ready,
     Pulling,
     /// The fetch failed and is retried at this time.
@@ -90,6 +96,7 @@ pub(super) struct RepairQueue {
     local: u64,
     ready: BTreeSet<PullOrder>,
     waiting: BTreeSet<(Instant, Key)>,
+    site_waits: SiteWaits,
     /// Keys still to be queried, by peer.
     unsent: BTreeMap<PeerId, Vec<Key>>,
     requests: BTreeMap<u64, (PeerId, Vec<Key>)>,
@@ -116,6 +123,7 @@ impl RepairQueue {
             missing: BTreeMap::new(),
             ready: BTreeSet::new(),
             waiting: BTreeSet::new(),
+            site_waits: SiteWaits::default(),
             unsent: BTreeMap::new(),
             requests: BTreeMap::new(),
             busy: BTreeSet::new(),
@@ -144,9 +152,14 @@ impl RepairQueue {
         self.missing.get(key).is_some_and(|missing| missing.stage != RepairStage::Querying)
     }
 
+    /// Returns the peers that have reported holding a chunk that this node is missing.
+    pub(super) fn holders(&self, key: &Key) -> &[PeerId] {
+        self.missing.get(key).map_or(&[], |missing| &missing.holders)
+    }
+
     /// Returns whether `peer` has reported holding a chunk that this node is missing.
     pub(super) fn is_holder(&self, key: &Key, peer: &PeerId) -> bool {
-        self.missing.get(key).is_some_and(|missing| missing.holders.contains(peer))
+        self.holders(key).contains(peer)
     }
 
     /// Returns whether a chunk is in the queue and is not in backoff after a failed fetch.
@@ -154,11 +167,11 @@ impl RepairQueue {
         self.missing.get(key).is_some_and(|missing| !matches!(missing.stage, RepairStage::Backoff(_)))
     }
 
-    /// Marks a queued chunk as urgent, so that it is fetched before all chunks that are not urgent.
-    pub(super) fn hurry(&mut self, key: Key) {
+    /// Gives a queued chunk the `turn`, unless it has an earlier one. Lower turns are fetched first.
+    pub(super) fn advance_to(&mut self, key: Key, turn: u64) {
         let Some(missing) = self.missing.get_mut(&key) else { return };
         let was_ready = self.ready.remove(&missing.order(key, self.local));
-        missing.is_urgent = true;
+        missing.turn = missing.turn.min(turn);
         if was_ready {
             self.ready.insert(missing.order(key, self.local));
         }
@@ -170,9 +183,9 @@ impl RepairQueue {
 
     /// Queues a missing chunk, unless it is already queued. `members` are the reachable peers that may hold it.
     pub(super) fn add(&mut self, key: Key, entry: ChunkRef, (copies, pinned): (u8, bool), members: &[PeerId]) {
-        let (tries, is_urgent) = match self.missing.get(&key) {
-            None => (0, false),
-            Some(known) if known.stage == RepairStage::Rescanning => (known.tries, known.is_urgent),
+        let (tries, turn) = match self.missing.get(&key) {
+            None => (0, LAST_TURN),
+            Some(known) if known.stage == RepairStage::Rescanning => (known.tries, known.turn),
             Some(_) => return,
         };
         for peer in members {
@@ -181,7 +194,7 @@ impl RepairQueue {
         let unanswered = members.len();
         let stage = RepairStage::Querying;
         let holders = Vec::new();
-        self.missing.insert(key, QueuedRepair { entry, copies, pinned, is_urgent, unanswered, holders, tries, stage });
+        self.missing.insert(key, QueuedRepair { entry, copies, pinned, turn, unanswered, holders, tries, stage });
         if unanswered == 0 {
             self.mark_ready(key);
         }
@@ -257,6 +270,33 @@ impl RepairQueue {
         }
     }
 
+    /// Lets a chunk wait until `peer` has fetched it, or marks it as ready if that peer makes no progress.
+    pub(super) fn wait_for(&mut self, now: Instant, key: Key, peer: PeerId) {
+        match self.missing.get_mut(&key) {
+            Some(missing) if self.site_waits.add(now, peer, key) => missing.stage = RepairStage::Awaiting,
+            _ => self.mark_ready(key),
+        }
+    }
+
+    /// Records that `peer` has a chunk that this node lacks.
+    pub(super) fn on_progress(&mut self, now: Instant, peer: &PeerId) {
+        self.site_waits.on_progress(now, peer);
+    }
+
+    /// Queries the awaited peers again, if that is due. No query crosses the line to another site.
+    pub(super) fn poll_awaited(&mut self, now: Instant) {
+        for (peer, keys) in self.site_waits.take_due(now) {
+            for key in keys {
+                let Some(missing) = self.missing.get_mut(&key) else { continue };
+                if missing.stage == RepairStage::Awaiting {
+                    missing.stage = RepairStage::Querying;
+                    missing.unanswered = 1;
+                    self.unsent.entry(peer).or_default().push(key);
+                }
+            }
+        }
+    }
+
     /// Returns the next chunk to fetch now, with its known holders.
     pub(super) fn next_pull(&mut self, now: Instant) -> Option<(ChunkRef, Vec<PeerId>)> {
         if self.pulling >= MAX_PULLS || self.bytes >= MAX_PULL_BYTES || self.next_pull_at > now {
@@ -322,11 +362,11 @@ impl RepairQueue {
         self.missing.retain(|key, missing| missing.stage != RepairStage::Rescanning || !range.contains(key));
     }
 
-    /// Returns the time of the next retry or rate-limited fetch.
+    /// Returns the time of the next retry, query of an awaited peer or rate-limited fetch.
     pub(super) fn deadline(&self) -> Option<Instant> {
         let waiting = self.waiting.first().map(|(until, _)| *until);
         let free = self.pulling < MAX_PULLS && self.bytes < MAX_PULL_BYTES && !self.ready.is_empty();
-        waiting.into_iter().chain(free.then_some(self.next_pull_at)).min()
+        waiting.into_iter().chain(free.then_some(self.next_pull_at)).chain(self.site_waits.deadline()).min()
     }
 }
 
@@ -382,7 +422,7 @@ mod tests {
                 queue.add(key, entry, (3, false), &[]);
             }
             if let Some(number) = urgent {
-                queue.hurry(chunk(number, 10).0);
+                queue.advance_to(chunk(number, 10).0, HURRIED_TURN);
             }
             std::iter::from_fn(|| queue.next_pull(now)).map(|(entry, _)| entry).collect::<Vec<_>>()
         };

@@ -24,8 +24,14 @@ use crate::{
 
 const MINUTE: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(3600);
-const STORING: PeerFlags =
-    PeerFlags { storing: true, full: false, failing: false, draining: false, indexes_all: false };
+const STORING: PeerFlags = PeerFlags {
+    storing: true,
+    full: false,
+    failing: false,
+    draining: false,
+    indexes_all: false,
+    location: crate::site::Location::UNKNOWN,
+};
 const K: u8 = 3;
 
 /// Returns `count` distinct peer ids. Any 32 bytes are a valid ed25519 secret key.

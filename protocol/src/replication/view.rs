@@ -8,14 +8,19 @@
 //! the sleep delay has passed.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     time::{Duration, Instant},
 };
 
 use libp2p_identity::PeerId;
 
 use super::peer_rank::PeerRank;
-use crate::{key::Key, placement::KeyedPeer, ranking::Ranking};
+use crate::{
+    key::Key,
+    placement::{KeyedPeer, ReplicaSet},
+    ranking::Ranking,
+    site::{Location, evidence::AssumedMembers},
+};
 
 /// Multiplier for the repair delay while over a third of the machines are offline.
 const CAUTION_FACTOR: u32 = 8;
@@ -36,6 +41,8 @@ pub struct PeerFlags {
     /// Whether the peer's reference table covers the whole keyspace, so that it can store any chunk in place of nearer
     /// peers, however distant the key.
     pub indexes_all: bool,
+    /// The peer's site and computer.
+    pub location: Location,
 }
 
 #[derive(Clone, Debug)]
@@ -67,11 +74,12 @@ pub struct PeerView {
     local: KeyedPeer,
     /// Whether this node accepts chunks.
     storing: bool,
+    location: Location,
     delay: Duration,
     sleep_delay: Duration,
     peers: BTreeMap<PeerId, ViewEntry>,
     ranking: Ranking,
-    /// Incremented whenever `ranking` or the set of full peers changes.
+    /// Incremented whenever `ranking`, the set of full peers or a location changes.
     version: u64,
     /// This node's rank among the peers in view.
     rank: PeerRank,
@@ -82,6 +90,10 @@ pub struct PeerView {
     deadline: Option<Instant>,
     /// Whether any peer is full, asleep or was caught lying.
     has_unreliable: bool,
+    /// Whether this node or a peer in view is at a site other than `home`.
+    has_labels: bool,
+    /// Whether two peers in view share a computer other than this node's.
+    has_shared_computer: bool,
     /// Peers that left the view or lied, and when. Kept until audits have accounted for their copies.
     departed: BTreeMap<PeerId, Instant>,
 }
@@ -95,6 +107,7 @@ impl PeerView {
         Self {
             local,
             storing,
+            location: Location::UNKNOWN,
             delay,
             sleep_delay: Duration::ZERO,
             peers,
@@ -104,6 +117,8 @@ impl PeerView {
             cautious: false,
             deadline: None,
             has_unreliable: false,
+            has_labels: false,
+            has_shared_computer: false,
             departed: BTreeMap::new(),
         }
     }
@@ -112,6 +127,12 @@ impl PeerView {
     #[must_use]
     pub fn with_sleep_delay(self, sleep_delay: Duration) -> Self {
         Self { sleep_delay, ..self }
+    }
+
+    /// Sets this node's location.
+    #[must_use]
+    pub fn at(self, location: Location) -> Self {
+        Self { location, has_labels: self.storing && location.is_labelled(), ..self }
     }
 
     /// Returns this node's id.
@@ -182,7 +203,7 @@ impl PeerView {
     pub fn set_flags(&mut self, now: Instant, peer: PeerId, flags: PeerFlags) -> Vec<Key> {
         let Some(entry) = self.peers.get_mut(&peer).filter(|entry| entry.flags != flags) else { return Vec::new() };
         let (viewed, key) = (entry.in_view, entry.key);
-        self.version += u64::from(entry.flags.full != flags.full);
+        self.version += u64::from(entry.flags.full != flags.full || entry.flags.location != flags.location);
         entry.flags = flags;
         let mut changed = self.refresh(now);
         if viewed && !changed.contains(&key) {
@@ -281,7 +302,7 @@ impl PeerView {
         changed
     }
 
-    /// Recomputes `cautious`, `deadline` and `has_unreliable`.
+    /// Recomputes the fields that summarise the peers.
     fn update_derived(&mut self) {
         let viewed = self.peers.values().filter(|peer| peer.in_view && !peer.is_asleep);
         let (all, away) = viewed.fold((0, 0), |(all, away), peer| (all + 1, away + usize::from(!peer.connected)));
@@ -295,6 +316,40 @@ impl PeerView {
         self.deadline = leaves.chain(forgiven).min();
         self.has_unreliable =
             self.peers.values().any(|peer| peer.flags.full || peer.is_asleep || peer.distrusted_until.is_some());
+        let locations = || self.peers.values().filter(|peer| peer.in_view).map(|peer| peer.flags.location);
+        self.has_labels = locations().chain(self.storing.then_some(self.location)).any(|of| of.is_labelled());
+        let mut computers = BTreeSet::new();
+        let mut others = locations().filter_map(|of| of.computer).filter(|of| Some(*of) != self.location.computer);
+        self.has_shared_computer = others.any(|computer| !computers.insert(computer));
+    }
+
+    /// Returns the location of a peer or of this node.
+    pub fn location(&self, peer: &PeerId) -> Location {
+        if *peer == self.local.peer { self.location } else { self.flags(peer).location }
+    }
+
+    /// Begins the replica set of a chunk with `wanted` copies.
+    pub fn replica_set(&self, wanted: usize) -> ReplicaSet {
+        ReplicaSet::new(wanted, self.has_labels)
+    }
+
+    /// Returns whether a machine in view is at a site other than `home`.
+    pub fn has_labels(&self) -> bool {
+        self.has_labels
+    }
+
+    /// Returns whether this node may have to hold a chunk because of its location. If not, per-peer checks can be
+    /// skipped.
+    pub fn may_spread(&self) -> bool {
+        self.has_labels || self.has_shared_computer
+    }
+
+    /// Returns the machines with a site that are expected to fetch their assigned chunks.
+    pub fn assumed_members(&self) -> AssumedMembers {
+        let is_expected = |peer: &ViewEntry| peer.in_view && !peer.flags.full && peer.distrusted_until.is_none();
+        let expected = self.peers.iter().filter(|(_, peer)| is_expected(peer)).map(|(id, _)| *id);
+        let members = expected.chain(self.storing.then_some(self.local.peer));
+        AssumedMembers::of(members.filter_map(|peer| Some((peer, self.location(&peer).site?))))
     }
 
     /// Returns how long a peer may currently be offline before it leaves the view.
@@ -354,7 +409,7 @@ impl PeerView {
         &self.ranking
     }
 
-    /// Returns a counter that changes whenever a peer enters or leaves the view, becomes full, or stops being full.
+    /// Returns a counter that changes whenever a peer enters or leaves the view, moves, or becomes or stops being full.
     pub fn version(&self) -> u64 {
         self.version
     }
@@ -450,8 +505,14 @@ mod tests {
     use super::*;
 
     const DELAY: Duration = Duration::from_secs(100);
-    const STORING: PeerFlags =
-        PeerFlags { storing: true, full: false, failing: false, draining: false, indexes_all: false };
+    const STORING: PeerFlags = PeerFlags {
+        storing: true,
+        full: false,
+        failing: false,
+        draining: false,
+        indexes_all: false,
+        location: crate::site::Location::UNKNOWN,
+    };
 
     /// Returns a distinct peer id for each seed. Any 32 bytes are a valid ed25519 secret key.
     fn peer(seed: u8) -> PeerId {

@@ -12,6 +12,7 @@ use crate::{
     cid::{CID_BYTES, MULTIHASH_BYTES},
     label::MAX_LABEL_BYTES,
     peer_id::{PEER_BYTES, decode_peer_id},
+    site::Location,
 };
 
 /// Maximum number of chunks in a [`TransferMessage::Want`]: enough to batch small chunks, few enough to keep the
@@ -83,6 +84,8 @@ pub struct PeerHandshake {
     pub free_bytes: u64,
     /// The peer's display name.
     pub label: Label,
+    /// The peer's site and computer.
+    pub location: Location,
 }
 
 /// A chunk that the responder holds.
@@ -237,6 +240,9 @@ impl TransferMessage {
                 // A label has at most 64 bytes.
                 out.put_u8(handshake.label.as_str().len() as u8);
                 out.extend_from_slice(handshake.label.as_str().as_bytes());
+                if handshake.location != Location::UNKNOWN {
+                    out.extend_from_slice(&handshake.location.to_bytes());
+                }
             }
             Self::Greet | Self::Missing | Self::Kept | Self::Send | Self::NoSpace | Self::Unsupported => {}
             Self::Want(hashes) | Self::Have(hashes) | Self::Renew(hashes) => {
@@ -341,7 +347,7 @@ fn decode_handshake(mut rest: &[u8]) -> Result<PeerHandshake, WireError> {
     if usize::from(length) > MAX_LABEL_BYTES {
         return Err(WireError::Value { field: "label length", value: length.into() });
     }
-    let label = rest.get(..usize::from(length)).ok_or(WireError::Truncated)?;
+    let (label, location) = rest.split_at_checked(length.into()).ok_or(WireError::Truncated)?;
     // The label is sanitised, because users see it.
     let label = Label::new(&String::from_utf8_lossy(label));
     let has_flag = |flag: u8| flags & flag != 0;
@@ -355,6 +361,7 @@ fn decode_handshake(mut rest: &[u8]) -> Result<PeerHandshake, WireError> {
         capacity_bytes,
         free_bytes,
         label,
+        location: Location::from_bytes(location),
     })
 }
 

@@ -6,5 +6,6 @@ mod homes;
 mod offices;
 mod pins;
 mod scenarios;
+mod sites;
 mod small;
 mod steps;

@@ -23,6 +23,7 @@ mod mount;
 mod network;
 mod rclone_mount;
 mod real;
+mod sites;
 mod syncthing;
 mod transfer;
 mod two_way;
@@ -80,6 +81,8 @@ enum Benchmark {
     Real(real::RealOptions),
     /// An archive behind a slow link, and what a large tree costs it; needs root and iproute2
     Archive(archive::ArchiveOptions),
+    /// Three machines at home and three behind a slow line; needs root, iproute2 and socat
+    Sites(sites::SitesOptions),
     /// The mount of a light machine, beside `rclone mount`; needs FUSE
     Mount(mount::MountOptions),
     /// The first screen of a folder of photos, and of a large folder; one run, in Chromium
@@ -122,6 +125,7 @@ fn main() -> ExitCode {
         Benchmark::TwoWay(options) => two_way::run(setup, &options),
         Benchmark::Real(options) => real::run(setup, &options),
         Benchmark::Archive(options) => archive::run(setup, &options),
+        Benchmark::Sites(options) => sites::run(setup, &options),
         Benchmark::Mount(options) => mount::run(setup, &options),
         Benchmark::Dashboard(options) => dashboard::run(setup, &options),
         Benchmark::Devices => devices::run(setup),

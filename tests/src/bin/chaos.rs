@@ -9,7 +9,7 @@ use p2p_tests::{
     process::Program,
 };
 
-const USAGE: &str = "chaos [--minutes M] [--seed S] [-n N] [--two-way] [--sabotage] [--aloud] [--logs DIR]";
+const USAGE: &str = "chaos [--minutes M] [--seed S] [-n N] [--two-way] [--sites] [--sabotage] [--aloud] [--logs DIR]";
 
 fn main() -> ExitCode {
     let config = match parse_args(std::env::args().skip(1)) {
@@ -60,6 +60,7 @@ fn parse_args(mut args: impl Iterator<Item = String>) -> Result<ChaosConfig, Str
             "--seed" => config.seed = number(0.0, f64::from(u32::MAX))? as u64,
             "-n" => config.nodes = number(5.0, 50.0)? as usize,
             "--two-way" => config.two_way = true,
+            "--sites" => config.sites = true,
             "--sabotage" => config.sabotage = true,
             "--aloud" => config.verbose = true,
             _ => return Err(format!("unknown argument {arg}")),

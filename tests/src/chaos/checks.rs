@@ -235,6 +235,7 @@ fn find_violations(chaos: &ChaosRun) -> Vec<Violation> {
 fn take_snapshot(chaos: &ChaosRun) -> Result<ClusterSnapshot, String> {
     let (peers, stores) = (chaos.cluster.peers(), stores(chaos)?);
     Ok(ClusterSnapshot {
+        far: (0..peers.len()).filter(|node| chaos.config.is_far(*node)).collect(),
         peers,
         stores,
         catalogues: query_all(chaos, &["ls"])?.into_iter().map(parse_catalogue).collect(),

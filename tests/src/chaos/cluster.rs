@@ -70,6 +70,9 @@ impl ChaosCluster {
         let mut nodes: Vec<Daemon> = Vec::new();
         for index in 0..config.nodes {
             let mut options = config.program.daemon().arguments(config.settings.iter().cloned());
+            if config.is_far(index) {
+                options = options.arguments(["--site", "cottage", "--trust-site"]);
+            }
             let mut prefix = vec![];
             if lan.is_some() {
                 options = options.listen([address(index)]);

@@ -20,6 +20,8 @@ pub type Violation = (&'static str, String);
 pub struct ClusterSnapshot {
     /// Peer id of each node.
     pub peers: Vec<String>,
+    /// The nodes at the second site.
+    pub far: BTreeSet<usize>,
     /// Chunks of each node.
     pub stores: ChunkRoles,
     /// Catalogue of each node.
@@ -83,17 +85,23 @@ pub fn violations(model: &ChaosModel, snapshot: &ClusterSnapshot) -> Vec<Violati
 
 /// Reports chunks that have no copy, or whose replicas are not exactly on the replica set.
 fn check_placement(content: u64, chunks: &BTreeSet<String>, snapshot: &ClusterSnapshot) -> Vec<Violation> {
-    let ClusterSnapshot { peers, stores, .. } = snapshot;
+    let ClusterSnapshot { peers, far, stores, .. } = snapshot;
     let mut found = Vec::new();
     for chunk in chunks {
         if stores.iter().all(|store| !store.contains_key(chunk)) {
             found.push(("lost", format!("{chunk} of {content} is on no disk")));
             continue;
         }
-        let replica_set = placement::closest(chunk, peers.iter().map(String::as_str), COPIES);
+        let nearest = |nodes: Vec<usize>, count| {
+            let chosen = placement::closest(chunk, nodes.iter().map(|node| &*peers[*node]), count);
+            BTreeSet::from_iter(nodes.into_iter().filter(|node| chosen.contains(&&*peers[*node])))
+        };
+        let mut expected = nearest((0..peers.len()).collect(), COPIES);
+        for is_far in [false, true] {
+            expected.extend(nearest((0..peers.len()).filter(|node| far.contains(node) == is_far).collect(), 1));
+        }
         let is_replica = |node: &usize| stores[*node].get(chunk).is_some_and(|role| role == "replica");
         let actual: BTreeSet<usize> = (0..peers.len()).filter(is_replica).collect();
-        let expected: BTreeSet<usize> = (0..peers.len()).filter(|node| replica_set.contains(&&*peers[*node])).collect();
         if actual != expected {
             let text = format!("{chunk} of {content} belongs to {expected:?} and is a replica at {actual:?}");
             found.push(("misplaced", text));
@@ -145,7 +153,7 @@ mod tests {
             }
         }
         let entries: CatalogueListing = [1, 2].into_iter().map(|content| (chunk(content), "as it is".into())).collect();
-        (model, ClusterSnapshot { catalogues: vec![entries; 6], stores, peers })
+        (model, ClusterSnapshot { catalogues: vec![entries; 6], stores, peers, far: BTreeSet::new() })
     }
 
     /// Modifies the healthy state and returns the kinds of the resulting violations.

@@ -184,6 +184,11 @@ impl WanLink {
         Ok(())
     }
 
+    /// Returns the total bytes sent by diallers.
+    pub fn bytes_up(&self) -> u64 {
+        self.up.total_bytes.load(Ordering::Relaxed)
+    }
+
     /// Returns the total bytes sent to diallers.
     pub fn bytes_down(&self) -> u64 {
         self.down.total_bytes.load(Ordering::Relaxed)

@@ -219,6 +219,15 @@ impl Lan {
         }
     }
 
+    /// Takes over two network devices of this namespace, and plugs one into each side of a partition.
+    #[track_caller]
+    pub fn adopt_line(&self, ends: [&str; 2]) {
+        for (device, side) in ends.into_iter().zip(["br0", "br1"]) {
+            run_ip(&["link", "set", device, "netns", &self.bridge]);
+            run_ip(&["-n", &self.bridge, "link", "set", device, "master", side, "up"]);
+        }
+    }
+
     /// Moves these machines back to the main bridge.
     #[track_caller]
     pub fn rejoin(&self, indices: &[usize]) {

@@ -40,6 +40,7 @@ pub fn trials() -> Vec<Trial> {
         trial("phone_has_an_address_for_each_file_and_keeps_actions_in_view", phone_navigation),
         trial("role_is_offered_with_its_effect_and_outlasts_a_restart", change_role),
         trial("archive_is_offered_and_then_shown_as_is_a_backup", archive),
+        trial("machines_page_says_whether_each_site_can_be_lost", sites),
         trial("login_link_works_from_another_site", login_from_elsewhere),
         trial("many_tabs_do_not_exhaust_connections", many_tabs),
         trial("catalogue_of_65536_entries_can_be_scrolled_and_searched", large_catalogue),
@@ -125,6 +126,20 @@ fn change_role() {
     });
     cluster.nodes[0].restart();
     assert_eq!(cluster[0].status()["role"], "light");
+}
+
+fn sites() {
+    let work = ScratchDir::new("sites");
+    let nas = NODE.daemon().arguments(["--label", "nas", "--site", "home"]).start();
+    let mut pi =
+        NODE.daemon().arguments(["--label", "pi", "--site", "<b>barn", "--trust-site"]).bootstrap(&nas).start();
+    let browser = Browser::start(&work.join("profile"), 1200, 800);
+    browser.open(&text(&nas.json(["web"])["url"]));
+    browser.open_view("Machines");
+    browser.wait_for_text("#sites", "Site <b>barn (pi): It can be lost, as of ");
+    browser.wait_for_text("#sites", "Site home (nas): It can be lost, as of ");
+    pi.terminate();
+    browser.wait_for_text("#sites", "Losing home may lose files: pi is offline.");
 }
 
 fn login_from_elsewhere() {

@@ -32,6 +32,7 @@ mod phone_media;
 mod rates;
 #[cfg(target_os = "linux")]
 mod service;
+mod sites;
 mod sync;
 mod two_way;
 mod writer_faults;
@@ -70,6 +71,7 @@ fn main() -> ExitCode {
         phone_media::trials(),
         two_way::trials(),
         archive::trials(),
+        sites::trials(),
         backup::trials(),
         mount::trials(),
         alerts::trials(),

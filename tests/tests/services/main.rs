@@ -47,6 +47,7 @@ mod save_state;
 mod shares;
 mod side_effects;
 mod simulation;
+mod sites;
 mod snapshots;
 mod space;
 mod status_pages;

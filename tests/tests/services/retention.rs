@@ -17,6 +17,7 @@ use p2p_node::{
         names::catalogue::PublicationDraft,
     },
     content::ingest::ReadOptions,
+    daemon::health::SiteLoss,
     net::simulated::{LinkProfile, SimulatedNetwork, Topology, eventually, expected_replica_set, keypair},
     node::{ServiceConfig, Services},
     store::Store,
@@ -157,7 +158,7 @@ async fn start_drain<'a>(
     threshold: u64,
 ) -> BoxFuture<'a, Result<DrainOutcome, RepairError>> {
     repair.set_draining(true).await.expect("the store is writable");
-    let mut draining = repair.hand_over(progress_tx).boxed();
+    let mut draining = repair.hand_over(SiteLoss::Refused, progress_tx).boxed();
     tokio::select! {
         biased;
         _ = &mut draining => panic!("the drain finished too early"),
@@ -316,7 +317,7 @@ async fn drain_rechecks_copies_when_their_new_holder_drains_too() {
     let draining = net.node(5);
     draining.repair.set_draining(true).await.expect("the store is writable");
     let progress_tx = progress();
-    let mut draining = Box::pin(draining.repair.hand_over(&progress_tx));
+    let mut draining = Box::pin(draining.repair.hand_over(SiteLoss::Refused, &progress_tx));
     // A second node starts draining after most chunks were handed over, many of them to that node.
     let some = |progress_tx: &watch::Sender<JobProgress>| progress_tx.borrow().chunks as usize > hashes.len() * 3 / 4;
     tokio::select! {
@@ -342,7 +343,7 @@ async fn all_peers_know_of_a_drain_that_had_nothing_to_hand_over() {
     let net = RetentionCluster::start(7, 4, 2, |_| {}).await;
     let draining = net.node(3);
     draining.repair.set_draining(true).await.expect("the store is writable");
-    draining.repair.hand_over(&progress()).await.expect("the drain succeeds");
+    draining.repair.hand_over(SiteLoss::Refused, &progress()).await.expect("the drain succeeds");
     for number in 0..3 {
         let known = net.node(number).locate.storing();
         assert!(known.iter().any(|(peer, _, flags)| *peer == net.order[3] && flags.draining), "node {number}");
@@ -391,7 +392,7 @@ async fn drain_uses_next_nearest_instead_of_full_peer() {
     let repair = &net.node(4).repair;
     repair.set_draining(true).await.expect("the store is writable");
     let progress_tx = progress();
-    let draining = tokio::time::timeout(GRACE, repair.hand_over(&progress_tx));
+    let draining = tokio::time::timeout(GRACE, repair.hand_over(SiteLoss::Refused, &progress_tx));
     let drained = draining.await.expect("it ends").expect("the drain succeeds");
     assert_eq!(drained.chunks as usize, hashes.len());
     let lacks = |hash: &&Multihash| expected_replica_set(hash, &staying, 3).contains(&full) && !net.holds(&full, hash);

@@ -11,6 +11,7 @@ use std::{
 
 use p2p_node_store::{LocalStateFile, RecordPurpose, StoredFormats};
 use p2p_node_util::io_reason::reason;
+use p2p_protocol::site::Site;
 use rustic_core::{Id, TreeId, repofile::MasterKey};
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
@@ -64,6 +65,9 @@ pub(crate) struct BackupSettings {
     pub(crate) certificates: Option<String>,
     /// Whether the user set `warn_after` explicitly.
     pub(crate) is_warn_after_given: bool,
+    /// Where the target is, if not at this machine's site.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) site: Option<Site>,
 }
 
 /// The persistent state of a backup, as recorded by its jobs. If it is lost, all snapshots count as new, and the next

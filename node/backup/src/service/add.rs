@@ -4,6 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use p2p_node_platform::create_private_directory;
 use p2p_node_util::{boxed, lock, plain_text::composed};
+use p2p_protocol::site::Site;
 use rustic_core::repofile::MasterKey;
 use zeroize::Zeroizing;
 
@@ -46,6 +47,8 @@ pub struct NewBackup {
     pub warn_after: Option<Duration>,
     /// The stored names to back up. An empty list means all names.
     pub only: Vec<String>,
+    /// The site of the target, if the user named it.
+    pub site: Option<Site>,
 }
 
 /// A backup whose first run has begun.
@@ -137,7 +140,7 @@ impl OwnBackup {
 fn open(
     deps: &BackupDeps,
     bridge: RuntimeBridge,
-    NewBackup { name, target, certificates, password, every, warn_after, only }: NewBackup,
+    NewBackup { name, target, certificates, password, every, warn_after, only, site }: NewBackup,
     before: Option<Arc<BackupSettings>>,
 ) -> Result<(BackupSettings, AddedBackup)> {
     deps.check_place(&target)?;
@@ -177,6 +180,8 @@ fn open(
     };
     let is_warn_after_given = warn_after.is_some() || before.as_ref().is_some_and(|before| before.is_warn_after_given);
     let warn_after = warn_after.map_or(usual.max(every.saturating_mul(2)), seconds);
+    // A label describes one target, so it does not follow the backup to another.
+    let site = site.or_else(|| before.as_ref().filter(|before| before.target == target)?.site.clone());
     let added_at = before.map_or_else(now, |before| before.added_at);
     Ok((
         BackupSettings {
@@ -190,6 +195,7 @@ fn open(
             added_at,
             certificates,
             is_warn_after_given,
+            site,
         },
         added,
     ))

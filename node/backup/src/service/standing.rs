@@ -3,6 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use p2p_node_util::{lock, progress::JobProgress};
+use p2p_protocol::site::Site;
 
 use super::{
     BackupService,
@@ -57,6 +58,8 @@ pub struct BackupStanding {
     pub only: Vec<String>,
     /// Whether the repository is on the same disk as the data directory.
     pub shares_disk: bool,
+    /// Where the target is, if not at this machine's site.
+    pub site: Option<Site>,
     /// The empty names that are skipped because an earlier network's snapshots of them contain files.
     pub unrestored: Vec<String>,
     /// The names that are skipped because their snapshots are newer than their current versions.
@@ -134,6 +137,7 @@ impl OwnBackup {
                 false => ledger.chosen_names.iter().cloned().collect(),
             },
             shares_disk: ledger.shares_disk,
+            site: self.settings.site.clone(),
             unrestored: ledger.unrestored.clone(),
             outdated: ledger.outdated.clone(),
         }

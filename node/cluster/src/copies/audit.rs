@@ -58,6 +58,8 @@ pub struct ViewSnapshot {
     pub max_copies: u8,
     /// The peers that are out of space. The next closest peers store chunks in their place.
     pub full: BTreeSet<PeerId>,
+    /// Whether peers beyond the k nearest may hold a chunk because of their site or computer.
+    pub may_spread: bool,
 }
 
 impl ViewSnapshot {

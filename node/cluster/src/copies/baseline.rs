@@ -244,7 +244,11 @@ impl BaselineQuery {
     async fn compare(&self, publication: &Publication) -> Option<Vec<Key>> {
         let RepairDeps { locate, audit, .. } = self.deps();
         let nearest = locate.ranked_cached(&Key::from(&locate.local()), MAX_COMPARED);
-        let peers = nearest.iter().copied().filter(|peer| *peer != locate.local());
+        // Another site is expected to lag behind, and asking it would make the add wait for the line.
+        let nearby = nearest.iter().filter(|peer| !locate.is_elsewhere(peer)).count();
+        let skips_far = nearby >= self.available().into();
+        let peers = nearest.iter().copied();
+        let peers = peers.filter(|peer| *peer != locate.local() && !(skips_far && locate.is_elsewhere(peer)));
         // A node that stores no chunks has no chunk set to compare, so it relies on each peer's own count of missing
         // chunks.
         if !nearest.contains(&locate.local()) {
@@ -260,7 +264,8 @@ impl BaselineQuery {
     async fn is_manifest_held(&self, publication: &Publication) -> bool {
         let RepairDeps { locate, transfer, .. } = self.deps();
         let Some((_, root)) = publication.listing.manifest() else { return false };
-        for peer in locate.ranked(&root.hash, publication.replicas.into()).await {
+        let candidates = locate.write_candidates(&root.hash, publication.replicas, self.available()).await;
+        for peer in candidates.into_iter().take(publication.replicas.into()) {
             if matches!(transfer.holdings(peer, vec![root.hash]).await.as_deref(), Ok([Some(_)])) {
                 return true;
             }
@@ -268,9 +273,10 @@ impl BaselineQuery {
         false
     }
 
-    /// Returns how many of the wanted copies the reachable machines can hold.
+    /// Returns how many of the copies that the add waits for the reachable machines can hold.
     fn available(&self) -> u8 {
-        self.deps().locate.ranked_cached(&Key([0; 32]), self.replication.wanted.into()).len() as u8
+        let locate = &self.deps().locate;
+        locate.ranked_cached(&Key([0; 32]), self.replication.quorum(locate).into()).len() as u8
     }
 
     fn is_enough(&self, copies: u8) -> bool {

@@ -364,7 +364,7 @@ impl FetchJob {
             let (chunk, from) = transfer.in_bulk(bytes, request).await?;
             if from != locate.local() {
                 let key = chunk.to_ref().key();
-                let is_assigned = |copies: u8| locate.ranked_cached(&key, copies.into()).contains(&locate.local());
+                let is_assigned = |copies: u8| locate.holders(&key, copies, |_| true).contains(&locate.local());
                 transfer.keep_for_repair(&chunk, is_assigned).await;
             }
             Ok((chunk, from))
@@ -546,7 +546,8 @@ impl FetchDeps {
 
 impl FetchPeers for FetchDeps {
     fn scheduler(&self, replicas: u8) -> FetchScheduler {
-        FetchScheduler::new(replicas).for_reader(&self.fetch.network.local())
+        let FetchService { network, locate, .. } = &self.fetch;
+        FetchScheduler::new(replicas).for_reader(&network.local()).with_distant(locate.peers_elsewhere())
     }
 
     async fn ranked(&self, hash: Multihash, limit: usize) -> Vec<PeerId> {

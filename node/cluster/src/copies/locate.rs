@@ -8,6 +8,8 @@
 //! runs first, and the peers that it returns are dialled and exchange handshakes before they are ranked. One lookup
 //! serves a whole region of the keyspace (`p2p_protocol::placement`), so it is not repeated for each chunk.
 
+mod sites;
+
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     sync::{Arc, Mutex},
@@ -91,8 +93,9 @@ impl LocateInner {
     /// Records a peer's handshake, received on the connection with this `epoch`.
     fn record_handshake(&self, peer: PeerId, epoch: u64, handshake: PeerHandshake) {
         let connected = self.network.peers().borrow().peers.get(&peer).is_some_and(|row| row.connected);
+        let location = self.transfer.location_in(&handshake);
         let PeerHandshake { storing, full, failing, draining, indexes_all, label, .. } = handshake;
-        let reported = PeerFlags { storing, full, failing, draining, indexes_all };
+        let reported = PeerFlags { storing, full, failing, draining, indexes_all, location };
         let changed = lock(&self.table).on_handshake(now(), (peer, label), epoch, connected, reported);
         self.notify_if(changed);
     }
@@ -289,7 +292,7 @@ impl LocateService {
         let (changes, changes_seen) = watch::channel(0);
         let mut peers = network.peers();
         peers.mark_changed();
-        let table = Mutex::new(LocateTable::new(network.local(), storing));
+        let table = Mutex::new(LocateTable::new(network.local(), storing).at(transfer.own_handshake().location));
         let (started, lookup_lock) = (Instant::now(), tokio::sync::Mutex::default());
         let incoming = transfer.subscribe_handshakes();
         let shared = Arc::new(LocateInner {

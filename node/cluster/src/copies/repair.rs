@@ -30,6 +30,7 @@ mod unreadable;
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex},
+    time::Instant,
 };
 
 use p2p_node_platform::clock::until_counted_sleep;
@@ -100,6 +101,8 @@ pub struct RepairHealth {
     pub is_full: bool,
     /// Bytes of missing chunks fetched since the node started, excluding pinned chunks.
     pub repaired_bytes: u64,
+    /// Changes whenever a change among the peers may have changed the assigned chunks.
+    pub view_version: u64,
 }
 
 /// Handle to the repair service. Cheap to clone.
@@ -114,6 +117,8 @@ pub struct RepairService {
     /// Incremented whenever the pin records change.
     pins: watch::Sender<u64>,
     index_progress: SharedIndexProgress,
+    /// When [`completion`](Self::completion) last succeeded, for any caller.
+    completed_at: Arc<Mutex<Option<Instant>>>,
     unreadable: UnreadableVersions,
     acquaintances: watch::Sender<PeerAcquaintance>,
 }
@@ -139,6 +144,9 @@ pub enum RepairError {
     /// All other storing peers that are connected are full.
     #[error("some data is only on this machine, and no other connected machine has enough free space for it")]
     NoRoom,
+    /// The drain would leave chunks at a single site.
+    #[error("without this machine, some files would be at only one site")]
+    OneSiteLeft,
     /// The drain was cancelled.
     #[error("the drain was cancelled")]
     DrainCancelled,
@@ -217,6 +225,7 @@ impl RepairService {
             senders: Arc::default(),
             pins: watch::Sender::new(0),
             index_progress: SharedIndexProgress::default(),
+            completed_at: Arc::default(),
             unreadable: UnreadableVersions::default(),
             acquaintances: watch::Sender::default(),
         };

@@ -4,6 +4,9 @@
 //! copies: it neither republishes chunks nor remembers missing copies. Once a publication references a chunk, each of
 //! the k closest peers fetches it if it is missing (`copies/repair`).
 //!
+//! With several sites, an add sends its chunks to the closest peers of its own site instead, and the other sites fetch
+//! theirs afterwards.
+//!
 //! In a network of more than k + 12 machines, a small chunk that another machine has already added may be sent again.
 
 mod batch;
@@ -92,6 +95,13 @@ pub struct ReplicationOptions {
     pub leaves_slow: bool,
 }
 
+impl ReplicationOptions {
+    /// Returns how many copies a write with these options makes itself, if there are enough machines.
+    pub fn quorum(&self, locate: &LocateService) -> u8 {
+        if self.wait.is_some() { self.wanted } else { locate.write_quorum(self.wanted) }
+    }
+}
+
 /// Replication achieved by an add.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ReplicationReport {
@@ -100,6 +110,10 @@ pub struct ReplicationReport {
     pub min: u8,
     /// Storing peers seen within the last hour, including this node: the most copies that can be expected.
     pub seen: usize,
+    /// The most copies that the add waited for. It is fewer than wanted if another site is left to fetch the rest.
+    pub quorum: u8,
+    /// Total size of the chunks that were new to this node, if a storing machine is at another site; otherwise 0.
+    pub bytes_for_sites: u64,
     /// Peers that should have taken a copy and did not, and why (at most 16).
     pub failures: Vec<(PeerId, String)>,
     /// Whether any peer refused a chunk for lack of space.

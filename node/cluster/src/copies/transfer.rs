@@ -86,7 +86,7 @@ const CLOSE_REPORT_DELAY: Duration = Duration::from_millis(1200);
 /// Round-trip time at or above which a peer is considered to be outside the local network. A LAN stays below it, even
 /// if new connections briefly delay their first packets. Two machines at a remote site prefer to fetch from each other
 /// only if the link to the other machines has at least this round-trip time.
-pub(crate) const FAR_RTT: Duration = Duration::from_millis(10);
+pub const FAR_RTT: Duration = Duration::from_millis(10);
 
 /// Failure of a request to a peer.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -232,13 +232,17 @@ impl TransferInner {
         let usage = self.store.usage();
         let storing = self.storing && usage.capacity_bytes > 0;
         let mut presence = lock(&self.presence);
-        let indexes_all = presence.indexes_all();
-        let (label, draining) = (presence.label.clone(), presence.draining);
-        let (capacity_bytes, free_bytes) = (usage.capacity_bytes, usage.free_bytes);
-        let full = storing && usage.full;
-        let failing = self.store.last_disk_status().state == DiskState::Failing;
-        let handshake =
-            PeerHandshake { storing, full, failing, draining, indexes_all, capacity_bytes, free_bytes, label };
+        let handshake = PeerHandshake {
+            storing,
+            full: storing && usage.full,
+            failing: self.store.last_disk_status().state == DiskState::Failing,
+            draining: presence.draining,
+            indexes_all: presence.indexes_all(),
+            capacity_bytes: usage.capacity_bytes,
+            free_bytes: usage.free_bytes,
+            label: presence.label.clone(),
+            location: presence.location,
+        };
         presence.record(&handshake);
         handshake
     }

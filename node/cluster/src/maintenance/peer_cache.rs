@@ -358,6 +358,7 @@ mod tests {
     /// Returns a table with one peer on `port`.
     fn table(peer: PeerId, port: u16) -> PeerTable {
         let row = PeerInfo {
+            local: false,
             connected: true,
             relayed: false,
             addresses: vec![format!("/ip4/127.0.0.1/tcp/{port}").parse().expect("an address")],

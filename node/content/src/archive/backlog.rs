@@ -10,7 +10,7 @@ const MAX_CURRENT: usize = 4;
 /// The versions waiting to be downloaded. At most one version of each catalogue entry is in progress, and it is
 /// finished before a newer one is started.
 #[derive(Default, Debug)]
-pub(super) struct ArchiveBacklog {
+pub(crate) struct ArchiveBacklog {
     /// The newest waiting version of each catalogue entry.
     current: BTreeMap<EntryKey, Publication>,
     /// The keys of `current`, the longest waiting first.
@@ -21,23 +21,23 @@ pub(super) struct ArchiveBacklog {
 }
 
 impl ArchiveBacklog {
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.current.len() + self.past.len()
     }
 
-    pub(super) fn is_done(&self) -> bool {
+    pub(crate) fn is_done(&self) -> bool {
         self.len() == 0 && self.under_way.is_empty()
     }
 
-    pub(super) fn add_past(&mut self, version: Publication) {
+    pub(crate) fn add_past(&mut self, version: Publication) {
         self.past.insert((version.key(), version.version), version);
     }
 
-    pub(super) fn drop_past(&mut self) {
+    pub(crate) fn drop_past(&mut self) {
         self.past.clear();
     }
 
-    pub(super) fn add_current(&mut self, version: Publication) {
+    pub(crate) fn add_current(&mut self, version: Publication) {
         let entry = version.key();
         match self.current.get(&entry).map(|waiting| waiting.version) {
             None => self.turns.push_back(entry),
@@ -51,7 +51,7 @@ impl ArchiveBacklog {
 
     /// Returns the next version to download, if one may start now. Past versions start one at a time, and only while no
     /// current version is waiting.
-    pub(super) fn begin(&mut self) -> Option<Publication> {
+    pub(crate) fn begin(&mut self) -> Option<Publication> {
         let next = if self.current.is_empty() && self.under_way.is_empty() {
             self.past.pop_first()?.1
         } else if self.under_way.len() < MAX_CURRENT {
@@ -64,7 +64,7 @@ impl ArchiveBacklog {
         Some(next)
     }
 
-    pub(super) fn end(&mut self, entry: &EntryKey) {
+    pub(crate) fn end(&mut self, entry: &EntryKey) {
         self.under_way.remove(entry);
     }
 }

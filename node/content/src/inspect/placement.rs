@@ -88,7 +88,7 @@ impl Inspect {
             }
             let copies = query_holders(self, &mut peers, &batch).await.map_err(|why| fetch_error(reference, &why))?;
             for (entry, holders) in batch.into_iter().zip(copies) {
-                stat.add(entry.cid, entry.length, holders);
+                stat.add(entry.cid, entry.length, holders, |peers, wanted| self.locate.holders_among(peers, wanted));
             }
             if stat.placement.as_ref().is_some_and(|rows| rows.len() > MAX_ROWS) {
                 return Err(ReadError::TooManyChunks { reference: reference.to_owned(), most: MAX_ROWS });
@@ -98,13 +98,20 @@ impl Inspect {
 }
 
 impl DagStat {
-    /// Counts one chunk. Its holders are the `wanted` nearest peers that have it, so a substitute for a full peer
+    /// Counts one chunk. Its holders are the replica set among the peers that have it, so a substitute for a full peer
     /// counts too.
-    fn add(&mut self, cid: Cid, bytes: u32, mut holders: Vec<PeerId>) {
+    fn add(
+        &mut self,
+        cid: Cid,
+        bytes: u32,
+        mut cached: Vec<PeerId>,
+        replica_set: impl Fn(Vec<PeerId>, u8) -> Vec<PeerId>,
+    ) {
         let key = Key::from(&cid.hash);
-        holders.sort_by_cached_key(|peer| Key::from(peer).distance(&key));
-        let copies = u8::try_from(holders.len()).unwrap_or(u8::MAX).min(self.wanted);
-        let cached = holders.split_off(usize::from(copies));
+        cached.sort_by_cached_key(|peer| Key::from(peer).distance(&key));
+        let copies = u8::try_from(cached.len()).unwrap_or(u8::MAX).min(self.wanted);
+        let holders = replica_set(cached.clone(), self.wanted);
+        cached.retain(|peer| !holders.contains(peer));
         self.min = if self.chunks == 0 { copies } else { self.min.min(copies) };
         self.max = self.max.max(copies);
         self.chunks += 1;
@@ -177,8 +184,9 @@ mod tests {
             placement: Some(Vec::new()),
         };
         let copies = |held: &[usize]| held.iter().map(|at| peers[*at]).collect::<Vec<_>>();
-        tally.add(cid(1), 1, copies(&[0, 1, 2]));
-        tally.add(cid(2), 1, copies(&[2]));
+        let nearest = |peers: Vec<PeerId>, wanted: u8| peers.into_iter().take(wanted.into()).collect();
+        tally.add(cid(1), 1, copies(&[0, 1, 2]), nearest);
+        tally.add(cid(2), 1, copies(&[2]), nearest);
         assert_eq!((tally.chunks, tally.min, tally.max), (2, 1, 2));
         let key = Key::from(&cid(1).hash);
         let farthest = peers.iter().max_by_key(|peer| Key::from(*peer).distance(&key)).expect("three");
@@ -186,7 +194,7 @@ mod tests {
         assert_eq!(rows[0].cached, vec![*farthest], "the nearest hold it");
         assert_eq!((rows[1].holders.len(), rows[1].cached.len()), (1, 0));
         assert_eq!(tally.holders.values().sum::<u64>(), 3);
-        tally.add(cid(3), 1, Vec::new());
+        tally.add(cid(3), 1, Vec::new(), nearest);
         assert_eq!((tally.min, tally.placement), (0, None));
     }
 }

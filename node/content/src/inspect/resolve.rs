@@ -3,7 +3,6 @@
 use std::{borrow::Cow, ffi::OsStr, path::Path, sync::Arc};
 
 use p2p_node_cluster::copies::{
-    archive::HeldVersion,
     fetch::{ChunkSource, DecodedChunk, FetchJob},
     repair::pins::load_pins,
 };
@@ -193,8 +192,7 @@ impl CatalogueQueries for Inspect {
     }
 
     fn held(&self, name: &str) -> Vec<Publication> {
-        let held = self.archive.iter().flat_map(|archive| archive.held(Some(name)).unwrap_or_default());
-        held.filter_map(HeldVersion::into_version).collect()
+        self.withdrawn(name)
     }
 
     fn trusts(&self, publisher: &PeerId) -> bool {

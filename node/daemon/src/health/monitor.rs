@@ -3,8 +3,8 @@
 //! Each [`review`] computes the [verdict](crate::health::verdict) and writes the findings about this machine into its
 //! [status report](peer_reports), which [`exchange`] sends to the peers. A review also raises or clears [`alerts`],
 //! whose messages are queued for [`delivery`], and decides whether the [`heartbeat`] is sent. [`replica_count`],
-//! [`dates`], [`archives`], [`backups`] and a weekly [`restore_test`] supply further facts. Only [`saver`] writes to
-//! the disk, and [`watchdog`] raises an alert if the reviews stop.
+//! [`dates`], [`archives`], [`sites`], [`backups`] and a weekly [`restore_test`] supply further facts. Only [`saver`]
+//! writes to the disk, and [`watchdog`] raises an alert if the reviews stop.
 
 mod alerts;
 mod archives;
@@ -19,6 +19,7 @@ mod replica_count;
 mod restore_test;
 mod review;
 mod saver;
+mod sites;
 mod watchdog;
 
 use std::{
@@ -28,7 +29,7 @@ use std::{
     time::Duration,
 };
 
-use p2p_node_cluster::peers::member_list::SharedMemberList;
+use p2p_node_cluster::{copies::copy_check::WantedCopies, peers::member_list::SharedMemberList};
 use p2p_node_net::{NetError, protocol_name};
 use p2p_node_store::{LocalStateFile, RecordPurpose, StoredFormats, UnreadableRecords};
 use p2p_node_util::{boxed, lock, rest::REST_INTERVAL};
@@ -43,6 +44,7 @@ use self::{
     peer_reports::PeerReports,
     replica_count::ReplicaCountState,
     review::ReviewOutcome,
+    sites::SiteRecord,
 };
 pub(crate) use self::{
     archives::{archive_peers, archive_reports},
@@ -52,11 +54,12 @@ pub(crate) use self::{
     peer_reports::PeerReport,
     replica_count::count_replicas,
     review::{refresh_own_report, tell_folders},
+    sites::{site_members, site_reports},
 };
 pub use self::{delivery::AlertSender, heartbeat::HeartbeatSender};
 use crate::{
     calendar::HOUR,
-    node::{LocalNode, Services},
+    node::{LocalNode, OwnPlace, Services},
     report::{Alert, NoticeLine, RestoreTestReport, SafetyLevel},
     settings::{HttpOrigin, Settings},
 };
@@ -103,6 +106,7 @@ struct MonitorRecord {
     is_in_contact: bool,
     /// All archives, by peer id.
     archives: BTreeMap<String, ArchiveSighting>,
+    sites: SiteRecord,
     alerts: AlertLedger,
     drill: Option<RestoreTestReport>,
     /// The time of the last restore test, or of the first start if no test has run.
@@ -136,6 +140,7 @@ pub struct Monitor {
     /// The protocol name for exchanging status reports. `None` in an open network, where anyone could use it to raise
     /// alerts.
     protocol: Option<String>,
+    pub(crate) place: OwnPlace,
     repair_delay: Duration,
     /// How long due work may wait for other machines before the wait is reported as a finding.
     pub(crate) max_absence: Duration,
@@ -159,7 +164,12 @@ pub struct Monitor {
 
 impl Monitor {
     /// Loads the monitor's record from the data directory. Performs blocking I/O.
-    pub(crate) fn open(settings: &Settings, membership: &Membership, services: &Services) -> Arc<Self> {
+    pub(crate) fn open(
+        settings: &Settings,
+        membership: &Membership,
+        services: &Services,
+        place: OwnPlace,
+    ) -> Arc<Self> {
         let path = settings.data_dir.join(FILE.name);
         let unreadable = services.store.unreadable().clone();
         let saved = FILE.load_readable(&path, &unreadable);
@@ -171,11 +181,14 @@ impl Monitor {
             saved.unwrap_or(MonitorRecord { network, awake: now, drilled: now, ..MonitorRecord::default() });
         record.note_start(now);
         record.others.follow(&mut member_list.current(), now);
+        record.sites.note_start(&place, settings.trust_site);
         services.locate.restore_labels(record.others.labels());
+        record.share_locations(services);
         Arc::new(Self {
             path,
             unreadable,
             protocol: membership.is_private().then(|| protocol_name(membership.id(), "cards")),
+            place,
             repair_delay: settings.duty.repair_delay,
             max_absence: settings.duty.grace.saturating_mul(ABSENCE_GRACES).max(Duration::from_secs(HOUR)),
             member_list,
@@ -258,6 +271,17 @@ impl Monitor {
 
     pub(crate) fn dates(&self) -> PeerReportDates {
         self.record().dates()
+    }
+
+    /// Records which content has a single copy, and so is an exception to the verdict on sites.
+    pub(crate) fn note_wanted(&self, wanted: &WantedCopies) {
+        let single = [&wanted.names, &wanted.labels].into_iter().filter_map(|examples| examples.get(&1));
+        self.record().sites.single_copies = single.flatten().cloned().collect();
+    }
+
+    /// Returns for how many seconds of running time each site that cannot be lost has had no new evidence.
+    pub(crate) fn site_exposure(&self) -> BTreeMap<String, u64> {
+        self.record().sites.exposure()
     }
 
     pub(crate) fn dismissed(&self) -> BTreeSet<String> {

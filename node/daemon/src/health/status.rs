@@ -137,6 +137,7 @@ impl NodeStatus<'_> {
             role: node.role(),
             cache_bytes: services.fetch.read_cache().map(|cache| cache.bytes()),
             archives: monitor::archive_reports(node),
+            sites: monitor::site_reports(node),
             backups: node.backups().list(),
             offers_archive: false,
             alerts: node.monitor().open_alerts(),

@@ -20,6 +20,7 @@ mod overview;
 mod own;
 mod records;
 mod remedy;
+mod sites;
 #[cfg(test)]
 mod tests;
 pub(crate) mod trash;
@@ -79,6 +80,8 @@ pub(crate) struct Facts {
     pub(crate) reported: BTreeMap<String, Vec<Finding>>,
     /// The identifier of the computer that each machine runs on, by peer id.
     pub(crate) computers: BTreeMap<String, String>,
+    /// For each site that cannot be lost, the seconds for which this machine has run without new evidence.
+    pub(crate) site_exposure: BTreeMap<String, u64>,
     /// This machine's changes that no other machine is known to have.
     pub(crate) gaps: Vec<SaveGap>,
     /// For each of this machine's backups whose last run worked but missed unsaved changes, the folders with those.
@@ -163,6 +166,7 @@ pub(crate) fn judge(facts: &Facts, voice: Voice) -> Verdict {
             backups::others(facts),
             limits::findings(facts),
             trash::findings(facts),
+            sites::findings(facts),
         ]
         .concat(),
         merged: Vec::new(),

@@ -32,6 +32,7 @@ use p2p_node_cluster::{
 use p2p_node_content::{
     archive::{ArchiveDeps, ArchiveService},
     export::ExportService,
+    far_site,
     import::ImportService,
     ingest,
     ingest::IngestService,
@@ -191,6 +192,7 @@ impl Services {
             TransferService::start(network.clone(), store.clone(), references.clone(), network_name, storing, &tasks)
                 .await?;
         transfer.set_label(label);
+        transfer.set_location(replication.location);
         let locate = LocateService::start(network.clone(), transfer.clone(), storing, &workers.group());
         let replicate = ReplicateService::new(
             store.clone(),
@@ -283,6 +285,9 @@ impl Services {
             scratch: scratch.clone(),
             blocking: blocking.clone(),
         };
+        if storing && is_private {
+            far_site::start(inspect.clone(), repair.clone(), &workers.group());
+        }
         let pin = PinService::new(store.clone(), repair.clone(), fetch.clone(), inspect.clone(), blocking.clone());
         let export = ExportService::new(
             inspect.clone(),

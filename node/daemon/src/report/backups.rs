@@ -51,6 +51,9 @@ pub struct BackupLine {
     /// false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub shares_disk: bool,
+    /// The site of the backup's target. Omitted if the backup is at its writer's site.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub site: Option<String>,
     /// Location of the backup, without credentials. This and the following fields appear only on the machine that
     /// writes the backup.
     #[serde(skip_serializing_if = "Option::is_none")]

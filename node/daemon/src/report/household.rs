@@ -50,14 +50,39 @@ pub struct ArchiveReport {
     pub lacks_room: bool,
 }
 
+/// A place that can be lost as a whole, with at least one machine that stores copies or one backup.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct SiteReport {
+    /// The site's name in lower case.
+    pub name: String,
+    /// Labels of the machines at the site.
+    pub machines: Vec<String>,
+    /// True if everything has a copy elsewhere: on connected machines that are up to date, or in a backup that is not
+    /// overdue.
+    pub can_be_lost: bool,
+    /// The versions up to this time would survive the loss of the site; `null` if no such time is known.
+    pub as_of: Option<String>,
+    /// Estimated bytes that the machines elsewhere have yet to fetch. 0 only if the site can be lost; 1 if the amount
+    /// is unknown.
+    pub missing_bytes: u64,
+    /// Human-readable reason why the site cannot be lost. Omitted if it can.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub problem: Option<String>,
+    /// Stored files and folders with a single copy, which the verdict does not cover. The list may be truncated.
+    /// Omitted if empty.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub exceptions: Vec<String>,
+}
+
 /// A problem that has lasted long enough to notify the user.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Alert {
-    /// Type of the problem: `away`, `left`, `copies`, `lost`, `disk`, `folder`, `pin`, `archive`, `backup`, `unsaved`,
-    /// `dropped`, `rewritten`, `device`, `certificate`, `work`, `drill`, `setup` or `test`. More may be added.
+    /// Type of the problem: `away`, `left`, `copies`, `lost`, `disk`, `folder`, `pin`, `archive`, `site`, `backup`,
+    /// `unsaved`, `dropped`, `rewritten`, `device`, `certificate`, `work`, `drill`, `setup` or `test`. More may be
+    /// added.
     pub kind: String,
-    /// Label of the affected machine. For `copies`, `lost` and `dropped`, the label of the machine that sends the
-    /// alert.
+    /// Label of the affected machine. For `copies`, `lost`, `site` and `dropped`, the label of the machine that sends
+    /// the alert.
     pub label: String,
     /// Human-readable description of what happened and what to do.
     pub message: String,

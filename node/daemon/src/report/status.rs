@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Alert, AlertReceiverLine, ArchiveReport, BackupLine, IdentityFault, MachineFolder, MachinePin, NoticeLine,
-    RestoreTestReport, SyncLine, UnpublishedReport,
+    RestoreTestReport, SiteReport, SyncLine, UnpublishedReport,
 };
 use crate::settings::MachineRole;
 
@@ -135,6 +135,9 @@ pub struct StatusReport {
     /// The archives, which are machines that store everything. This machine comes first if it is one.
     #[serde(default)]
     pub archives: Vec<ArchiveReport>,
+    /// The sites, starting with this machine's. Empty in an open network.
+    #[serde(default)]
+    pub sites: Vec<SiteReport>,
     /// The backups outside the network, starting with those that this machine writes.
     #[serde(default)]
     pub backups: Vec<BackupLine>,
@@ -223,6 +226,9 @@ pub struct MachineReport {
     /// The machine's label. Omitted if none is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub label: Option<String>,
+    /// The machine's site. Omitted unless the network has several.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub site: Option<String>,
     /// True for the local machine.
     pub this: bool,
     /// The machine's state.

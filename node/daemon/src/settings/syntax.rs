@@ -8,7 +8,8 @@ use std::{
 };
 
 use libp2p::Multiaddr;
-use p2p_protocol::{Label, admission::Admission, label::MAX_LABEL_BYTES};
+use p2p_node_util::plain_text::composed;
+use p2p_protocol::{Label, admission::Admission, label::MAX_LABEL_BYTES, site::Site};
 
 use super::{
     AlertCommand, AlertUrl, HttpOrigin, ListenSetting, MAX_REPLICAS, MachineRole,
@@ -128,6 +129,7 @@ pub(super) const JOIN_FILE: ValueSyntax<Option<Admission>> =
 pub(super) const ROLE: ValueSyntax<MachineRole> = plain("full|light");
 pub(super) const LOG_FORMAT: ValueSyntax<LogFormat> = plain("text|json");
 pub(super) const LABEL: ValueSyntax<Label> = displayed(ValueForm::One("NAME"), |text, _| label(text));
+pub(super) const SITE: ValueSyntax<Site> = displayed(ValueForm::One("NAME"), |text, _| parse_site(text));
 pub(super) const GROUP: ValueSyntax<String> = displayed(ValueForm::One("GROUP"), |text, _| Ok(text.to_owned()));
 pub(super) const FILE: ValueSyntax<PathBuf> = ValueSyntax::new(
     ValueForm::File,
@@ -194,6 +196,14 @@ fn capacity(text: &str, data_dir: &Path) -> Result<u64, String> {
         Some(space) if space.total_bytes > 0 => Ok(space.total_bytes / 100 * percent),
         _ => Err(format!("the disk of {} does not report its size; use a size, such as 500GiB", data_dir.display())),
     }
+}
+
+/// Reads the name of a site, in whichever Unicode form it was typed.
+///
+/// # Errors
+/// Fails if the name is empty, too long or has control characters.
+pub fn parse_site(text: &str) -> Result<Site, String> {
+    composed(text).parse()
 }
 
 /// Rejects a label that could not be displayed unchanged.

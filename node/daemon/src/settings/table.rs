@@ -8,7 +8,7 @@ use std::{collections::BTreeSet, path::PathBuf, time::Duration};
 use libp2p::Multiaddr;
 use p2p_node_cluster::maintenance::trash::DEFAULT_TRASH_PERIOD;
 use p2p_node_platform::machine::host_name;
-use p2p_protocol::{Label, admission::Admission, placement::PairPolicy, replication::RepairConfig};
+use p2p_protocol::{Label, admission::Admission, placement::PairPolicy, replication::RepairConfig, site::Site};
 
 use super::{
     AlertCommand, AlertUrl, DEFAULT_REPLICAS, HttpOrigin, ListenSetting, MachineRole,
@@ -77,6 +77,9 @@ declare_settings! {
         "capacity", COMMON, CAPACITY => capacity_bytes: Option<u64> = None;
         /// Display name of this machine, up to 64 bytes [default: the host name]
         "label", COMMON, LABEL => label: Label = Label::new(&host_name());
+        /// Where this machine is, such as cottage; every file then gets a copy at a second site. Remembered [default:
+        /// home]
+        "site", COMMON, SITE => site: Option<Site> = None;
         /// Address of the dashboard, WebDAV and restic, or off; log in with the link from `p2p-node web` [default:
         /// 127.0.0.1:4280, or a free port]
         "http", COMMON, LISTENER => http: Option<ListenSetting> = None;
@@ -133,6 +136,8 @@ declare_settings! {
         /// For containers and CI: run as a light machine that leaves the network when it stops, or an hour after it is
         /// killed
         "ephemeral", SERVERS, SWITCH => ephemeral: bool = false;
+        /// Believe --site even if a machine of another site is on the same fast network, as with cloud zones
+        "trust-site", SERVERS, SWITCH => trust_site: bool = false;
         /// Maximum number of names and versions in the network, of which one machine may use half; set the same value
         /// on all machines [default: 2097152 in a private network, 65536 in an open one]
         "catalogue-entries", SERVERS, ENTRIES => catalogue_entries: Option<usize> = None;

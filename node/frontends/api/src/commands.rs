@@ -37,6 +37,7 @@ pub mod removed;
 pub mod restore;
 pub mod rm;
 pub mod share;
+mod sites;
 pub mod space;
 pub mod stat;
 pub mod status;

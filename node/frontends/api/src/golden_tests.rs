@@ -210,6 +210,7 @@ fn status_and_peers() {
             role: Default::default(),
             cache_bytes: None,
             archives: Vec::new(),
+            sites: Vec::new(),
             backups: Vec::new(),
             offers_archive: false,
             alerts: Vec::new(),
@@ -229,7 +230,7 @@ fn status_and_peers() {
                 errors: 14,
             }),
         },
-        r#"{"peer_id":"12D3","label":"nas","listen":["/ip4/127.0.0.1/tcp/1/p2p/12D3"],"network":"main","private":true,"version":"0.1.0","uptime":1.5,"peers":1,"known_peers":2,"chunks":3,"bytes":4,"disk_bytes":2,"capacity":5,"replication":{"factor":3,"duty":8,"missing":9,"under_replicated":6,"in_flight":7,"eta_seconds":1.5,"copies":{"2":1,"3":7}},"damaged":10,"transfers":{"sent_bytes":8,"received_bytes":9,"requested_chunks":2},"work":[{"name":"w","state":"working","done":1,"total":null,"rate":0.5}],"draining":true,"cautious":true,"catalogue_full":true,"complete":true,"strangers":11,"disk":{"state":"read-only","writable":false,"free_bytes":12,"total_bytes":13,"errors":14},"unpublished":{"writes":0,"bytes":0},"role":"full","archives":[],"backups":[]}"#,
+        r#"{"peer_id":"12D3","label":"nas","listen":["/ip4/127.0.0.1/tcp/1/p2p/12D3"],"network":"main","private":true,"version":"0.1.0","uptime":1.5,"peers":1,"known_peers":2,"chunks":3,"bytes":4,"disk_bytes":2,"capacity":5,"replication":{"factor":3,"duty":8,"missing":9,"under_replicated":6,"in_flight":7,"eta_seconds":1.5,"copies":{"2":1,"3":7}},"damaged":10,"transfers":{"sent_bytes":8,"received_bytes":9,"requested_chunks":2},"work":[{"name":"w","state":"working","done":1,"total":null,"rate":0.5}],"draining":true,"cautious":true,"catalogue_full":true,"complete":true,"strangers":11,"disk":{"state":"read-only","writable":false,"free_bytes":12,"total_bytes":13,"errors":14},"unpublished":{"writes":0,"bytes":0},"role":"full","archives":[],"sites":[],"backups":[]}"#,
     );
     golden(
         &NetworkReport {

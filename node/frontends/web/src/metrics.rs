@@ -16,7 +16,7 @@ use p2p_node_api::request_tracing;
 use p2p_node_daemon::{
     health::NodeCounters,
     node::LocalNode,
-    report::{BackupLine, BackupState, StatusReport, SyncLine, SyncState, TaskReport},
+    report::{BackupLine, BackupState, SiteReport, StatusReport, SyncLine, SyncState, TaskReport},
 };
 use p2p_node_platform::process::ProcessStats;
 use prometheus_client::{
@@ -54,6 +54,16 @@ struct MetricsSnapshot {
     status: StatusReport,
     counters: NodeCounters,
     process: ProcessStats,
+}
+
+/// Returns a time in Unix seconds, or 0 if there is none.
+fn seconds(time: &Option<String>) -> i64 {
+    time.as_ref().and_then(|time| time.parse::<jiff::Timestamp>().ok()).unwrap_or_default().as_second()
+}
+
+/// Escapes a label value, which the metrics library does not do.
+fn escaped(text: &str) -> String {
+    text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
 }
 
 struct MetricsWriter<'a>(DescriptorEncoder<'a>);
@@ -100,15 +110,23 @@ impl MetricsWriter<'_> {
     }
 
     fn backups(&mut self, backups: &[BackupLine]) -> fmt::Result {
-        let seconds = |time: &Option<String>| {
-            time.as_ref().and_then(|time| time.parse::<jiff::Timestamp>().ok()).unwrap_or_default().as_second()
-        };
         let complete = |backup: &BackupLine| seconds(&backup.complete_as_of);
         self.per_backup("backup_complete_timestamp_seconds", "Start of the last complete run", backups, complete)?;
         let checked = |backup: &BackupLine| seconds(&backup.checked);
         self.per_backup("backup_checked_timestamp_seconds", "Time of the last check that passed", backups, checked)?;
         let is_ailing = |backup: &BackupLine| !matches!(backup.state, BackupState::Ok | BackupState::New);
         self.per_backup("backup_attention", "1 if the backup needs attention", backups, |it| is_ailing(it).into())
+    }
+
+    fn sites(&mut self, sites: &[SiteReport]) -> fmt::Result {
+        let names = Vec::from_iter(sites.iter().map(|site| escaped(&site.name)));
+        let per_site = |value: fn(&SiteReport) -> i64| {
+            zip(names.iter().map(String::as_str), sites.iter().map(move |site| ConstGauge::new(value(site))))
+        };
+        let can_be_lost = per_site(|site| site.can_be_lost.into());
+        self.labelled("site_can_be_lost", "1 if everything has a copy outside the site", None, "site", can_be_lost)?;
+        let help = "Time up to which all versions would survive the loss of the site";
+        self.labelled("site_covered_timestamp_seconds", help, None, "site", per_site(|site| seconds(&site.as_of)))
     }
 
     fn per_backup(
@@ -120,8 +138,6 @@ impl MetricsWriter<'_> {
     ) -> fmt::Result {
         let name = format!("{PREFIX}_{name}");
         let mut encoder = self.0.encode_descriptor(&name, help, None, ConstGauge::new(0_i64).metric_type())?;
-        // The metrics library does not escape label values.
-        let escaped = |text: &str| text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
         for backup in backups {
             let labels = [("backup", escaped(&backup.name)), ("writer", escaped(&backup.label))];
             ConstGauge::new(value(backup)).encode(encoder.encode_family(&labels)?)?;
@@ -206,6 +222,7 @@ impl Collector for MetricsSnapshot {
         let unpublished = status.unpublished.stuck.len() as u64;
         writer.gauge("unpublished_names", "Names whose acknowledged writes cannot be published", unpublished)?;
         writer.backups(&status.backups)?;
+        writer.sites(&status.sites)?;
         writer.gauge("alerts", "Open alerts, about any machine", status.alerts.len() as u64)?;
         let findings = counters.findings.map(|count| ConstGauge::new(count as i64));
         let levels = zip(["warning", "critical"], findings);

@@ -85,6 +85,10 @@ impl PeerConnection {
         self.route == Route::Relayed
     }
 
+    pub fn is_local(&self) -> bool {
+        self.route == Route::Local
+    }
+
     /// Schedules a ping with a short timeout, unless one is running. An overdue ping stays overdue.
     pub fn mark_suspect(&mut self, why: Suspicion, now: Instant) {
         if self.suspicion.is_none() {

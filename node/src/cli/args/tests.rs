@@ -61,7 +61,7 @@ fn every_option_of_add_is_read() {
     let publish = add.publish;
     assert_eq!(
         (publish.name.as_deref(), publish.keep, publish.replicas, publish.wait),
-        (Some("n"), Some(0), Some(16), Some(2))
+        (Some("n"), Some(0), Some(16), Some(crate::cli::add::WaitFor::Copies(2)))
     );
     assert_eq!((add.chunker, add.preserve, publish.local), (ChunkerChoice::Size(1024), true, false));
     let CliCommand::Add(add) = parsed("add --local --chunker fastcdc x").command else { panic!("it is add") };

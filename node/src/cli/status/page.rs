@@ -3,13 +3,14 @@
 use p2p_node_daemon::{
     report::{
         AlertReceiverLine, ArchiveReport, DiskState, DiskStatus, DiskUsageReport, MachineReport, MachineState,
-        SafetyLevel, StatusReport, SyncLine, TaskReport,
+        SafetyLevel, SiteReport, StatusReport, SyncLine, TaskReport,
     },
     settings::{
         MachineRole,
         units::{human_duration, human_size},
     },
 };
+use p2p_node_util::wording::first_few;
 
 use crate::cli::{backup, colour::Tone, local_time, space, sync, text, verify};
 
@@ -24,6 +25,8 @@ const NOTABLE_MACHINES: usize = 4;
 /// Maximum number of offline machines that each get their own sentence. With more, their times appear only in the
 /// table.
 const MAX_ABSENCES: usize = 2;
+/// Maximum number of sites, and of exceptions to the verdict on them, that are named.
+const MAX_SITES: usize = 5;
 
 /// Returns the brief page: the headline, the next step, the machines and this machine's folders. Returns `None` if the
 /// status was requested without a check.
@@ -86,11 +89,32 @@ fn folder_in_brief(folder: &SyncLine) -> String {
     }
 }
 
-/// Returns a line for each archive and each backup.
+/// Returns the line that says that any site can be lost, or else a line for each site that cannot.
+fn site_lines(sites: &[SiteReport]) -> String {
+    let [first, _, ..] = sites else { return String::new() };
+    let mut lines = Vec::new();
+    for site in sites.iter().filter(|site| !site.can_be_lost).take(MAX_SITES) {
+        let dated =
+            site.as_of.as_deref().map(|time| format!(" Everything up to {} would survive.", local_time::format(time)));
+        lines.push(format!("{}{}", site.problem.as_deref().unwrap_or_default(), dated.unwrap_or_default()));
+    }
+    if lines.is_empty() {
+        let names = first_few(sites.iter().map(|site| site.name.clone()), MAX_SITES);
+        let oldest = sites.iter().filter_map(|site| site.as_of.as_deref()).min().unwrap_or_default();
+        lines.push(format!("Any one site can be lost: {names} (as of {}).", local_time::format(oldest)));
+    }
+    if !first.exceptions.is_empty() {
+        lines
+            .push(format!("Not at two sites, with only one copy: {}.", first_few(first.exceptions.clone(), MAX_SITES)));
+    }
+    lines.iter().map(|sentence| line("", sentence)).collect()
+}
+
+/// Returns the lines on sites, and a line for each archive and each backup.
 fn outside_copies(status: &StatusReport) -> String {
     let archives = status.archives.iter().map(|archive| line("Archive: ", &archive_line(archive)));
     let backups = status.backups.iter().map(|backup| line("Backup: ", &backup::words::standing(backup)));
-    archives.chain(backups).collect()
+    site_lines(&status.sites) + &String::from_iter(archives.chain(backups))
 }
 
 fn machines_section(status: &StatusReport) -> String {
@@ -234,6 +258,7 @@ fn machine_table(machines: &[&MachineReport]) -> String {
         if name.chars().count() > NAME_WIDTH {
             name = name.chars().take(NAME_WIDTH - 1).chain(['…']).collect();
         }
+        name.extend(machine.site.iter().map(|site| format!(" ({})", text::escape(site))));
         let state = state_name(machine);
         let space = match (machine.free_bytes.zip(machine.capacity), &machine.disk) {
             (Some((free, capacity)), _) => format!("{} of {}", human_size(free), human_size(capacity)),

@@ -125,7 +125,9 @@ impl<'a> VersionCommit<'a> {
     /// enough copies, that content is not confirmed again.
     pub(crate) fn rely_on(&mut self, sent: SentCopies) {
         let awaited = if self.target.wait.leaves_slow { QUICK_COPIES } else { u8::MAX };
-        let possible = self.fs.deps.locate.seen().min(self.target.replicas.min(awaited).into());
+        let locate = &self.fs.deps.locate;
+        let quorum = self.target.wait.replication(self.target.replicas).quorum(locate);
+        let possible = locate.seen().min(quorum.min(awaited).into());
         if sent.is_recent(self.fs.deps.grace_period) && usize::from(sent.copies) >= possible {
             self.sent = Some(sent);
         }

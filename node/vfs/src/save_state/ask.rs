@@ -33,7 +33,7 @@ impl Fs {
         !has_left && !self.deps.catalogue.is_excluded(peer) && (is_listed_member || has_greeted())
     }
 
-    pub(super) fn connected_witnesses(&self) -> BTreeSet<PeerId> {
+    pub(crate) fn connected_witnesses(&self) -> BTreeSet<PeerId> {
         let storing = self.deps.locate.storing().into_iter();
         let connected = storing.filter(|(_, is_connected, flags)| *is_connected && !flags.draining);
         connected.map(|(peer, ..)| peer).filter(|peer| self.can_witness(peer)).collect()

@@ -119,14 +119,17 @@ impl Transaction {
         let plan = AddPlan { replication, baseline };
         let previous = self.previous_version();
         let is_stream = matches!(source, AddSource::Stream(_));
-        let content = match source {
-            AddSource::Path(path) => deps.ingest.add_path(path, shown, plan, read, previous, progress).await?,
-            AddSource::Stream(bytes) => deps.ingest.add_stream(bytes, plan, read, progress).await?,
-            AddSource::Forwarded(chunks, _) => {
-                deps.ingest.add_forwarded(chunks, shown, plan, &*previous, progress).await?
+        let storing = async {
+            match source {
+                AddSource::Path(path) => deps.ingest.add_path(path, shown, plan, read, previous, progress).await,
+                AddSource::Stream(bytes) => deps.ingest.add_stream(bytes, plan, read, progress).await,
+                AddSource::Forwarded(chunks, _) => {
+                    deps.ingest.add_forwarded(chunks, shown, plan, &*previous, progress).await
+                }
+                AddSource::Archive(archive, dag) => deps.ingest.add_dag(archive.blocks(), dag, plan, progress).await,
             }
-            AddSource::Archive(archive, dag) => deps.ingest.add_dag(archive.blocks(), dag, plan, progress).await?,
         };
+        let content = self.refresh_during(storing).await?;
         let (label, shown) = (label.to_owned(), shown.to_owned());
         self.change_whole(|whole| whole.root = NewRoot::Listed { content: Box::new(content.clone()), label, shown });
         // Empty input keeps its form, for which the commit has a check.

@@ -48,6 +48,7 @@ fn golden_vectors() {
         capacity_bytes: 0x0102_0304_0506_0708,
         free_bytes: 1,
         label: Label::default(),
+        location: Location::UNKNOWN,
     };
     let draining = PeerHandshake {
         full: true,
@@ -197,6 +198,7 @@ fn unknown_handshake_fields_are_ignored() {
         capacity_bytes: 2,
         free_bytes: 1,
         label,
+        location: crate::site::location("cottage/pi"),
     };
     let newer = TransferMessage::PeerHandshake(handshake.clone());
     let mut out = Vec::new();
@@ -210,8 +212,9 @@ fn unknown_handshake_fields_are_ignored() {
     assert!(matches!(TransferMessage::decode(HANDSHAKE, body.clone().into()), Err(WireError::Frame(_))));
     // The following cases have a label that is absent, unprintable, too long and truncated.
     let decode = |body: &[u8]| TransferMessage::decode(HANDSHAKE, Bytes::copy_from_slice(body));
+    let unplaced = PeerHandshake { location: Location::UNKNOWN, ..handshake };
     let plain =
-        |label| Ok(TransferMessage::PeerHandshake(PeerHandshake { label: Label::new(label), ..handshake.clone() }));
+        |label| Ok(TransferMessage::PeerHandshake(PeerHandshake { label: Label::new(label), ..unplaced.clone() }));
     assert_eq!(decode(&body[..17]), Err(WireError::Truncated));
     assert_eq!(decode(&[&body[..17], b"\x05a\x1b\xff\n "].concat()), plain("a\u{fffd}"));
     let long = Err(WireError::Value { field: "label length", value: 65 });
@@ -247,6 +250,7 @@ fn any_message() -> impl Strategy<Value = TransferMessage> {
                     capacity_bytes,
                     free_bytes,
                     label,
+                    location: Location::UNKNOWN,
                 })
             }
         ),

@@ -46,7 +46,8 @@ pub(super) async fn compare(shared: &Arc<AuditState>, peer: PeerId) -> Result<Au
     let common = Arc::new(view.common_range(&shared.network.local(), &peer));
     let mut session = shared.open(peer).await?;
     let mut outcome = audit(shared, peer, &view, &common, &mut session).await?;
-    if !view.full.is_empty() && matches!(outcome, AuditOutcome::Equal | AuditOutcome::Lacks { .. }) {
+    let has_stand_ins = !view.full.is_empty() || view.may_spread;
+    if has_stand_ins && matches!(outcome, AuditOutcome::Equal | AuditOutcome::Lacks { .. }) {
         let lied = audit_stand_in(shared, peer, &view, &mut session).await?;
         if !lied.is_empty() {
             outcome = AuditOutcome::Lied(lied);
@@ -116,8 +117,8 @@ async fn audit(
     Ok(if lied.is_empty() { AuditOutcome::Equal } else { AuditOutcome::Lied(lied) })
 }
 
-/// Audits a sample of the chunks that `peer` claims to store in place of full peers, and returns the keys that it
-/// cannot prove.
+/// Audits a sample of the chunks that `peer` claims to store in place of full peers or as their extra holder, and
+/// returns the keys that it cannot prove.
 ///
 /// No key range defines which of these chunks it should store, because that depends on what the full peers already
 /// have. Chunks that the peer admits to lacking are detected by the replica count instead.

@@ -129,7 +129,18 @@ async fn status_changes_are_announced_promptly() {
     assert_eq!((two.label(&peer(2)), two.label(&peer(1))), (Some(Label::new("nas")), None));
     let began = Instant::now();
     let status = |full, draining| {
-        vec![(peer(2), true, PeerFlags { storing: true, full, failing: false, draining, indexes_all: false })]
+        vec![(
+            peer(2),
+            true,
+            PeerFlags {
+                storing: true,
+                full,
+                failing: false,
+                draining,
+                indexes_all: false,
+                location: p2p_protocol::site::Location::UNKNOWN,
+            },
+        )]
     };
     assert_eq!(one.storing(), status(false, false));
     let mut changes = one.changes();

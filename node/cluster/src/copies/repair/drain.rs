@@ -19,7 +19,9 @@ use p2p_node_store::{RecordKind, RecordTable, Store, StoreError, StoredFormats};
 use p2p_node_util::{boxed, progress::JobProgress};
 use p2p_protocol::{
     ChunkRef, Key, Multihash, PeerId,
+    placement::ReplicaSet,
     replication::{KeyRange, ReferenceRow, ScannedRow},
+    site::Location,
 };
 use tokio::{
     sync::watch,
@@ -43,6 +45,15 @@ const STUCK_TIMEOUT: Duration = Duration::from_secs(60);
 const MAX_CONCURRENT_QUERIES: usize = 8;
 /// Maximum number of chunks that peers are asked to verify on their disks at the same time.
 const MAX_CONCURRENT_READS: usize = 32;
+
+/// Whether a drain may leave chunks at a single site that were at two.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum SiteLoss {
+    /// The drain fails instead.
+    Refused,
+    /// The user has agreed to it.
+    Accepted,
+}
 
 /// Summary of the copies that peers hold of this node's chunks.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -104,9 +115,14 @@ impl RepairService {
     /// has heard of the drain or has timed out. Cancel-safe.
     ///
     /// # Errors
-    /// Fails if there is no other storing peer, a last copy fits on none, the drain is cancelled, or the store fails.
+    /// Fails if there is no other storing peer, a last copy fits on none, a second site would be lost against the
+    /// user's will, the drain is cancelled, or the store fails.
     #[boxed]
-    pub async fn hand_over(&self, progress: &watch::Sender<JobProgress>) -> Result<DrainOutcome, RepairError> {
+    pub async fn hand_over(
+        &self,
+        site_loss: SiteLoss,
+        progress: &watch::Sender<JobProgress>,
+    ) -> Result<DrainOutcome, RepairError> {
         let deps = &self.deps;
         loop {
             let others = self.successors();
@@ -119,7 +135,7 @@ impl RepairService {
             while let Some(range) = next {
                 let RowPage { mut rows, rest } = deps.rows(range).await?;
                 rows.retain(|scanned| scanned.held && scanned.row.copies() > 0);
-                self.wait_until_copied(rows, |scanned, copies| {
+                self.wait_until_copied(rows, site_loss, |scanned, copies| {
                     done.add(&scanned.row, copies);
                     progress.send_modify(|now| {
                         (now.bytes, now.total_bytes, now.chunks) = (done.bytes, Some(total), done.chunks);
@@ -166,22 +182,35 @@ impl RepairService {
     async fn wait_until_copied(
         &self,
         mut rows: Vec<ScannedRow>,
+        site_loss: SiteLoss,
         mut copied: impl FnMut(&ScannedRow, u8),
     ) -> Result<(), RepairError> {
         let mut wait = POLL_INTERVAL;
         let mut last_hope = Instant::now();
+        let mut confined_since = None;
+        let locate = &self.deps.locate;
+        let own_site = Location { computer: None, ..locate.location(&locate.local()) };
         loop {
             if !self.is_draining() {
                 return Err(RepairError::DrainCancelled);
             }
             let elsewhere = self.query_copies(&rows).await;
+            let mut is_confined = false;
             rows.retain(|row| match elsewhere.get(&row.key) {
-                Some(copies) => {
-                    copied(row, *copies);
+                Some(holders) if site_loss == SiteLoss::Refused && holders.is_widened_by(own_site) => {
+                    is_confined = true;
+                    true
+                }
+                Some(holders) => {
+                    copied(row, holders.copies().min(row.row.copies().into()) as u8);
                     false
                 }
                 None => true,
             });
+            confined_since = is_confined.then(|| confined_since.unwrap_or_else(Instant::now));
+            if confined_since.is_some_and(|since| since.elapsed() >= STUCK_TIMEOUT) {
+                return Err(RepairError::OneSiteLeft);
+            }
             // No peer fetches chunks that were removed in the meantime.
             let mut pending = Vec::with_capacity(rows.len());
             for row in rows {
@@ -206,21 +235,23 @@ impl RepairService {
     }
 
     /// Asks the peers that should now store each chunk whether they have it. Returns the keys that have been handed
-    /// over, with their number of copies.
-    async fn query_copies(&self, rows: &[ScannedRow]) -> BTreeMap<Key, u8> {
+    /// over, with their holders.
+    async fn query_copies(&self, rows: &[ScannedRow]) -> BTreeMap<Key, ReplicaSet> {
+        let locate = &self.deps.locate;
         let others = self.successors();
         let mut queries: BTreeMap<PeerId, Vec<(Key, Multihash)>> = BTreeMap::new();
         let mut members: BTreeMap<Key, Vec<PeerId>> = BTreeMap::new();
         for ScannedRow { key, row, .. } in rows {
             let k = usize::from(row.copies());
             // A full peer does not count towards k, so the next closest peer is asked as well.
-            let (mut asked, mut with_space) = (Vec::new(), 0);
-            for peer in self.deps.locate.candidates_cached(key, k) {
-                if with_space == k {
-                    break;
+            let mut asked = Vec::new();
+            let mut with_space = locate.replica_set(k);
+            for peer in locate.candidates_cached(key, k) {
+                let location = locate.location(&peer);
+                let Some(full) = others.get(&peer).filter(|_| with_space.needs(location)) else { continue };
+                if !full {
+                    with_space.add(location);
                 }
-                let Some(full) = others.get(&peer) else { continue };
-                with_space += usize::from(!full);
                 asked.push(peer);
                 queries.entry(peer).or_default().push((*key, row.entry.cid.hash));
             }
@@ -236,14 +267,20 @@ impl RepairService {
             answers.buffer_unordered(MAX_CONCURRENT_QUERIES).flat_map(stream::iter).collect().await;
         let copies = |scanned: &ScannedRow| {
             let asked = members.get(&scanned.key).map(Vec::as_slice).unwrap_or_default();
-            let copies = confirmed_copies(asked, scanned.row.copies(), others.len(), |peer| {
-                (has.contains(&(scanned.key, *peer)), others.get(peer).copied().unwrap_or(false))
-            });
+            let copies =
+                confirmed_copies(asked, locate.replica_set(scanned.row.copies().into()), others.len(), |peer| {
+                    Successor {
+                        location: locate.location(peer),
+                        has_chunk: has.contains(&(scanned.key, *peer)),
+                        is_full: others.get(peer).copied().unwrap_or(false),
+                    }
+                });
             Some((scanned.key, copies?))
         };
-        let mut confirmed: BTreeMap<Key, u8> = rows.iter().filter_map(copies).collect();
+        let mut confirmed: BTreeMap<Key, ReplicaSet> = rows.iter().filter_map(copies).collect();
         let mut last_copies = Vec::new();
-        for ScannedRow { key, row, .. } in rows.iter().filter(|scanned| confirmed.get(&scanned.key) == Some(&1)) {
+        let has_one_copy = |scanned: &&ScannedRow| confirmed.get(&scanned.key).is_some_and(|set| set.copies() == 1);
+        for ScannedRow { key, row, .. } in rows.iter().filter(has_one_copy) {
             let holder = members[key].iter().find(|peer| has.contains(&(*key, **peer)));
             last_copies.extend(holder.map(|holder| (*holder, row.entry)));
         }
@@ -264,28 +301,32 @@ impl RepairService {
     }
 }
 
-/// Returns the number of copies among the `asked` peers (closest first) once it reaches `wanted`, or once every peer
-/// with free space has a copy. Returns `None` while a peer with free space still lacks the chunk. `state_of` returns
-/// whether a peer has the chunk and whether it is full.
+/// A peer that was asked about a chunk.
+struct Successor {
+    location: Location,
+    has_chunk: bool,
+    is_full: bool,
+}
+
+/// Adds the `asked` peers (closest first) that have the chunk to its empty replica set `holders`. Returns `None` while
+/// a peer that the set needs has free space and still lacks the chunk.
 fn confirmed_copies(
     asked: &[PeerId],
-    wanted: u8,
+    mut holders: ReplicaSet,
     others: usize,
-    state_of: impl Fn(&PeerId) -> (bool, bool),
-) -> Option<u8> {
-    let mut copies = 0;
-    for peer in asked {
-        match state_of(peer) {
-            (true, _) => copies += 1,
-            (false, true) => {}
-            (false, false) => return None,
-        }
-        if copies == wanted {
-            return Some(copies);
+    state_of: impl Fn(&PeerId) -> Successor,
+) -> Option<ReplicaSet> {
+    for successor in asked.iter().map(state_of) {
+        match successor {
+            Successor { location, .. } if !holders.needs(location) => {}
+            Successor { has_chunk: true, location, .. } => holders.add(location),
+            Successor { is_full: true, .. } => {}
+            Successor { .. } => return None,
         }
     }
     // Fewer copies are enough only if every peer was asked.
-    (copies > 0 && asked.len() >= others).then_some(copies)
+    let has_all = !holders.needs(Location::UNKNOWN);
+    (has_all || holders.copies() > 0 && asked.len() >= others).then_some(holders)
 }
 
 #[cfg(test)]
@@ -303,7 +344,13 @@ mod tests {
         let all: Vec<PeerId> = (1..=5).map(peer).collect();
         let found = |wanted, others: usize, has: &[u8], full: &[u8]| {
             let one_of = |peers: &[u8], one: &PeerId| peers.iter().any(|seed| peer(*seed) == *one);
-            confirmed_copies(&all[..others.min(5)], wanted, others, |one| (one_of(has, one), one_of(full, one)))
+            let state_of = |one: &PeerId| Successor {
+                location: Location::UNKNOWN,
+                has_chunk: one_of(has, one),
+                is_full: one_of(full, one),
+            };
+            confirmed_copies(&all[..others.min(5)], ReplicaSet::new(wanted, false), others, state_of)
+                .map(|set| set.copies())
         };
         assert_eq!(found(3, 5, &[1, 2, 3], &[]), Some(3));
         assert_eq!(found(3, 5, &[1, 2, 4, 5], &[]), None, "the third nearest lacks it");

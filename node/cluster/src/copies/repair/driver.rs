@@ -29,6 +29,7 @@ use p2p_protocol::{
         CopyCounts, KeyRange, PeerFlags, PullOutcome, ReferenceRow, RepairConfig, RepairInput, RepairLoop,
         RepairOutput, UploaderId, peer_rank::PeerRank,
     },
+    site::Location,
     state_machine::StateMachine as _,
 };
 use tokio::{
@@ -95,6 +96,8 @@ pub(super) struct RepairDriver<'a> {
     pending_queries: Vec<RepairAnswer>,
     /// Whether this node is draining, as last reported to the repair loop.
     draining: bool,
+    /// Whether there is another site, as last reported to the repair loop.
+    has_other_site: bool,
     /// The version of the peer view and the maximum number of copies that were last passed to the audit service.
     audit_view: Option<(u64, u8)>,
     /// Cached copy counts, refreshed at `next_count`.
@@ -148,6 +151,7 @@ impl<'a> RepairDriver<'a> {
             queries,
             pending_queries: Vec::new(),
             draining: false,
+            has_other_site: false,
             audit_view: None,
             copies: CopyCounts::default(),
             next_count: now(),
@@ -161,6 +165,11 @@ impl<'a> RepairDriver<'a> {
         if draining != self.draining {
             self.draining = draining;
             self.pending.push_back(RepairInput::Draining(draining));
+        }
+        let has_other_site = self.deps.locate.has_other_site();
+        if has_other_site != self.has_other_site {
+            self.has_other_site = has_other_site;
+            self.pending.push_back(RepairInput::OtherSite(has_other_site));
         }
         let mut present: BTreeMap<_, _> =
             self.deps.locate.storing().into_iter().map(|(peer, connected, flags)| (peer, (connected, flags))).collect();
@@ -245,8 +254,12 @@ impl StateMachineIo<RepairLoop> for RepairDriver<'_> {
             RepairOutput::CatalogueSync(peer) => return deps.catalogue_sync.request(peer),
             RepairOutput::Free(entries) => free(deps, entries, grace).boxed(),
             RepairOutput::Prove { request, peer, entries } => {
-                async move { Some(RepairInput::Proved { request, proved: deps.audit.prove(peer, &entries).await }) }
-                    .boxed()
+                let assumed = self.peers.get(&peer).map(|(_, flags)| flags.location).unwrap_or_default();
+                async move {
+                    let proved = prove(&deps, peer, assumed, &entries).await;
+                    Some(RepairInput::Proved { request, proved })
+                }
+                .boxed()
             }
             RepairOutput::Audit(peer) => {
                 async move { Some(RepairInput::Audited(peer, deps.audit.compare(peer).await)) }.boxed()
@@ -343,6 +356,7 @@ impl StateMachineIo<RepairLoop> for RepairDriver<'_> {
             cautious,
             is_full: machine.is_full(),
             repaired_bytes,
+            view_version: machine.view().version(),
         };
         self.deps.audit.set_missing(missing);
         let seen = (machine.view().version(), machine.max_copies());
@@ -353,6 +367,7 @@ impl StateMachineIo<RepairLoop> for RepairDriver<'_> {
                 ranking: machine.view().ranking().clone(),
                 max_copies: seen.1,
                 full,
+                may_spread: machine.view().may_spread(),
             });
             let known =
                 |peer: &PeerId| Some((UploaderId::from(peer), machine.view().since(peer)? + self.settings.newcomer));
@@ -405,6 +420,21 @@ async fn query_holdings(deps: RepairDeps, request: u64, peer: PeerId, entries: V
     Some(RepairInput::Holdings { request, has })
 }
 
+/// Asks `peer` for proofs that allow evictions. They count only if the connection that carries them confirms the
+/// `assumed` location, because the peer may have restarted with another label.
+async fn prove(deps: &RepairDeps, peer: PeerId, assumed: Location, entries: &[ChunkRef]) -> Option<Vec<bool>> {
+    let RepairDeps { transfer, locate, audit, .. } = deps;
+    let epoch = transfer.epoch(peer);
+    let handshake = transfer.refresh(peer).await.ok()?;
+    // A peer beyond its capacity may be handing the same chunks over to this node, as the only other one at its site.
+    let may_be_shedding = handshake.free_bytes == 0 && locate.storing_sites() > 1;
+    if transfer.location_in(&handshake) != assumed || may_be_shedding {
+        return None;
+    }
+    let proved = audit.prove(peer, entries).await;
+    proved.filter(|_| transfer.epoch(peer) == epoch)
+}
+
 /// Space reserved for a chunk in flight, so that concurrent fetches do not exceed what the store accepts.
 struct PullReservation {
     reserved: Arc<AtomicU64>,
@@ -429,7 +459,7 @@ impl Drop for PullReservation {
 /// Returns the peers to ask for a chunk, in order. If all its `holders` are outside the local network, local peers are
 /// tried first: one of them may have fetched the chunk meanwhile, which saves a second transfer over the slow link.
 fn sources(deps: &RepairDeps, key: &Key, mut holders: Vec<PeerId>) -> Vec<PeerId> {
-    let is_far = |peer: &PeerId| deps.transfer.is_far(*peer);
+    let is_far = |peer: &PeerId| deps.transfer.is_far(*peer) || deps.locate.is_elsewhere(peer);
     holders.sort_by_cached_key(is_far);
     holders.truncate(MAX_SOURCES);
     if !holders.first().is_some_and(is_far) {
@@ -545,7 +575,7 @@ mod tests {
         let all: Vec<PeerId> = (1..=5).map(peer).collect();
         let view = || {
             let ranking = Ranking::new(all.iter().copied().map(KeyedPeer::from));
-            Arc::new(ViewSnapshot { ranking, max_copies: 4, full: BTreeSet::new() })
+            Arc::new(ViewSnapshot { ranking, max_copies: 4, full: BTreeSet::new(), may_spread: false })
         };
         let (proved, another) = (view(), view());
         let key = Key::from(&Multihash::of(HashCode::Blake3, b"a chunk"));

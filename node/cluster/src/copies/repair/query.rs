@@ -9,18 +9,27 @@ use std::{
     time::{Duration, Instant},
 };
 
-use p2p_node_util::{boxed, runner::now};
+use p2p_node_store::DiskState;
+use p2p_node_util::{boxed, lock, runner::now};
 use p2p_protocol::{
     ChunkRef, Key, Multihash, PeerId,
     replication::{ReferenceRow, RepairInput, RepairLoop, SCAN_ROWS, repair_loop::ChunkRole},
+    site::evidence::{AssumedMembers, Completion},
 };
-use tokio::{sync::oneshot, time::timeout};
+use tokio::{
+    sync::oneshot,
+    time::{sleep, timeout},
+};
 
-use super::{RepairError, RepairService};
+use super::{RepairDeps, RepairError, RepairService};
+use crate::copies::references::ReferenceTable;
 
 /// Timeout of a query. The repair loop answers once the first discovery round (at most ten seconds) is over, so a
 /// timeout means that the reference table does not exist.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a completion must last. A new version passes from the catalogue through the indexer to the repair loop, and
+/// for a moment between two of them none knows that it has work.
+const SETTLE_TIME: Duration = Duration::from_millis(200);
 
 /// The repair loop's state at one moment.
 #[derive(Clone, Default, Debug)]
@@ -99,6 +108,76 @@ impl RepairService {
     pub async fn hurry(&self, copies: u8, chunks: Vec<ChunkRef>) -> Result<bool, RepairError> {
         let input = RepairInput::Hurry(copies, chunks.clone());
         self.query(Some(input), move |state| chunks.iter().any(|chunk| state.is_fetching(&chunk.key()))).await
+    }
+
+    /// Makes the repair loop fetch those of the chunks at `keys` that are assigned and missing in the given order,
+    /// starting at `first_turn`. Lower turns come first.
+    ///
+    /// # Errors
+    /// Fails if the store fails or the table is being rebuilt.
+    #[boxed]
+    pub async fn order(&self, first_turn: u64, keys: Vec<Key>) -> Result<(), RepairError> {
+        let find_missing = move |table: &ReferenceTable| {
+            let mut missing = Vec::new();
+            for key in keys {
+                if let Some(row) = table.row(&key)?.filter(ReferenceRow::is_published)
+                    && !table.holds(&row.entry)?
+                {
+                    missing.push((row.entry, row.copies()));
+                }
+            }
+            Ok(missing)
+        };
+        let missing = self.deps.with_table(find_missing).await?;
+        self.query(Some(RepairInput::Order(first_turn, missing)), |_| ()).await
+    }
+
+    /// Returns whether any of the chunks at `keys` is being fetched, or is about to be.
+    ///
+    /// # Errors
+    /// Fails if the table is being rebuilt.
+    #[boxed]
+    pub async fn is_fetching(&self, keys: Vec<Key>) -> Result<bool, RepairError> {
+        self.query(None, move |state| keys.iter().any(|key| state.is_fetching(key))).await
+    }
+
+    /// Returns this node's claim to hold all its assigned chunks of the present catalogue, or `None` if it lacks some
+    /// or cannot tell. Unlike [`is_settled`](Self::is_settled), this never succeeds on a full store.
+    #[boxed]
+    pub async fn completion(&self) -> Option<Completion> {
+        let first = self.momentary_completion().await?;
+        sleep(SETTLE_TIME).await;
+        let second = self.momentary_completion().await.filter(|second| *second == first)?;
+        *lock(&self.completed_at) = Some(now());
+        Some(second)
+    }
+
+    /// Returns whether this node has claimed a completion at or after `time`.
+    pub fn has_completed_since(&self, time: Instant) -> bool {
+        *lock(&self.completed_at) >= Some(time)
+    }
+
+    /// Returns the machines on which this node relies for the chunks that are not assigned to it.
+    ///
+    /// # Errors
+    /// Fails if the table is being rebuilt.
+    #[boxed]
+    pub async fn assumed_members(&self) -> Result<AssumedMembers, RepairError> {
+        self.query(None, |state| state.view().assumed_members()).await
+    }
+
+    async fn momentary_completion(&self) -> Option<Completion> {
+        let RepairDeps { catalogue, store, .. } = &self.deps;
+        let fingerprint = catalogue.fingerprint().0;
+        // A new or wiped machine would otherwise claim to hold all of an empty catalogue.
+        let is_informed = catalogue.ledger().has_compared(Duration::ZERO).await && !catalogue.has_overflowed();
+        let is_sound = store.last_disk_status().state != DiskState::Failing && !store.unreadable().holds_chunks();
+        if !is_informed || !is_sound || catalogue.has_unsaved() {
+            return None;
+        }
+        let completion = self.query(None, move |state| state.completion(fingerprint)).await.ok()??;
+        let progress = self.index_progress.get();
+        (!progress.is_reading && !progress.is_stuck).then_some(completion)
     }
 
     /// Returns whether every known version has been indexed and no chunk is known to be missing. Missing chunks are

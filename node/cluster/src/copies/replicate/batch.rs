@@ -62,7 +62,8 @@ impl ReplicationJobState {
         let mut wanted = Vec::with_capacity(batch.len());
         let mut copies = vec![0; batch.len()];
         for (position, outgoing) in batch.iter().enumerate() {
-            let nearest = self.shared.locate.ranked(&outgoing.chunk.cid().hash, self.options.wanted.into()).await;
+            let mut nearest = self.candidates(&outgoing.chunk.cid().hash).await;
+            nearest.truncate(self.quorum.into());
             wanted.push(nearest.len().max(1));
             for peer in nearest {
                 match peer == local {

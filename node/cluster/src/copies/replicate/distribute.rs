@@ -23,7 +23,7 @@ use crate::copies::transfer::TransferError;
 impl ReplicationJobState {
     /// Returns whether the job may skip slow peers and leave their copies to repair.
     pub(super) fn leaves_slow(&self) -> bool {
-        self.options.leaves_slow && self.options.wanted > QUICK_COPIES
+        self.options.leaves_slow && self.quorum > QUICK_COPIES
     }
 
     /// Returns whether the job skips `peer` where possible, because the peer is currently slow.

@@ -29,7 +29,7 @@ use p2p_node_util::{
     progress::{JobProgress, PendingBytes},
 };
 use p2p_protocol::{
-    Chunk, ChunkRef, Multihash, PeerId,
+    Chunk, ChunkRef, Key, Multihash, PeerId,
     replicate::{ReplicaPlan, ReplicaTally},
     replication::LocalTime,
     wire::transfer::MAX_RENEWALS,
@@ -91,6 +91,8 @@ pub struct ReplicationJob {
 pub(super) struct ReplicationJobState {
     pub(super) shared: Arc<ReplicateInner>,
     pub(super) options: ReplicationOptions,
+    /// The number of copies that the job makes itself.
+    pub(super) quorum: u8,
     pub(super) local_copies: LocalCopies,
     /// Whether every chunk so far is on this machine.
     pub(super) is_all_here: AtomicBool,
@@ -123,6 +125,7 @@ pub(super) struct ReplicationProgress {
     pub(super) failed: Option<StoreError>,
     /// Whether a peer has refused a chunk for lack of space.
     met_full_peer: bool,
+    new_bytes: u64,
     recent: HashSet<Multihash>,
     order: VecDeque<Multihash>,
 }
@@ -177,6 +180,24 @@ impl ReplicationJobState {
     /// Returns whether the job can finish without contacting any peer.
     pub(super) fn is_local(&self) -> bool {
         self.options.local && (self.local_copies != LocalCopies::Outbox || self.is_all_here.load(Ordering::Acquire))
+    }
+
+    /// Returns the peers that may store a chunk, in the order in which the job asks them.
+    pub(super) async fn candidates(&self, hash: &Multihash) -> Vec<PeerId> {
+        self.in_order(self.shared.locate.candidates(hash, self.options.wanted).await)
+    }
+
+    /// Like [`candidates`](Self::candidates), without a lookup.
+    pub(super) fn candidates_cached(&self, key: &Key) -> Vec<PeerId> {
+        self.in_order(self.shared.locate.candidates_cached(key, self.options.wanted.into()))
+    }
+
+    fn in_order(&self, mut candidates: Vec<PeerId>) -> Vec<PeerId> {
+        // An explicit number of copies to wait for refers to the nearest peers, wherever they are.
+        if self.options.wait.is_none() {
+            self.shared.locate.order_for_write(&mut candidates, self.quorum);
+        }
+        candidates
     }
 
     /// Stores as many of the chunks locally as fit. A node that is light or out of space stores its adds only on peers.
@@ -291,14 +312,14 @@ impl ReplicationJobState {
 
     async fn replicate_chunk(&self, outgoing: OutgoingChunk, last_resort: PutTarget, pending: PendingChunkGuard) {
         let OutgoingChunk { chunk, missing, may_exist, is_here, holders } = outgoing;
-        let (shared, wanted, hash) = (&self.shared, self.options.wanted, chunk.cid().hash);
+        let (shared, wanted, hash) = (&self.shared, self.quorum, chunk.cid().hash);
         let local = shared.locate.local();
         if self.options.local && !is_here {
             // The chunk did not fit locally, so peers are needed after all. A local job has not waited for peer
             // discovery yet.
             shared.locate.discovered().await;
         }
-        let mut ranked = shared.locate.candidates(&hash, wanted).await;
+        let mut ranked = self.candidates(&hash).await;
         if self.options.local && is_here {
             pending.complete(ranked.iter().take(wanted.into()).any(|peer| *peer == local).into());
             return;
@@ -351,6 +372,7 @@ impl ReplicationJob {
         }
         let renewal_queue = RenewalQueue::new(&shared.scratch);
         let state = ReplicationJobState {
+            quorum: options.quorum(&shared.locate),
             shared,
             options,
             local_copies,
@@ -461,7 +483,9 @@ impl ReplicationJob {
         if batch.is_empty() {
             return Ok(0);
         }
-        let new = batch.iter().filter(|(_, missing)| *missing).count() as u64;
+        let new_chunks = || batch.iter().filter(|(_, missing)| *missing);
+        let new = new_chunks().count() as u64;
+        state.progress().new_bytes += new_chunks().map(|(chunk, _)| chunk.len() as u64).sum::<u64>();
         // The batch is counted before its task runs, because `finish` may check first.
         let pending = PendingChunkGuard::new(&state);
         let unacknowledged = self.meter.as_ref().map(|meter| PendingBytes::new(meter, bytes as u64));
@@ -537,6 +561,8 @@ impl ReplicationJob {
         Ok(ReplicationReport {
             min: progress.tally.min_copies().unwrap_or(0),
             seen: self.state.shared.locate.seen(),
+            quorum: self.state.quorum,
+            bytes_for_sites: if self.state.shared.locate.has_other_site() { progress.new_bytes } else { 0 },
             failures,
             met_full_peer: progress.met_full_peer,
             is_here: self.state.is_all_here.load(Ordering::Acquire),

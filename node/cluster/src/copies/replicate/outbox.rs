@@ -4,7 +4,7 @@
 //! The outbox holds the chunks of writes that were acknowledged before being published, of adds that reached no peer,
 //! and of copies stored before the machine became light. A chunk is evicted once it is published, no unpublished write
 //! can still depend on it, and the peers responsible for it have it. Garbage collection deletes the chunks that are
-//! never published.
+//! never published. A former replica also waits until the other copies are spread as widely without it.
 
 use std::{
     sync::{Arc, Mutex},
@@ -19,7 +19,9 @@ use p2p_node_util::{
 };
 use p2p_protocol::{
     ChunkRef, Key, PeerId,
+    placement::ReplicaSet,
     replication::{LocalTime, ReferenceRow},
+    site::Location,
 };
 use tokio::{
     sync::{Notify, watch},
@@ -27,7 +29,7 @@ use tokio::{
 };
 
 use super::{ReplicateInner, ReplicateService, renew::CONCURRENT_RESENDS};
-use crate::copies::{read_cache::ReadCache, references::NeededChunks};
+use crate::copies::{read_cache::ReadCache, references::NeededChunks, site_records};
 
 /// Bounds of the pause between two passes. The pause doubles while nothing is written and nothing is evicted.
 const MIN_PAUSE: Duration = Duration::from_secs(1);
@@ -91,6 +93,7 @@ impl ReplicateService {
             cache,
             trusts_peers,
             started: self.shared.references.local_time(),
+            has_stored_at_site: false,
             settled: LocalTime::default(),
             peers: self.shared.locate.changes(),
             pause: MIN_PAUSE,
@@ -117,6 +120,8 @@ struct Outbox {
     cache: Option<Arc<ReadCache>>,
     trusts_peers: bool,
     started: LocalTime,
+    /// Whether any chunk here may have been a replica in a network with sites.
+    has_stored_at_site: bool,
     /// All chunks stored by writes that are still unpublished were stored at or after this time.
     settled: LocalTime,
     peers: watch::Receiver<u64>,
@@ -131,6 +136,8 @@ impl Worker for Outbox {
     async fn round(&mut self) -> RoundOutcome {
         let shared = &self.shared;
         shared.locate.discovered().await;
+        let has_sites = shared.locate.has_other_site() || shared.locate.location(&shared.locate.local()).is_labelled();
+        self.has_stored_at_site = site_records::has_stored_at_site(&shared.store, has_sites).await?;
         if shared.store.takes_copies() && self.surplus() == 0 {
             return Ok(NextRound::Never);
         }
@@ -214,38 +221,61 @@ impl Outbox {
         Ok(evicted)
     }
 
-    /// Returns the peers that may take over a chunk, closest first, and how many of them must have it before it is
-    /// evicted here.
+    /// Returns the location whose share in the spread of a chunk the other copies must make up for.
+    fn location_to_replace(&self, row: &ReferenceRow) -> Location {
+        let own = self.shared.locate.location(&self.shared.locate.local());
+        match () {
+            () if row.copies() < 2 => Location::UNKNOWN,
+            () if self.shared.store.takes_copies() => own,
+            // The machines that stay may all run on one computer.
+            () if self.has_stored_at_site => Location { computer: None, ..own },
+            () => Location::UNKNOWN,
+        }
+    }
+
+    /// Returns the peers that may take over a chunk, in the order to ask them, and how many of them must have it before
+    /// it is evicted here.
     async fn heirs(&self, row: &ReferenceRow) -> (Vec<PeerId>, usize) {
         let locate = &self.shared.locate;
-        let wanted = usize::from(row.copies());
-        let mut heirs = locate.candidates(&row.entry.cid.hash, row.copies()).await;
+        let (hash, wanted) = (&row.entry.cid.hash, row.copies());
         if !self.shared.store.takes_copies() {
-            return (heirs, wanted.min(locate.seen()).max(1));
+            let quorum = locate.write_quorum(wanted);
+            return (locate.write_candidates(hash, wanted, quorum).await, locate.seen().clamp(1, quorum.max(1).into()));
         }
         // Full peers are excluded, because they may be evicting the same chunk. At least two peers are required,
         // because any single peer may be evicting its copy on the strength of this node's proof.
         let storing = locate.storing();
+        let mut heirs = locate.candidates(hash, wanted).await;
         heirs.retain(|heir| storing.iter().any(|(peer, _, flags)| peer == heir && !flags.full));
-        (heirs, wanted.max(2))
+        (heirs, wanted.max(2).into())
     }
 
     /// Asks the closest eligible peers to verify their copy of a chunk or to store one. Returns the chunk if enough of
     /// them did.
     async fn hand_over(&self, row: ReferenceRow) -> Result<Option<ChunkRef>, StoreError> {
         let shared = &self.shared;
-        let (mut heirs, mut lacking) = self.heirs(&row).await;
+        let (mut heirs, needed) = self.heirs(&row).await;
         heirs.retain(|heir| shared.backoff_error(heir).is_none());
-        if heirs.len() < lacking {
+        let own = self.location_to_replace(&row);
+        let is_enough = |holders: &ReplicaSet| holders.copies() >= needed && !holders.is_widened_by(own);
+        // A site that is offline still counts, or the last copy outside it could go to machines that have no site.
+        let mut holders = match shared.locate.has_other_site() {
+            true => ReplicaSet::new(needed.max(2), true),
+            false => shared.locate.replica_set(needed.max(2)),
+        };
+        if !is_enough(&holders.with(heirs.iter().map(|heir| shared.locate.location(heir)))) {
             return Ok(None);
         }
         let Some(chunk) = shared.store.get(&row.entry.cid.hash).await? else { return Ok(None) };
         for heir in heirs {
+            if !holders.needs(shared.locate.location(&heir)) {
+                continue;
+            }
             match shared.transfer.store_unless_held(heir, chunk.clone(), true, ready(None)).await {
-                Ok(()) => lacking -= 1,
+                Ok(()) => holders.add(shared.transfer.session_location(heir).await),
                 Err(error) => shared.start_backoff(heir, &error),
             }
-            if lacking == 0 {
+            if is_enough(&holders) {
                 // The chunk is kept in the read cache, because the next offline write to a drive needs the directories
                 // that the previous write created.
                 if let Some(cache) = self.cache.clone().filter(|cache| cache.is_on() && row.renewed_at() > self.started)

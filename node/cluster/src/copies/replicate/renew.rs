@@ -235,13 +235,14 @@ impl ReplicationJobState {
     /// Renews chunks that this add has not sent, and returns the chunks that lack copies. The other chunks are counted
     /// as if this add had sent them.
     pub(super) async fn renew_unsent(&self, entries: &[ChunkRef]) -> Result<Vec<UnderReplicatedChunk>, StoreError> {
-        let (since, locate, wanted) = (Instant::now(), &self.shared.locate, usize::from(self.options.wanted));
+        let (since, locate, wanted) = (Instant::now(), &self.shared.locate, usize::from(self.quorum));
         let mut short = self.renew_and_check(&mut *self.renewer.lock().await, entries, RenewalRound::Due).await?;
         // A chunk that lacks only its local cached copy is not resent, because that copy is not worth fetching back.
         short.retain(|short| short.copies == 0 || usize::from(short.copies) < short.peers.len().min(wanted));
         let resent: BTreeSet<_> = short.iter().map(|short| short.entry.cid).collect();
         for entry in entries.iter().filter(|entry| !resent.contains(&entry.cid)) {
-            let holders = locate.ranked_cached(&entry.key(), wanted);
+            let mut holders = self.candidates_cached(&entry.key());
+            holders.truncate(wanted);
             let copies = if self.is_local() { holders.contains(&locate.local()).into() } else { holders.len() as u8 };
             self.progress().tally.record_chunk(copies);
             self.queue_renewal(*entry, since).await?;
@@ -263,7 +264,7 @@ impl ReplicationJobState {
         if here.contains(&false) {
             self.is_all_here.store(false, Ordering::Release);
         }
-        let (wanted, is_local) = (usize::from(self.options.wanted), self.is_local());
+        let (wanted, is_local) = (usize::from(self.quorum), self.is_local());
         let late = renewer.late();
         let (timeout, mut by_peer) = (shared.grace / 4, BTreeMap::<PeerId, Vec<Multihash>>::new());
         let deadline = Instant::now() + timeout;
@@ -273,10 +274,9 @@ impl ReplicationJobState {
             let mut peers = if is_local {
                 Vec::new()
             } else {
-                let wanted = self.options.wanted;
                 // A dead peer can delay the lookup too.
-                let ranked = timeout_at(deadline, shared.locate.candidates(hash, wanted)).await;
-                ranked.unwrap_or_else(|_| shared.locate.candidates_cached(&Key::from(hash), wanted.into()))
+                let ranked = timeout_at(deadline, self.candidates(hash)).await;
+                ranked.unwrap_or_else(|_| self.candidates_cached(&Key::from(hash)))
             };
             let known = peers.len();
             if is_full && !is_here {
@@ -318,7 +318,7 @@ impl ReplicationJobState {
 
     /// Returns the peers in `ranked` whose acknowledgements the job waits for.
     fn awaited(&self, ranked: &[PeerId]) -> Vec<PeerId> {
-        let mut plan = ReplicaPlan::new(self.options.wanted, ranked.to_vec());
+        let mut plan = ReplicaPlan::new(self.quorum, ranked.to_vec());
         ranked.iter().filter(|peer| self.avoids(peer)).for_each(|peer| plan.put_last(peer));
         std::iter::from_fn(|| plan.poll_request()).collect()
     }
@@ -358,7 +358,7 @@ impl ReplicationJobState {
         } else if timeout_at(deadline, space).await.is_err() {
             return;
         }
-        let awaited = usize::from(is_last && short.copies < self.options.wait.unwrap_or(self.options.wanted).max(1));
+        let awaited = usize::from(is_last && short.copies < self.options.wait.unwrap_or(self.quorum).max(1));
         self.resends.send_modify(|resends| {
             resends.all += 1;
             resends.awaited += awaited;
@@ -394,7 +394,7 @@ impl ReplicationJobState {
         let shared = &self.shared;
         let local = shared.locate.local();
         let keeps_all = self.local_copies == LocalCopies::All;
-        if keeps_all || peers.iter().take(self.options.wanted.into()).any(|peer| *peer == local) {
+        if keeps_all || peers.iter().take(self.quorum.into()).any(|peer| *peer == local) {
             // The chunk is also stored locally, because the local copy may have just been deleted.
             match shared.references.put(chunk.clone()).await {
                 Ok(_) => {}
@@ -410,7 +410,7 @@ impl ReplicationJobState {
         if self.is_local() {
             return Ok(None);
         }
-        let mut plan = ReplicaPlan::new(self.options.wanted, peers);
+        let mut plan = ReplicaPlan::new(self.quorum, peers);
         self.distribute(&mut plan, &chunk, &have, true, |_| {}).await;
         self.progress().tally.record_chunk(plan.copies());
         Ok(None)

@@ -107,7 +107,15 @@ async fn an_add_puts_every_chunk_on_exactly_its_k_closest() {
     let report = nodes[0].add(&chunks, THREE).await;
     assert_eq!(
         report,
-        ReplicationReport { min: 3, seen: 8, failures: Vec::new(), met_full_peer: false, is_here: true }
+        ReplicationReport {
+            min: 3,
+            seen: 8,
+            quorum: 3,
+            bytes_for_sites: 0,
+            failures: Vec::new(),
+            met_full_peer: false,
+            is_here: true
+        }
     );
     for chunk in &chunks {
         assert_eq!(holders(&nodes, chunk), expected_holders(&nodes, chunk, 3, 1));
@@ -227,6 +235,7 @@ async fn spawn_silent_peer(fabric: &SimulatedNetwork, seed: u8) {
                 capacity_bytes: AMPLE_CAPACITY,
                 free_bytes: AMPLE_CAPACITY,
                 label,
+                location: p2p_protocol::site::Location::UNKNOWN,
             };
             let mut out = Vec::new();
             TransferMessage::PeerHandshake(handshake).encode(0, &mut out);

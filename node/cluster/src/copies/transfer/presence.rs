@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use futures::{FutureExt as _, StreamExt as _};
-use p2p_protocol::{Label, PeerId, wire::transfer::PeerHandshake};
+use p2p_protocol::{Label, PeerId, site::Location, wire::transfer::PeerHandshake};
 use tokio::{sync::mpsc, time::timeout};
 
 use super::{TransferInner, TransferService, lock};
@@ -21,6 +21,7 @@ const CONCURRENT_ANNOUNCEMENTS: usize = 16;
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub(super) struct LocalPresence {
     pub(super) label: Label,
+    pub(super) location: Location,
     pub(super) draining: bool,
     stands_in_anywhere: bool,
     has_all_keys: bool,
@@ -52,6 +53,22 @@ impl TransferService {
     pub fn set_label(&self, label: Label) {
         lock(&self.shared.presence).label = label;
         self.shared.presence_changed.notify_one();
+    }
+
+    /// Sets this node's site and computer. Call this before the services above are started.
+    pub fn set_location(&self, location: Location) {
+        lock(&self.shared.presence).location = location;
+    }
+
+    /// Returns where the sender of `handshake` is. In an open network anyone could claim a site, so none counts.
+    pub(crate) fn location_in(&self, handshake: &PeerHandshake) -> Location {
+        if self.shared.references.are_all_members() { handshake.location } else { Location::UNKNOWN }
+    }
+
+    /// Returns the location that `peer` gave on its present connection. A peer that has just restarted with another
+    /// label may still be listed under the old one elsewhere.
+    pub(crate) async fn session_location(&self, peer: PeerId) -> Location {
+        self.handshake(peer).await.map(|handshake| self.location_in(&handshake)).unwrap_or_default()
     }
 
     /// Sets whether this node is draining.

@@ -67,6 +67,7 @@ fn handshake() -> TransferMessage {
         capacity_bytes: 1,
         free_bytes: 1,
         label,
+        location: p2p_protocol::site::Location::UNKNOWN,
     })
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use p2p_node_backup::BackupStanding;
-use p2p_protocol::PeerId;
+use p2p_protocol::{PeerId, site::Site};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -24,6 +24,8 @@ pub(crate) struct SharedBackupStatus {
     left_out: Vec<String>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     shares_disk: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    site: Option<Site>,
 }
 
 impl SharedBackupStatus {
@@ -36,7 +38,15 @@ impl SharedBackupStatus {
             _ => BackupState::Ok,
         };
         let BackupStanding { complete_at, checked_at, behind_at, shares_disk, .. } = *standing;
-        Self { complete_at, checked_at, behind_at, shares_disk, state, left_out: left_out(standing) }
+        Self {
+            complete_at,
+            checked_at,
+            behind_at,
+            shares_disk,
+            state,
+            left_out: left_out(standing),
+            site: standing.site.clone(),
+        }
     }
 
     fn line(&self, node: &LocalNode, writer: &PeerId, name: &str) -> BackupLine {
@@ -52,6 +62,7 @@ impl SharedBackupStatus {
             state: if is_behind { BackupState::Behind } else { self.state },
             left_out: self.left_out.clone(),
             shares_disk: self.shares_disk,
+            site: self.site.as_ref().map(Site::to_string),
             behind_from: date(self.behind_at),
             ..BackupLine::default()
         }

@@ -9,7 +9,7 @@ use p2p_protocol::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::PeerReportDates;
+use super::{PeerReportDates, sites::SharedSiteStatus};
 use crate::{
     health::verdict::Finding,
     report::{DiskStatus, MachineFolder},
@@ -47,6 +47,7 @@ pub(crate) struct PeerReport {
     /// An identifier that is the same for all daemons on one computer.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) computer: Option<String>,
+    pub(crate) site: SharedSiteStatus,
     /// The machine's trash period in seconds.
     pub(crate) trash_seconds: u64,
     /// The address at which the machine serves share links to its local network.

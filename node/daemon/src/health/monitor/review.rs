@@ -11,7 +11,6 @@ use std::{
 use p2p_node_cluster::copies::copy_check::{CopyFindings, WantedCopies, WantedRevision};
 use p2p_node_content::archive::ArchiveService;
 use p2p_node_net::PeerTable;
-use p2p_node_platform::machine::{self, has_battery};
 use p2p_node_util::{
     rest::REST_INTERVAL,
     worker::{NextRound, RoundOutcome, Worker, WorkerPlan},
@@ -28,6 +27,7 @@ use super::{
     archives::ArchiveWatch,
     backups::{backup_lines, own_backup_statuses},
     peer_reports::MAX_REPORT_ROWS,
+    sites::SiteWatch,
 };
 use crate::{
     calendar::{DAY, WEEK},
@@ -58,9 +58,11 @@ const MIN_SLEEP: u64 = 60;
 /// `ROUTINE_SECONDS`.
 const ROUTINE_BURST: u32 = 20;
 const ROUTINE_SECONDS: u32 = 60;
-/// Replaces `ROUTINE_SECONDS` on an archive or a machine that writes a backup, whose status report must promptly
-/// reflect each save and each backup run.
+/// Replaces `ROUTINE_SECONDS` on an archive, a machine that writes a backup, and in a network with sites, where status
+/// reports must promptly reflect each save and each backup run.
 const PRESSING_SECONDS: u32 = 10;
+/// Size of a network beyond which sites do not make reports pressing, because every machine tells every other.
+const MAX_PRESSING_MACHINES: usize = 24;
 /// The maximum length of an alert's summary or details. A message contains both, and ntfy accepts at most 4,096 bytes.
 const MAX_LINE_CHARS: usize = 400;
 
@@ -98,12 +100,17 @@ struct VitalSigns {
     pins: u64,
     is_filling_archive: bool,
     backups: Vec<BackupLine>,
+    view: u64,
+    neighbours: BTreeSet<String>,
 }
 
 impl VitalSigns {
     fn of(node: &LocalNode) -> Self {
         let services = node.services();
+        let neighbours = node.monitor().record().sites.own.neighbours.clone();
         Self {
+            neighbours,
+            view: services.repair.health().view_version,
             folders: services.sync.revision(),
             catalogue: services.copy_check.wanted_revision(),
             disk: services.store.disk().state,
@@ -129,8 +136,6 @@ struct Reviewer {
     peers: watch::Receiver<Arc<PeerTable>>,
     /// The vital signs from the last poll that completed.
     signs: Option<VitalSigns>,
-    has_battery: bool,
-    computer: Option<String>,
     polled_at: Instant,
     /// The time of the poll before the one at `polled_at`, in Unix seconds.
     last_look: Option<u64>,
@@ -139,6 +144,7 @@ struct Reviewer {
     /// read.
     wanted: Option<(WantedCopies, WantedRevision, Instant)>,
     archives: ArchiveWatch,
+    sites: SiteWatch,
     routine: TokenBucket,
     review_at: Instant,
     saved_at: Option<Instant>,
@@ -153,14 +159,13 @@ pub(super) fn start(node: &LocalNode) {
         news: node.monitor().news.subscribe(),
         peers: node.services().network.peers(),
         signs: None,
-        has_battery: has_battery(),
-        computer: computer(node.network_id()),
         polled_at: now,
         last_look: None,
         woke_at: now,
         member_list: node.monitor().member_list.changes(),
         wanted: None,
         archives: ArchiveWatch::start(node),
+        sites: SiteWatch::start(node),
         routine,
         review_at: now,
         saved_at: None,
@@ -254,18 +259,12 @@ pub(crate) async fn tell_folders(node: &LocalNode) {
     super::exchange::tell_all(node).await;
 }
 
-/// Returns an identifier for this computer within the network. It includes the host name, because computers cloned from
-/// one image share a machine id.
-fn computer(network: &str) -> Option<String> {
-    let parts = [network.as_bytes(), &machine::id().ok()?, machine::host_name().as_bytes()].join(&0);
-    Some(blake3::hash(&parts).to_hex()[..16].to_owned())
-}
-
 impl Worker for Reviewer {
     async fn round(&mut self) -> RoundOutcome {
         let Some(node) = self.node.upgrade() else { return Ok(NextRound::Never) };
         self.note_time(node.monitor());
         self.archives.poll(&node);
+        self.sites.poll(&node);
         let has_news = self.news.borrow_and_update().has_changed()
             | self.peers.borrow_and_update().has_changed()
             | self.member_list.borrow_and_update().has_changed();
@@ -319,6 +318,9 @@ impl Reviewer {
         let mut check = None;
         let reading = async {
             if let Some(wait) = self.archives.review(node).await {
+                self.review_within(wait);
+            }
+            if let Some(wait) = self.sites.review(node).await {
                 self.review_within(wait);
             }
             check = self.local_findings(node).await;
@@ -391,7 +393,8 @@ impl Reviewer {
 
         let backups = own_backup_statuses(node);
         let nearby_origin = node.nearby_origin();
-        let is_pressing = node.services().archive.is_some() || !backups.is_empty();
+        let is_watched_site = node.services().locate.has_other_site() && status.machines.len() <= MAX_PRESSING_MACHINES;
+        let is_pressing = node.services().archive.is_some() || !backups.is_empty() || is_watched_site;
         let mut record = monitor.record();
         let erasure = node.fs().erasures().borrow().asked;
         // A request from the far future would outrank all later ones. In an open network, anyone could send one.
@@ -410,7 +413,7 @@ impl Reviewer {
             role: status.role,
             stores: node.services().store.takes_copies() && !status.draining,
             lacks_room: node.services().repair.health().is_full,
-            sleeps: self.has_battery || matches!(record.wakings[..], [first, _] if now < first + 2 * WEEK),
+            sleeps: monitor.place.has_battery || matches!(record.wakings[..], [first, _] if now < first + 2 * WEEK),
             capacity: status.capacity,
             free_bytes: node.services().store.usage().free_bytes,
             disk: status.disk.clone().unwrap_or_default(),
@@ -418,7 +421,8 @@ impl Reviewer {
             unsaved: report_unsaved(facts),
             problems: report_problems(facts, verdict, &record.own.problems),
             dates: PeerReportDates { backups, ..record.dates() },
-            computer: self.computer.clone(),
+            computer: monitor.place.location.computer.map(|computer| computer.to_string()),
+            site: record.sites.own.clone(),
             trash_seconds: node.services().trash_period.as_secs(),
             share_origin: node.shares().origin(),
             nearby_origin,

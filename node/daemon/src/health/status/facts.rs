@@ -17,11 +17,12 @@ use crate::{
 impl NodeStatus<'_> {
     /// Returns the facts that are available locally, without waiting for any peer.
     pub(crate) fn facts(self, check: Option<CopyFindings>) -> Facts {
+        let monitor = self.node.monitor();
+        check.iter().for_each(|check| monitor.note_wanted(&check.wanted));
         let mut status = self.report();
         status.machines = machines::list(self.node, &status, check.as_ref());
         let yielded = check.iter().flat_map(|check| &check.wanted.yielded);
         let overruled = yielded.filter_map(|name| self.overruled(name)).collect();
-        let monitor = self.node.monitor();
         let dismissed = monitor.dismissed();
         let mut facts =
             Facts { now: crate::report::timestamp_now(), status, check, overruled, dismissed, ..Facts::default() };
@@ -31,6 +32,7 @@ impl NodeStatus<'_> {
                 facts.missed_by_backup.insert(backup.name, backup.unsaved);
             }
         }
+        facts.site_exposure = monitor.site_exposure();
         facts.unreadable_names = self.services.repair.long_unreadable_names();
         facts.pair_policy = self.services.fs.pair_policy();
         let table = self.services.network.peers().borrow().clone();

@@ -28,7 +28,7 @@ pub(super) fn list(node: &LocalNode, status: &StatusReport, findings: Option<&Co
             full: own.full,
             failing: own.failing,
             draining: own.draining,
-            indexes_all: false,
+            ..PeerFlags::default()
         };
         storing.insert(local, (true, flags));
     }
@@ -102,9 +102,11 @@ pub(super) fn list(node: &LocalNode, status: &StatusReport, findings: Option<&Co
         let space = space.or_else(|| peer_report?.space());
         let incompatible = if state == MachineState::Excluded { None } else { table.incompatible.get(&peer) };
         let reported_version = peer_report.map(|peer_report| &peer_report.version);
+        let site = if peer == local { Some(&node.monitor().place.site) } else { peer_report.map(|of| &of.site.name) };
         let mut machine = MachineReport {
             peer_id: peer.to_string(),
             label: services.fs.label(&peer),
+            site: site.filter(|_| status.sites.len() > 1).map(ToString::to_string),
             this: peer == local,
             state,
             connected,

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use p2p_node_cluster::copies::repair::{RepairError, drain::SiteLoss};
 use p2p_node_util::progress::JobProgress;
 use p2p_node_vfs::{SaveCheck, SaveState};
 use p2p_protocol::member_list::Departure;
@@ -23,7 +24,7 @@ const STOP_REPORT_TIME: Duration = Duration::from_secs(1);
 impl NodeStatus<'_> {
     /// Saves the synced folders and hands this node's replicas over to its peers. With `cancel`, ends the drain so that
     /// the node accepts replicas again.
-    pub async fn drain(self, cancel: bool, progress: &Sender<JobProgress>) -> Result<DrainReport> {
+    pub async fn drain(self, cancel: bool, site_loss: SiteLoss, progress: &Sender<JobProgress>) -> Result<DrainReport> {
         let began = Instant::now();
         let repair = &self.services.repair;
         let mut report = DrainReport { draining: !cancel, ..DrainReport::default() };
@@ -38,14 +39,17 @@ impl NodeStatus<'_> {
         } else {
             // Wait for discovery, because no peers are known right after a start.
             self.services.locate.discovered().await;
+            if site_loss == SiteLoss::Refused && self.is_last_of_second_site() {
+                return Err(RepairError::OneSiteLeft.into());
+            }
             repair.set_draining(true).await?;
-            let mut handed = repair.hand_over(progress).await?;
+            let mut handed = repair.hand_over(site_loss, progress).await?;
             report.folders = self.node.folders().list().into_iter().map(|folder| folder.name).collect();
             // Save the folders only now, because the first hand-over may have taken hours. Then hand over again,
             // because the save may leave new chunks here.
             report.unsaved = unsaved_lines(&self.save_to_leave().await);
             if !report.folders.is_empty() {
-                handed = repair.hand_over(progress).await?;
+                handed = repair.hand_over(site_loss, progress).await?;
             }
             if self.node.membership().is_private() {
                 self.hand_over_last_copies(&mut report, progress).await?;
@@ -66,6 +70,13 @@ impl NodeStatus<'_> {
         }
         report.seconds = began.elapsed().as_secs_f64();
         Ok(report)
+    }
+
+    /// Returns whether all other storing machines are at one site, which is not this machine's.
+    fn is_last_of_second_site(self) -> bool {
+        let locate = &self.services.locate;
+        let own = locate.location(&locate.local()).site.filter(|_| self.services.store.takes_copies());
+        own.is_some_and(|own| matches!(locate.other_machines_sites()[..], [only] if only != own))
     }
 
     /// Sends the peers any data that exists only in a pin or the outbox, and records in `report` what they still cannot

@@ -40,7 +40,6 @@ pub(crate) fn task_title(name: &str) -> Option<&'static str> {
     Some(match name {
         "alerts" => "sending alerts",
         "announcing roots" => "announcing files",
-        "archive estimates" => "estimating what the archive is missing",
         "archive periods" => "freeing expired versions in the archive",
         "archive" => "filling the archive",
         "audits, served" => "responding to copy audits",
@@ -56,6 +55,9 @@ pub(crate) fn task_title(name: &str) -> Option<&'static str> {
         "drill" => "running the weekly restore test",
         "drops" => "listing the versions that other machines prune",
         "estates" => "freeing the versions of machines that have left",
+        "estimates" => "estimating what it has yet to fetch",
+        "order of fetching" => "choosing what to fetch first from another site",
+        "superseded versions" => "keeping the last complete versions",
         "finding merges" => "looking for changes to merge",
         "gossip" => "receiving changes",
         "greeting" => "exchanging handshakes",

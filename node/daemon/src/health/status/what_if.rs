@@ -6,7 +6,7 @@ use futures::future::join_all;
 use p2p_node_cluster::copies::holders::HolderFinder;
 use p2p_node_util::progress::JobProgress;
 use p2p_node_vfs::{FsError, LossForecast, SaveCheck, SaveState};
-use p2p_protocol::PeerId;
+use p2p_protocol::{PeerId, site::Site};
 use tokio::sync::watch::Sender;
 
 use super::{
@@ -14,17 +14,40 @@ use super::{
     members::{resolve_peers, with_labels},
 };
 use crate::{
-    error::Result,
-    health::monitor::ask_for_report,
+    error::{Error, Result},
+    health::monitor::{ask_for_report, site_members, site_reports},
+    messages::listed,
     report::{UnsavedMachine, WhatIfReport},
 };
 
 impl NodeStatus<'_> {
-    /// Says what would be lost or copied if the machines with these ids or labels died now.
-    pub async fn what_if(self, machines: &[String], progress: &Sender<JobProgress>) -> Result<WhatIfReport> {
+    /// Says what would be lost or copied if the machines with these ids or labels, and all machines and backups at
+    /// `sites`, were destroyed now.
+    pub async fn what_if(
+        self,
+        machines: &[String],
+        sites: &[Site],
+        progress: &Sender<JobProgress>,
+    ) -> Result<WhatIfReport> {
         let Self { node, services } = self;
         self.discovered().await;
-        let dead = resolve_peers(node, machines, true)?;
+        let mut dead = resolve_peers(node, machines, true)?;
+        let mut backups = node.backups().list();
+        for site in sites {
+            let members = site_members(node, site);
+            let count = backups.len();
+            backups.retain(|backup| match &backup.site {
+                Some(own) => *own != site.to_string(),
+                None => !members.iter().any(|peer| peer.to_string() == backup.peer_id),
+            });
+            if members.is_empty() && backups.len() == count {
+                let known = Vec::from_iter(site_reports(node).into_iter().map(|site| site.name));
+                let hint =
+                    format!("the sites are {}", if known.is_empty() { "unknown".to_owned() } else { listed(known) });
+                return Err(Error::not_found(format!("No machine or backup is at the site {site}")).hint(hint));
+            }
+            dead.extend(members);
+        }
         let remaining = self.storing_peers().iter().filter(|peer| !dead.contains(peer)).count();
         let asking = join_all(dead.iter().map(|peer| self.unsaved_on(*peer)));
         let unsaved = asking.await.into_iter().filter(|found| !found.folders.is_empty() || found.doubt.is_some());
@@ -46,7 +69,7 @@ impl NodeStatus<'_> {
             away: with_labels(node, &forecast.silent),
             unsaved: unsaved.collect(),
             offers_archive: self.facts(services.copy_check.findings().await).offers_archive(),
-            backups: node.backups().list(),
+            backups,
             safety: None,
         };
         Ok(WhatIfReport { safety: Some(report.judge()), ..report })

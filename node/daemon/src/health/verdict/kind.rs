@@ -173,6 +173,9 @@ finding_kinds! {
         /// An archive is missing some content.
         ArchiveBehind => "archive",
 
+        /// For a day, nothing outside a site has been known to have everything.
+        SiteExposed => "site",
+
         /// A check has found damage in a backup.
         BackupDamaged => "backup",
         /// A backup's last run failed with an error that will not resolve itself.

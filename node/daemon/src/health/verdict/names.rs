@@ -51,6 +51,9 @@ fn describe(facts: &Facts, name: &AilingName, subject: &str) -> Finding {
         let summary = format!("Some earlier or removed versions of {subject} cannot be read");
         Finding::new(FindingKind::HistoryLost, Warning, summary).alarm(None, &format!("{reference}/history"), patience)
     };
+    if let Some(readable) = &name.last_readable {
+        lost = lost.note(format!("The last complete version is {readable}."));
+    }
     let switch_on = facts.switch_on_absent().map(Remedy::from);
     lost = switch_on.iter().cloned().chain(from_backup(facts, name)).fold(lost, Finding::remedy);
     // Do not suggest accepting the loss while an offline machine may still bring the data back.

@@ -114,6 +114,7 @@ impl FindingKind {
                 | Self::CopiesShort
                 | Self::FilesLost
                 | Self::HistoryLost
+                | Self::SiteExposed
                 | Self::FolderOffline
                 | Self::WritesUnsaved
                 | Self::WorkWaits

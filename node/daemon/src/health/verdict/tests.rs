@@ -68,6 +68,7 @@ impl Facts {
             health,
             is_removed: false,
             publishers: BTreeSet::new(),
+            last_readable: None,
         });
     }
 

@@ -17,7 +17,9 @@ use p2p_protocol::{Cid, Codec, chunker::ChunkerKind, seal::RootKey};
 use serde::{Deserialize, Serialize};
 use tokio::{sync::watch, time::Instant};
 
-use super::{ApiCommand, CommandContext, CommandResult, add_into::TargetFolder, no_content, receipt, single_item};
+use super::{
+    ApiCommand, CommandContext, CommandResult, add_into::TargetFolder, no_content, receipt, single_item, sites,
+};
 use crate::wire::WirePath;
 
 const ENCRYPTION_NOTE: &str = "encrypted on the disks and on the way; every machine of this network can read it";
@@ -196,19 +198,20 @@ impl Adding<'_> {
             }
             let content = into.transaction.add(source, label, shown, read, progress).await?;
             let attributes = content.attributes.map(|root| root.to_string());
-            let added = describe(content, &into.transaction, shown, began);
+            let added = describe(content, &into.transaction, options, shown, began);
             // Until the content is placed in the target folder, `stored_as` holds only its file name.
             let staged = Added { stored_as: Some(label.to_owned()), attributes, ..added };
-            return if options.stage { Ok(staged) } else { into.put(fs, vec![staged]).await?.remove(0) };
+            return if options.stage { Ok(staged) } else { into.put(fs, vec![staged], progress).await?.remove(0) };
         }
         let mut transaction = begin_tree(fs, options, folder).await?;
         if let Some(path) = path {
             read.inherited = path.inherited_rules(node, &transaction).await?.into();
         }
         let content = transaction.add(source, label, shown, read, progress).await?;
-        let mut added = describe(content, &transaction, shown, began);
+        let mut added = describe(content, &transaction, options, shown, began);
         let receipt = transaction.commit(Durability::Copies).await?;
-        let changed = receipt::changed(fs, &receipt, options);
+        let mut changed = receipt::changed(fs, &receipt, options);
+        sites::wait(fs, &receipt, options, &mut changed, progress).await;
         if options.encrypt.is_some() && options.name.is_some() && fs.shares_names() {
             added.notes.push(ENCRYPTION_NOTE.to_owned());
         }
@@ -219,8 +222,17 @@ impl Adding<'_> {
 }
 
 /// Builds the `add` result for content that `transaction` has stored.
-fn describe(content: IngestOutcome, transaction: &Transaction, shown: &str, began: Instant) -> Added {
-    let IngestOutcome { root, size, chunks, chunks_new, report, skipped, notes, unmatched, .. } = content;
+fn describe(
+    content: IngestOutcome,
+    transaction: &Transaction,
+    options: &AddOptions,
+    shown: &str,
+    began: Instant,
+) -> Added {
+    let IngestOutcome { root, size, chunks, chunks_new, report, skipped, mut notes, unmatched, .. } = content;
+    if transaction.replicas() > 1 {
+        notes.extend(sites::backlog_note(report.bytes_for_sites, options));
+    }
     let key = transaction.key().map(|key| RootKey { codec: root.codec, key });
     Added {
         cid: if key.is_some() { Cid { codec: Codec::Raw, ..root } } else { root }.to_string(),

@@ -9,14 +9,14 @@ use p2p_node_daemon::{
     node::LocalNode,
     report::{AddOptions, Added, ConfirmedCopies},
 };
-use p2p_node_util::plain_text;
+use p2p_node_util::{plain_text, progress::JobProgress};
 use p2p_node_vfs::{
     Durability, Fs, FsError, Transaction,
     tree::{TreePath, WhenTaken, join_path},
 };
 use p2p_protocol::{Cid, seal::RootKey};
 use serde::{Deserialize, Serialize};
-use tokio::{io::AsyncReadExt as _, time::Instant};
+use tokio::{io::AsyncReadExt as _, sync::watch::Sender, time::Instant};
 
 use super::{ApiCommand, CommandContext, CommandResult, add::copy_wait, item_stream, no_content, receipt};
 
@@ -61,7 +61,12 @@ impl TargetFolder {
     }
 
     /// Publishes all staged adds as one new version of the folder, and returns the outcome of each add.
-    pub(super) async fn put(mut self, fs: &Fs, staged: Vec<Added>) -> Result<Vec<Result<Added>>> {
+    pub(super) async fn put(
+        mut self,
+        fs: &Fs,
+        staged: Vec<Added>,
+        progress: &Sender<JobProgress>,
+    ) -> Result<Vec<Result<Added>>> {
         let (began, mut linked, mut file_names) = (Instant::now(), Vec::new(), HashSet::new());
         for added in &staged {
             linked.push(self.link(added, &mut file_names).await);
@@ -74,6 +79,7 @@ impl TargetFolder {
             report.min = min;
         }
         let mut changed = receipt::changed(fs, &receipt, &self.options);
+        super::sites::wait(fs, &receipt, &self.options, &mut changed, progress).await;
         let root = fs.short_reference(&receipt.publication);
         let earlier = receipt.before.as_ref().map(|before| fs.exact_reference(before)).unwrap_or_default();
         let mut placed = receipt.placed.into_iter();
@@ -149,6 +155,6 @@ impl ApiCommand for PutStagedRequest {
         content.take(MAX_STAGED_BYTES).read_to_end(&mut bytes).await.map_err(|_| unreadable())?;
         let staged = serde_json::from_slice(&bytes).map_err(|_| unreadable())?;
         let folder = TargetFolder::find(node.fs(), &self.options).await?.ok_or_else(unreadable)?;
-        Ok(item_stream(folder.put(node.fs(), staged).await?))
+        Ok(item_stream(folder.put(node.fs(), staged, &call.progress).await?))
     }
 }

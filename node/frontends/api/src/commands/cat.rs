@@ -2,10 +2,10 @@
 
 use futures::{StreamExt as _, TryStreamExt as _};
 use p2p_node_content::export::ReferencedLogs;
-use p2p_node_daemon::node::LocalNode;
+use p2p_node_daemon::{error::Error, node::LocalNode};
 use serde::{Deserialize, Serialize};
 
-use super::{ApiCommand, CommandContext, CommandResult, item_stream};
+use super::{ApiCommand, CommandContext, CommandResult, item_stream, sites::with_readable_version};
 use crate::encoding::ContentPiece;
 
 /// Request for `cat`.
@@ -30,9 +30,21 @@ impl ApiCommand for CatRequest {
 
     async fn execute(self, node: LocalNode, _: CommandContext) -> CommandResult<ContentPiece> {
         let Self { reference, offset, length, fresh } = self;
-        let file = node.fs().resolve(&reference, fresh).await?;
-        let file = node.fs().whole_file(file, &reference).await?;
-        Ok(file.read(offset, length)?.map_ok(ContentPiece).err_into().boxed())
+        let fs = node.fs().clone();
+        let open = async {
+            let file = fs.resolve(&reference, fresh).await?;
+            Ok::<_, Error>(fs.whole_file(file, &reference).await?.read(offset, length)?)
+        };
+        let pieces = match open.await {
+            Ok(pieces) => pieces.map_ok(ContentPiece).err_into::<Error>(),
+            Err(why) => return Err(with_readable_version(&fs, &reference, why).await),
+        };
+        let explain = move |why| {
+            let fs = fs.clone();
+            let reference = reference.clone();
+            async move { Err(with_readable_version(&fs, &reference, why).await) }
+        };
+        Ok(pieces.or_else(explain).boxed())
     }
 }
 

@@ -1,6 +1,6 @@
 //! `drain`: hands this node's replicas to its peers before it is retired.
 
-use p2p_node_daemon::{node::LocalNode, report::DrainReport};
+use p2p_node_daemon::{health::SiteLoss, node::LocalNode, report::DrainReport};
 use serde::{Deserialize, Serialize};
 
 use super::{ApiCommand, CommandContext, CommandResult, single_item};
@@ -11,6 +11,9 @@ pub struct DrainRequest {
     /// Whether to cancel draining.
     #[serde(default)]
     pub cancel: bool,
+    /// Whether files may be left at a single site.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub yes: bool,
 }
 
 impl ApiCommand for DrainRequest {
@@ -18,6 +21,7 @@ impl ApiCommand for DrainRequest {
     type Answer = DrainReport;
 
     async fn execute(self, node: LocalNode, call: CommandContext) -> CommandResult<DrainReport> {
-        Ok(single_item(node.status().drain(self.cancel, &call.progress).await?))
+        let site_loss = if self.yes { SiteLoss::Accepted } else { SiteLoss::Refused };
+        Ok(single_item(node.status().drain(self.cancel, site_loss, &call.progress).await?))
     }
 }

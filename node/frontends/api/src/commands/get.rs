@@ -5,7 +5,7 @@ use p2p_node_daemon::{node::LocalNode, report::Got};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::{ApiCommand, CommandContext, CommandResult, names::others_of, single_item};
+use super::{ApiCommand, CommandContext, CommandResult, names::others_of, single_item, sites::with_readable_version};
 use crate::wire::WirePath;
 
 /// Request for `get`.
@@ -52,8 +52,11 @@ impl ApiCommand for GetRequest {
         };
         let began = Instant::now();
         let reference = options.reference.clone();
-        let written = node.fs().get(options, fresh, &call.progress).await?;
         let fs = node.fs();
+        let written = match fs.get(options, fresh, &call.progress).await {
+            Ok(written) => written,
+            Err(why) => return Err(with_readable_version(fs, &reference, why).await),
+        };
         let labels = written.from.keys().filter_map(|peer| Some((peer.to_base58(), fs.label(peer)?))).collect();
         Ok(single_item(Got { others: others_of(node.fs(), &reference), ..Got::of(written, began.elapsed(), labels) }))
     }

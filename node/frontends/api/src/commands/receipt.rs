@@ -24,7 +24,7 @@ pub(super) fn changed(fs: &Fs, receipt: &Receipt, options: &AddOptions) -> Chang
         let is_explicit = options.replicas.is_some() || options.wait.is_some();
         let wanted =
             if is_explicit { version.replicas } else { fs.pair_policy().required(version.replicas, report.seen) };
-        assess_copies(report, &fs.describe_failures(&report.failures), wanted, options)
+        assess_copies(report, &fs.describe_failures(&report.failures), wanted.min(report.quorum), options)
     };
     let (mut warnings, mut short) = receipt.report.as_ref().map(assess).unwrap_or_default();
     // With `--local` or `--wait 1`, the user has asked not to wait for a second machine.
@@ -230,7 +230,15 @@ mod tests {
     use super::*;
 
     fn report(min: u8, seen: usize) -> ReplicationReport {
-        ReplicationReport { min, seen, failures: Vec::new(), met_full_peer: false, is_here: true }
+        ReplicationReport {
+            min,
+            seen,
+            quorum: 3,
+            bytes_for_sites: 0,
+            failures: Vec::new(),
+            met_full_peer: false,
+            is_here: true,
+        }
     }
 
     #[test]

@@ -19,7 +19,9 @@ use p2p_node_vfs::{FsError, GapKind, SaveState, VersionRemark};
 use p2p_protocol::catalogue::WriterKind;
 use serde::{Deserialize, Serialize};
 
-use super::{ApiCommand, CommandContext, CommandResult, item_stream, receipt, single_item};
+use super::{
+    ApiCommand, CommandContext, CommandResult, item_stream, receipt, single_item, sites::with_readable_version,
+};
 use crate::wire::WirePath;
 
 /// Maximum number of patterns that a note lists. `--exclude-from` may have supplied thousands.
@@ -139,6 +141,7 @@ async fn keep(
     call: CommandContext,
 ) -> Result<SyncLine> {
     let fs = node.fs();
+    let name = folder.1.clone();
     let is_one_way = !command.two_way;
     let is_pausing = command.paused == Some(true);
     // Publishing journalled writes can take a while. Skip it if the command carries a decision, a pause or an exclude
@@ -155,7 +158,8 @@ async fn keep(
                 let hint = format!("{BOTH_CHOICES}; {}", error.hint.clone().unwrap_or_default());
                 return Err(error.hint(hint));
             }
-            kept => kept?,
+            Err(why) => return Err(with_readable_version(fs, &name, why).await),
+            Ok(kept) => kept,
         };
     if !held_patterns.is_empty() {
         let listed = p2p_node_util::wording::first_few(held_patterns, MAX_LISTED_PATTERNS);

@@ -8,6 +8,7 @@ import { copyField } from './links.js';
 import { byId, formatDuration, formatSize, formatTime, get, h, machineName, plural, post, tableRow, update } from './node.js';
 import { redraw } from './parts.js';
 import { session } from './permissions.js';
+import { showSites } from './sites.js';
 
 /** Number of samples in the traffic chart, one per second. */
 const SAMPLES = 120;
@@ -28,6 +29,7 @@ export function showNetwork(snapshot) {
   }
   latest = snapshot;
   setRows('machines', status.machines.map((machine) => machineRow(machine, status.private)));
+  showSites(status);
   showArchives(status);
   showBackups(status);
   showDetails();

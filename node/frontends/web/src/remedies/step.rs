@@ -65,8 +65,8 @@ impl RemedyStep {
             "status --set-aside" => Self::new("Set records aside", SetAsideRequest {}),
             "verify" => Self::new("Check and repair", VerifyRequest {}),
             "verify --drill" => Self::new("Run restore test", RestoreTestRequest {}),
-            "drain" => Self::new("Hand over copies", DrainRequest { cancel: false }),
-            "drain --cancel" => Self::new("Keep copies again", DrainRequest { cancel: true }),
+            "drain" => Self::new("Hand over copies", DrainRequest { cancel: false, yes: false }),
+            "drain --cancel" => Self::new("Keep copies again", DrainRequest { cancel: true, yes: false }),
             "gc" => Self::new("Discard versions", GcRequest { give_up: all }),
             "network new-identity" => Self::new("Create new identity", NewIdentityRequest {}),
             "network forget {}" => {
