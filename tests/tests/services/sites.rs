@@ -244,7 +244,7 @@ async fn only_machine_of_a_site_keeps_its_copies_when_it_becomes_light() {
         let mut home = Household::with_cottage(at_home, far).await;
         home.write_album(machine, "photos", "photo", 1000);
         home.add(machine, "photos", json!({ "name": "photos", "wait_sites": true })).await;
-        sleep(REPAIR_DELAY).await;
+        home.wait_until_home_can_be_lost().await;
         home.restart_with(machine, |settings| settings.role = MachineRole::Light).await;
         home.add(machine, "photos", json!({ "name": "again" })).await;
         sleep(3 * REPAIR_DELAY).await;

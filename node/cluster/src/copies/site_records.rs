@@ -27,14 +27,22 @@ pub async fn resolve_site(store: &Store, setting: Option<Site>) -> Result<Option
     Ok(setting.or(remembered))
 }
 
-/// Returns whether this machine has ever stored replicas in a network with sites, and records it if it does now.
-pub(super) async fn has_stored_at_site(store: &Store, has_sites: bool) -> Result<bool, StoreError> {
-    let is_recorded = HAS_STORED.get_readable(store, HAS_STORED.prefix())?.is_some();
-    let stores_now = has_sites && store.takes_copies();
-    if stores_now && !is_recorded {
+/// Returns whether this machine has ever stored replicas in a network with sites.
+pub(super) fn has_stored_at_site(store: &Store) -> Result<bool, StoreError> {
+    Ok(HAS_STORED.get_readable(store, HAS_STORED.prefix())?.is_some())
+}
+
+/// Records that this machine stores replicas in a network with sites, so that it still guards the spread of those
+/// replicas if it becomes a light machine.
+///
+/// # Errors
+/// Fails if the store fails.
+#[boxed]
+pub async fn note_stored_at_site(store: &Store) -> Result<(), StoreError> {
+    if !has_stored_at_site(store)? {
         HAS_STORED.put(store, HAS_STORED.prefix(), &true).await?;
     }
-    Ok(is_recorded || stores_now)
+    Ok(())
 }
 
 /// Returns the versions that have left the catalogue since this machine last held all its chunks. Garbage collection

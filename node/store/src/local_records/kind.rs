@@ -76,7 +76,7 @@ record_kinds! {
         "deletes the removed versions here unless this machine is made an archive again first";
     Archived: "archive/version/", Chunks, "an archived version", VERSION_LOSS;
     Draining: "setting/draining", Choice, "being drained", "cancels the drain";
-    Site: "setting/site", Chunks, "its site", "counts it as being at home until it is started with --site again";
+    Site: "setting/site", Chunks, "its site", "counts it as being at home until it is given its site again";
     StoredAtSite: "setting/stored-at-site", Chunks, "having stored copies at its site",
         "lets a light machine delete copies that no other machine at its site has";
     Superseded: "superseded/", Nothing, "a version that was replaced", "leaves that version readable only by its CID";

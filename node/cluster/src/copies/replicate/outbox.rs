@@ -136,8 +136,7 @@ impl Worker for Outbox {
     async fn round(&mut self) -> RoundOutcome {
         let shared = &self.shared;
         shared.locate.discovered().await;
-        let has_sites = shared.locate.has_other_site() || shared.locate.location(&shared.locate.local()).is_labelled();
-        self.has_stored_at_site = site_records::has_stored_at_site(&shared.store, has_sites).await?;
+        self.has_stored_at_site = site_records::has_stored_at_site(&shared.store)?;
         if shared.store.takes_copies() && self.surplus() == 0 {
             return Ok(NextRound::Never);
         }
@@ -259,7 +258,7 @@ impl Outbox {
         let own = self.location_to_replace(&row);
         let is_enough = |holders: &ReplicaSet| holders.copies() >= needed && !holders.is_widened_by(own);
         // A site that is offline still counts, or the last copy outside it could go to machines that have no site.
-        let mut holders = match shared.locate.has_other_site() {
+        let mut holders = match self.has_stored_at_site || shared.locate.has_other_site() {
             true => ReplicaSet::new(needed.max(2), true),
             false => shared.locate.replica_set(needed.max(2)),
         };

@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use p2p_node_cluster::copies::transfer::FAR_RTT;
+use p2p_node_cluster::copies::{site_records::note_stored_at_site, transfer::FAR_RTT};
 use p2p_node_content::archive::ShortfallCounter;
 use p2p_protocol::{
     PeerId,
@@ -219,6 +219,9 @@ impl SiteWatch {
         let is_witness = services.store.takes_copies() && node.monitor().record().sites.own.stays;
         let mut is_settled = true;
         if is_witness && services.locate.has_other_site() {
+            if let Err(error) = note_stored_at_site(&services.store).await {
+                tracing::debug!(%error, "cannot record that this machine stores copies at its site");
+            }
             is_settled = self.review_own(node).await;
         } else {
             let own = &mut node.monitor().record().sites.own;
