@@ -309,7 +309,8 @@ impl Transaction {
         let deps = &self.fs.deps;
         let is_named = self.whole().is_some_and(|whole| whole.request.name.is_some());
         let is_useful = is_named && !self.wait.local && deps.locate.has_other_site();
-        let (began, mut is_fresh) = (Instant::now(), false);
+        let began = Instant::now();
+        let mut is_fresh = false;
         let ask = async {
             is_fresh = is_useful && deps.catalogue_sync.refresh(self.name()).await;
             pending().await

@@ -248,7 +248,10 @@ impl RepairService {
             let mut with_space = locate.replica_set(k);
             for peer in locate.candidates_cached(key, k) {
                 let location = locate.location(&peer);
-                let Some(full) = others.get(&peer).filter(|_| with_space.needs(location)) else { continue };
+                let Some(full) = others.get(&peer) else { continue };
+                if !with_space.needs(location) {
+                    continue;
+                }
                 if !full {
                     with_space.add(location);
                 }

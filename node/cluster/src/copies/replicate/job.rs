@@ -312,7 +312,9 @@ impl ReplicationJobState {
 
     async fn replicate_chunk(&self, outgoing: OutgoingChunk, last_resort: PutTarget, pending: PendingChunkGuard) {
         let OutgoingChunk { chunk, missing, may_exist, is_here, holders } = outgoing;
-        let (shared, wanted, hash) = (&self.shared, self.quorum, chunk.cid().hash);
+        let shared = &self.shared;
+        let wanted = self.quorum;
+        let hash = chunk.cid().hash;
         let local = shared.locate.local();
         if self.options.local && !is_here {
             // The chunk did not fit locally, so peers are needed after all. A local job has not waited for peer

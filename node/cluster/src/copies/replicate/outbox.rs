@@ -236,7 +236,8 @@ impl Outbox {
     /// it is evicted here.
     async fn heirs(&self, row: &ReferenceRow) -> (Vec<PeerId>, usize) {
         let locate = &self.shared.locate;
-        let (hash, wanted) = (&row.entry.cid.hash, row.copies());
+        let hash = &row.entry.cid.hash;
+        let wanted = row.copies();
         if !self.shared.store.takes_copies() {
             let quorum = locate.write_quorum(wanted);
             return (locate.write_candidates(hash, wanted, quorum).await, locate.seen().clamp(1, quorum.max(1).into()));

@@ -235,7 +235,9 @@ impl ReplicationJobState {
     /// Renews chunks that this add has not sent, and returns the chunks that lack copies. The other chunks are counted
     /// as if this add had sent them.
     pub(super) async fn renew_unsent(&self, entries: &[ChunkRef]) -> Result<Vec<UnderReplicatedChunk>, StoreError> {
-        let (since, locate, wanted) = (Instant::now(), &self.shared.locate, usize::from(self.quorum));
+        let since = Instant::now();
+        let locate = &self.shared.locate;
+        let wanted = usize::from(self.quorum);
         let mut short = self.renew_and_check(&mut *self.renewer.lock().await, entries, RenewalRound::Due).await?;
         // A chunk that lacks only its local cached copy is not resent, because that copy is not worth fetching back.
         short.retain(|short| short.copies == 0 || usize::from(short.copies) < short.peers.len().min(wanted));
@@ -264,7 +266,8 @@ impl ReplicationJobState {
         if here.contains(&false) {
             self.is_all_here.store(false, Ordering::Release);
         }
-        let (wanted, is_local) = (usize::from(self.quorum), self.is_local());
+        let wanted = usize::from(self.quorum);
+        let is_local = self.is_local();
         let late = renewer.late();
         let (timeout, mut by_peer) = (shared.grace / 4, BTreeMap::<PeerId, Vec<Multihash>>::new());
         let deadline = Instant::now() + timeout;
